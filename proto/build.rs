@@ -23,6 +23,7 @@ const EXTERNAL_PROTOS: &[&str] = &[
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=wire");
     let descriptors = protox::compile(OWN_PROTOS.iter().chain(EXTERNAL_PROTOS), ["wire"])?;
+
     // The test of the field numbers reads this file.
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
@@ -32,6 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         protox::compile(&EXTERNAL_PROTOS[..2], ["wire"])?.encode_to_vec(),
     )?;
     fs::write(out.join("nesting.rs"), nesting_table(&descriptors))?;
+
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
     config.enable_type_names();
@@ -45,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The table of `src/fields.rs`.
+/// Generates the source of the `NESTING` table in `src/fields.rs`.
 fn nesting_table(descriptors: &FileDescriptorSet) -> String {
     let mut messages = BTreeMap::new();
     let mut scopes: Vec<_> = descriptors
@@ -53,6 +55,7 @@ fn nesting_table(descriptors: &FileDescriptorSet) -> String {
         .iter()
         .map(|file| (file.package().to_owned(), &file.message_type))
         .collect();
+
     while let Some((scope, declared)) = scopes.pop() {
         for message in declared {
             let name = format!("{scope}.{}", message.name())
@@ -62,6 +65,7 @@ fn nesting_table(descriptors: &FileDescriptorSet) -> String {
             messages.insert(name, &message.field);
         }
     }
+
     let find_row = |name: &str| {
         messages
             .keys()

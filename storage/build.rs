@@ -11,6 +11,7 @@ fn main() {
     let Ok(directory) = std::env::var("ROCKSDB_LIB_DIR") else {
         return;
     };
+
     let lock = std::fs::read_to_string("../Cargo.lock").unwrap_or_default();
     let version = lock
         .split("name = \"librocksdb-sys\"\nversion = \"")
@@ -20,6 +21,7 @@ fn main() {
         .file_name()
         .map(|name| name.to_string_lossy().into_owned())
         .unwrap_or_default();
+
     let is_ours = name.starts_with("librocksdb-sys-");
     let matches_version =
         version.is_some_and(|version| name.starts_with(&format!("librocksdb-sys-{version}-")));

@@ -1,9 +1,8 @@
-//! The life of a node from top to bottom: its start, and its end in the reverse order. `wiring`
-//! starts its parts.
+//! The lifecycle of a node: startup, then shutdown in the reverse order. `wiring` starts its parts.
 //!
 //! The listeners are bound first. Early connections wait in the kernel's queue until the node's
 //! partitions are open. The node never waits for the app, because some SDKs open the app's port
-//! only when the node answers.
+//! only when the node responds.
 
 pub mod announcer;
 mod app_port;
@@ -60,7 +59,7 @@ pub struct NodeStart {
     pub config: Config,
     pub listeners: BoundListeners,
     pub data: data_dir::HeldDataDir,
-    /// `None` if the data directory serves as that.
+    /// The app's directory, or `None` if the data directory serves as such.
     pub app_dir: Option<HeldAppDir>,
     /// The entry by which commands such as `callboard stop` find the node.
     pub entry: RunningNode,
@@ -72,7 +71,7 @@ pub struct NodeStart {
     pub reload: Arc<Notify>,
 }
 
-/// Runs a node until it is told to stop, and returns its exit code.
+/// Runs a node until shutdown, and returns its exit code.
 pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u8> {
     let NodeStart {
         mut config,
@@ -87,6 +86,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let started_at = clock::monotonic();
     app_port::check_isolation(&config)?;
     egress::set_own_apis(listeners.api_addresses());
+
     let tasks = Tasks::new();
     let api_tls = config
         .api_tls
@@ -103,6 +103,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
         resources: resources.clone(),
         app_dir: app_dir.as_ref().map(|held| held.path.clone()),
     };
+
     let peer_listeners = listeners.take_peer();
     if let Some(directory) = data.shared() {
         tokio::select! {
@@ -111,6 +112,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
             () = process.shutdown.graceful.cancelled() => return Ok(0),
         }
     }
+
     let starter = StoreStarter::default();
     let store_blocks = starter.blocks.subscribe();
     let shared = join_shared_store(&data, &mut config, &process.nodes, starter)?;
@@ -162,6 +164,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
+
     let app = child
         .map(|command| SupervisedApp::start(command, &node, announcer.clone()))
         .transpose()?;
@@ -194,6 +197,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     if let Some(shared) = &node.shared {
         shared.close(node.config.shutdown.grace).await;
     }
+
     // The next process waits for the data directory, and must find both free.
     drop(app_dir);
     drop(data);
@@ -229,6 +233,7 @@ fn join_shared_store(
         return Ok(None);
     };
     let shared = SharedStore::start(directory, config, nodes, Box::new(starter))?;
+
     // With a shared store, the node itself stores nothing. It joins the cluster again at each
     // start, so its old data is deleted. It keeps its id, because it has never voted.
     callboard_storage::clear(&data.path().join(STORE)).context("forget the last cluster")?;
@@ -237,7 +242,7 @@ fn join_shared_store(
 }
 
 /// Waits until the node is a member of its cluster. Until then, callers get the response that it is
-/// starting. `None`: the node was told to stop first.
+/// starting. Returns `None` if shutdown is requested first.
 async fn join_unless_stopped<T>(
     member: impl Future<Output = anyhow::Result<T>>,
     shared: Option<&SharedStore>,
@@ -255,11 +260,13 @@ async fn join_unless_stopped<T>(
         api_tls,
         &process.tasks,
     );
+
     tokio::select! {
         biased;
         () = process.shutdown.graceful.cancelled() => {}
         member = member => return member.map(Some),
     }
+
     tracing::info!("stopped before it was part of a cluster");
     if let Some(shared) = shared {
         shared.close(Duration::ZERO).await;
@@ -274,8 +281,10 @@ async fn wait_for_shutdown(node: &NodeContext) -> u8 {
         () = node.shutdown().graceful.cancelled() => {}
         () = wait_for_failure(node) => return 1,
     }
+
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
     node.subscriber.drain();
+
     // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their
     // calls would wait.
     let can_serve = node.config.app.is_none() || !node.cluster.remaining().left;

@@ -66,8 +66,8 @@ use usage_errors::UsageErrors;
 
 use crate::boot::{NodeStart, announcer};
 
-/// Most threads for blocking work. During a write stall of the store, each partition may wait on
-/// one of them.
+/// The maximum number of threads for blocking work. During a write stall of the store, each
+/// partition may wait on one of them.
 const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
 /// How long such a thread waits for more work. It is shorter than the time between two checks of
 /// the node's files. Otherwise these checks would keep all idle threads alive.
@@ -96,6 +96,7 @@ pub fn main() -> ExitCode {
     if argv.get(1).is_some_and(|arg| arg == evaluator::SUBCOMMAND) {
         return evaluator::main(callboard_ingress_core::extract::evaluate);
     }
+
     let program = ProgramName::from_argv0(
         argv.first()
             .map_or("callboard".as_ref(), OsString::as_os_str),
@@ -150,7 +151,7 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
     }
 }
 
-/// Runs a server that is no node. It has the default log, and signals end it through `shutdown`.
+/// Runs a server that is not a node. It has the default log, and signals end it through `shutdown`.
 fn run_until_signal(
     env: &ProcessEnv,
     shutdown: &ShutdownSignal,
@@ -158,6 +159,7 @@ fn run_until_signal(
 ) -> anyhow::Result<u8> {
     signals::outlive_hangup(ProgramName::Callboard)?;
     signals::exit_while_starting()?;
+
     let defaults = resolve::resolve(
         flags::FlagValues::default(),
         env,
@@ -165,6 +167,7 @@ fn run_until_signal(
         None,
     );
     defaults.map(|launch| logging::init(&launch.log)).ok();
+
     build_runtime()?.block_on(async {
         let _signals = signals::watch(shutdown)?;
         run_unless_forced(shutdown, server).await
@@ -184,6 +187,7 @@ fn run_node_command(
     if run.flags.has("wait") {
         return wait::run(&run.flags);
     }
+
     signals::outlive_hangup(program)?;
     // A check that is interrupted must not look as if it had passed.
     if !run.flags.has("check") {
@@ -194,6 +198,7 @@ fn run_node_command(
         let zone = build_runtime()?.block_on(kubernetes::zone::find(&run.flags, env))?;
         run.flags.set("zone", zone);
     }
+
     let output = match program {
         ProgramName::Callboard | ProgramName::Daprd => AppOutput::Inherited,
         ProgramName::Dapr => AppOutput::Lines(app_process::LineOutput {
@@ -205,6 +210,7 @@ fn run_node_command(
     if launch.check_only {
         return Ok(check::run(&launch, errors)?);
     }
+
     let log = launch.log.clone();
     let result = if errors.is_empty() {
         start(launch, program)
@@ -225,18 +231,20 @@ fn start(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<u8
         report(&error, Some(&launch.log));
         return Ok(supervisor::NOT_FOUND);
     }
+
     logging::init(&launch.log).map_err(anyhow::Error::msg)?;
     let log = launch.log.clone();
     serve(prepare(launch, program)?, program, &log)
 }
 
 /// Reads the command line of a node, and takes its data directory and its ports, but changes
-/// nothing of the process.
+/// no process-wide state.
 pub(crate) fn prepare_from(argv: &[OsString]) -> anyhow::Result<NodeStart> {
     let program = ProgramName::Daprd;
     let Ok(CliAction::Run(run)) = command::parse(argv, program) else {
         anyhow::bail!("{argv:?} starts no node")
     };
+
     let (launch, errors) = resolve_launch(
         run,
         &ProcessEnv::from_process(),
@@ -250,7 +258,7 @@ pub(crate) fn prepare_from(argv: &[OsString]) -> anyhow::Result<NodeStart> {
     }
 }
 
-/// Takes the data directory and the ports.
+/// Locks the data directory and binds the ports.
 fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<NodeStart> {
     log_notices(&launch);
     let mut config = launch.config;
@@ -259,6 +267,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         ingress: config.ingress.port.is_some() || config.ingress.tls_port.is_some(),
         registry: config.registry.has_own_ports(),
     });
+
     let data = data_dir::hold(&launch.data, &config.cluster, callboard_raft::held_groups)?;
     let app_dir = app_dir::hold(&launch.data, &config)
         .context("make the folder for the notes about the app")?;
@@ -283,6 +292,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         }
         name.clone_into(&mut config.node_name);
     }
+
     config.metrics =
         callboard_resources::metrics(&config.configurations, |name| std::env::var(name).ok())?;
     if config.metrics.enabled == Some(false) {
@@ -305,6 +315,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         "callboard {} starts",
         env!("CARGO_PKG_VERSION")
     );
+
     let entry = RunningNode {
         node_log: launch
             .log
@@ -320,6 +331,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         launch.log_plan.is_some(),
     );
     announcer.print_starting(&config, &listeners.ports);
+
     let reload = Arc::default();
     Ok(NodeStart {
         config,
@@ -333,10 +345,10 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
     })
 }
 
-/// Chooses a temporary directory if the usual one does not exist and cannot be made. Users of
-/// containers often have no home directory, and Dapr's sidecar needs none. But a directory that exists
-/// may have data of an earlier start: without it the app would begin empty, and lose its new writes
-/// at the end. A node that holds data for a cluster needs its directory, too.
+/// Chooses a temporary directory if the default one does not exist and cannot be made. Users of
+/// containers often have no home directory, and Dapr's sidecar needs none. But a directory that
+/// exists may have data of an earlier start: without it the app would begin empty, and lose its new
+/// writes at the end. A node that holds data for a cluster needs its directory, too.
 fn fall_back_to_ephemeral(launch: &mut resolve::NodeLaunch) {
     let holds_data = match launch.config.role {
         Some(NodeRole::Storage) => true,
@@ -344,6 +356,7 @@ fn fall_back_to_ephemeral(launch: &mut resolve::NodeLaunch) {
         // This is the directory of a node with `--join` or `--bootstrap-expect`.
         None => matches!(launch.data, DataDirChoice::Default { .. }),
     };
+
     if holds_data || launch.data.is_explicit() || launch.data == DataDirChoice::Ephemeral {
         return;
     }
@@ -369,6 +382,7 @@ fn log_notices(launch: &resolve::NodeLaunch) {
              TMPDIR={temporary}"
         );
     }
+
     for notice in &launch.notices {
         tracing::warn!("{notice}");
     }
@@ -414,6 +428,7 @@ fn resolve_launch(
             "words without effect, since they are no flags (write --flag=value): {words}"
         ));
     }
+
     if let Some(backup) = &launch.config.backup {
         env::protect_bucket_variables(&backup.variables);
     }
@@ -430,6 +445,7 @@ fn resolve_launch(
     if !launch.check_only {
         logs::redirect_to_files(&mut launch, unix_seconds());
     }
+
     errors.extend(value_errors);
     (launch, errors)
 }
@@ -443,6 +459,7 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
         .is_ephemeral()
         .then(|| start.data.path().to_owned());
     let data = start.data.shared().unwrap_or(start.data.path()).to_owned();
+
     let result = runtime.block_on(async {
         let _signals = signals::watch_node(&shutdown, program, start.reload.clone())?;
         tokio::select! {
@@ -457,6 +474,7 @@ fn serve(start: NodeStart, program: ProgramName, log: &logging::LogSettings) -> 
         }
     });
     runtime.shutdown_background();
+
     if shutdown.is_restart() {
         if let Err(error) = result {
             tracing::warn!("this node starts again: {}", describe_error(&error));
@@ -474,6 +492,7 @@ fn restart_process() -> anyhow::Error {
     // An upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(this_binary);
+
     // The next process must know the limit for its app, too.
     if let Some(files) = descriptors::inherited_limit() {
         descriptors::set_soft_limit(files);
@@ -520,7 +539,7 @@ async fn run_unless_forced(
     }
 }
 
-/// A thread for each core, or as many as tokio's `TOKIO_WORKER_THREADS` says.
+/// Builds a runtime with a thread for each core, or as many as tokio's `TOKIO_WORKER_THREADS` says.
 fn build_runtime() -> anyhow::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -531,7 +550,7 @@ fn build_runtime() -> anyhow::Result<Runtime> {
         .context("cannot start the runtime")
 }
 
-/// What `callboard list`, `stop` and `invoke` need to know of this node.
+/// Builds the entry by which `callboard list`, `stop` and `invoke` find this node.
 fn discovery_entry(
     config: &Config,
     listeners: &listeners::BoundListeners,
@@ -554,6 +573,7 @@ fn discovery_entry(
         true => format!("127.0.0.1:{}", address.port()),
         false => address.to_string(),
     });
+
     let pid = std::process::id();
     RunningNode {
         app_id: config.app_id.clone(),
@@ -593,9 +613,10 @@ pub(crate) fn unix_seconds() -> u64 {
         .as_secs()
 }
 
-/// Adds what to do, if data is damaged.
+/// Adds recovery instructions to the error if data is corrupt.
 fn with_remedy(error: anyhow::Error, data: &Path) -> anyhow::Error {
-    // A group that meets damage while it runs ends with a text. The store has counted the place.
+    // A group that finds corruption while it runs fails with an untyped message, but the store has
+    // counted the location.
     if !corrupt_data::is_corruption(&error) && callboard_storage::corruption_count() == 0 {
         return error;
     }

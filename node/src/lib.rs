@@ -1,17 +1,17 @@
 //! Callboard: one binary that turns machines into a cluster of virtual actors and invocable
 //! services.
 //!
-//! This crate is the program. It hands out [`main`], and [`run_node`] for the simulation. `cli`
+//! This crate is the program. It exports [`main`], and [`run_node`] for the simulation. `cli`
 //! reads commands, flags and files, and runs the commands that talk to a node. `boot` starts and
 //! ends a node. The parts of a node are crates of their own; `ARCHITECTURE.md` draws them, and the
-//! way of a call through them.
+//! path of a call through them.
 //!
 //! # Start and stop
 //!
-//! `boot.rs` is the order of the start and of the end, with `boot/stop.rs`: another process takes
-//! the shared store, the node reports that it stops, running turns end, activations get their
-//! `DELETE`, the app ends while the node still answers it, connections close. Then tasks, groups,
-//! flush, directory lock.
+//! `boot.rs` and `boot/stop.rs` define the order of startup and shutdown. On shutdown, another
+//! process takes over the shared store, the node reports that it is stopping, running turns end,
+//! activations get their `DELETE`, the app exits while the node still serves it, and connections
+//! close. Then the node stops its tasks and groups, flushes, and releases the directory lock.
 //!
 //! # Guarantees
 //!

@@ -12,13 +12,15 @@ type NestedFields = &'static [(u32, usize)];
 /// All types of messages, sorted by their full names.
 const NESTING: &[(&str, NestedFields)] = include!(concat!(env!("OUT_DIR"), "/nesting.rs"));
 
-/// The fields of a message at all levels, but no more than `limit`. `name` is the full name of its
-/// type. A string or a value of bytes is one field. The count ends at an error, as the decoder
-/// does.
+/// Counts the fields of a message at all levels, up to `limit`.
+///
+/// `name` is the full name of its type. A string or a value of bytes is one field. The count ends
+/// at an error, as the decoder does.
 pub fn count_fields(name: &str, mut encoded: &[u8], limit: u64) -> u64 {
     let root = NESTING
         .binary_search_by_key(&name, |(name, _)| name)
         .map_or(&[][..], |row| NESTING[row].1);
+
     // The messages around the next field, each with the number of bytes that follow it.
     let mut enclosing = vec![(root, 0)];
     let mut count = 0;
@@ -27,10 +29,12 @@ pub fn count_fields(name: &str, mut encoded: &[u8], limit: u64) -> u64 {
             enclosing.pop();
             continue;
         }
+
         let Ok((number, wire_type)) = decode_key(&mut encoded) else {
             break;
         };
         count += 1;
+
         let message = nested
             .iter()
             .find(|(field_number, _)| *field_number == number);
@@ -47,6 +51,7 @@ pub fn count_fields(name: &str, mut encoded: &[u8], limit: u64) -> u64 {
             break;
         }
     }
+
     count
 }
 

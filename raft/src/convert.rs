@@ -110,9 +110,9 @@ records! { raft {
 
 /// A type of the program that is stored as a record.
 pub trait Storable: Sized {
-    /// The version byte, then the protobuf message.
+    /// Encodes `self` as the version byte, followed by the protobuf message.
     fn encode(&self) -> Bytes;
-    /// The inverse of [`Storable::encode`]. No input makes it panic.
+    /// Decodes a record written by [`Storable::encode`]. No input makes it panic.
     ///
     /// # Errors
     ///
@@ -152,17 +152,18 @@ pub enum Invalid {
     Inconsistent(String),
 }
 
-/// Conversions in both directions. They are traits of this crate, because the types on both sides
+/// Converts a value to its protobuf message. `From` cannot be used, because the types on both sides
 /// belong to other crates.
 pub trait ToDisk<M> {
     fn to_disk(&self) -> M;
 }
 
+/// Validates a protobuf message and converts it to a value.
 pub trait FromDisk<M>: Sized {
     fn from_disk(message: M) -> Result<Self, Invalid>;
 }
 
-/// [`FromDisk`], called on the message.
+/// Provides [`FromDisk`] as a method on the message.
 pub trait ReadAs: Sized {
     fn read<T: FromDisk<Self>>(self) -> Result<T, Invalid> {
         T::from_disk(self)
@@ -176,6 +177,7 @@ pub fn required<T>(name: &'static str, field: Option<T>) -> Result<T, Invalid> {
     field.ok_or(Invalid::Missing(name))
 }
 
+/// Returns the error for a record of kind `what` that cannot be decoded.
 pub fn corrupt(what: &'static str, why: impl std::fmt::Display) -> Error {
     Error::Corrupt {
         what,

@@ -2,7 +2,7 @@
 
 use callboard_types::{Epoch, ErrorClass, GroupId, NodeId, PartitionId, ReplicaId};
 
-/// Why the groups of a node do not start.
+/// Why the groups of a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A store cannot be read or written.
@@ -11,33 +11,33 @@ pub enum StartError {
     /// openraft has refused its settings, or a step of the start has failed.
     #[error("start group {group}: {why}")]
     Raft {
-        /// The group that does not start.
+        /// The group that failed to start.
         group: GroupId,
-        /// For the log.
+        /// The reason, for the log.
         why: String,
     },
     /// The stored cluster is not the one that the node was asked to run. The text says how they
     /// differ.
     #[error("the data directory belongs to another cluster: {0}")]
     Mismatch(String),
-    /// The stores do not fit together. A replica may have lost a vote that it gave, and could vote
-    /// again.
+    /// The stores are inconsistent with each other. A replica may have lost a vote that it gave,
+    /// and could vote again.
     #[error("this node's replicas are quarantined: {0}")]
     Quarantined(String),
-    /// A log has less than its mark, and no other voter of its group can give it the rest.
+    /// A log ends before its mark, and no other voter of its group can supply the missing entries.
     #[error("the log of {group} has lost its end: it had entries up to {had}")]
     LostEnd {
-        /// The group that does not start.
+        /// The group that failed to start.
         group: GroupId,
         /// The index of the last entry that was on disk.
         had: u64,
     },
-    /// A group does not start, because it has read damaged data.
+    /// A group failed to start because it read corrupt data.
     #[error("start group {group}: {why}")]
     Corrupt {
-        /// The group that does not start.
+        /// The group that failed to start.
         group: GroupId,
-        /// For the log.
+        /// The reason, for the log.
         why: String,
     },
 }
@@ -54,7 +54,8 @@ impl StartError {
         }
     }
 
-    /// `Rejected` if the operator can solve it by other flags; else `Fatal`.
+    /// Classifies the error: `Rejected` if the operator can fix it with other flags, otherwise
+    /// `Fatal`.
     pub fn class(&self) -> ErrorClass {
         match self {
             StartError::Storage(error) => error.class(),
@@ -70,13 +71,14 @@ impl StartError {
 /// Why a proposal has no response from the state machine.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was proposed: this replica does not lead, has no lease yet, or has too many
-    /// proposals in flight. `leader`: the node that leads, if it is known and is another one.
+    /// Nothing was proposed: this replica is not the leader, has no lease yet, or has too many
+    /// proposals in flight.
     #[error("{group} is not ready for proposals")]
     NotReady {
         /// The group that the proposal was for.
         group: GroupId,
-        /// Only a hint for the next attempt.
+        /// The leader's node, if it is known and is not this node. Only a hint for the next
+        /// attempt.
         leader: Option<NodeId>,
     },
     /// The log may have the proposal. Its outcome is not known.
@@ -85,14 +87,15 @@ pub enum ProposeError {
     /// The Raft core of the group has ended, for this reason.
     #[error("the group has stopped: {0}")]
     Stopped(String),
-    /// Nothing was proposed: this copy is damaged, and could not apply the command. The text says
+    /// Nothing was proposed: this replica is corrupt and could not apply the command. The text says
     /// why.
     #[error("{0}")]
     Corrupt(String),
 }
 
 impl ProposeError {
-    /// Whether the proposal may be repeated: `Busy` had no effect, `Unknown` may have had one.
+    /// Classifies the error for retries: a `Busy` proposal had no effect, an `Unknown` one may have
+    /// had one.
     pub fn class(&self) -> ErrorClass {
         match self {
             ProposeError::NotReady {
@@ -111,7 +114,7 @@ pub enum HoldError {
     /// A node holds one replica of a group at a time: drop the other one first.
     #[error("this node holds replica {held} of {group}")]
     Taken {
-        /// The group that was asked for.
+        /// The requested group.
         group: GroupId,
         /// The replica that is here.
         held: ReplicaId,
@@ -120,13 +123,13 @@ pub enum HoldError {
     /// must not vote again.
     #[error("replica {replica} of {group} was dropped from this node and cannot come back")]
     Used {
-        /// The group that was asked for.
+        /// The requested group.
         group: GroupId,
         /// The id that is refused.
         replica: ReplicaId,
     },
-    /// The replica of its parent here has not applied the split yet, and then makes this replica
-    /// itself.
+    /// The local replica of the parent has not applied the split yet. It creates this replica when
+    /// it does.
     #[error("the replica of {0} comes from a split that this node has not applied yet")]
     AwaitsSplit(GroupId),
     /// The stores have failed, or the replica does not start.
@@ -135,8 +138,8 @@ pub enum HoldError {
 }
 
 impl HoldError {
-    /// `Rejected` if the node refuses the replica, `Busy` if it does so for now; else the class of
-    /// the [`StartError`].
+    /// Classifies the error: `Rejected` for a permanent refusal, `Busy` for a temporary one, and
+    /// otherwise the class of the [`StartError`].
     pub fn class(&self) -> ErrorClass {
         match self {
             HoldError::Taken { group: _, held: _ }
@@ -159,7 +162,7 @@ pub enum ChangeError {
     NotLeader {
         /// The group that was to change.
         group: GroupId,
-        /// The node to ask instead, if it is known.
+        /// The node to call instead, if it is known.
         leader: Option<NodeId>,
     },
     /// Another change has not ended, or a lease forbids this one for now.
@@ -170,20 +173,20 @@ pub enum ChangeError {
     Refused {
         /// The group that was to change.
         group: GroupId,
-        /// For operators, such as "a group needs a voter".
+        /// The reason for operators, such as "a group needs a voter".
         why: String,
     },
-    /// The leadership was not transferred.
+    /// The leadership was not transferred, because the target is too far behind.
     #[error("replica {replica} of {group} is {lag} entries behind")]
     Behind {
         /// The group that keeps its leader.
         group: GroupId,
         /// The replica that was to lead.
         replica: ReplicaId,
-        /// How many entries it still lacked when the wait ended.
+        /// The number of entries that it was still missing when the wait ended.
         lag: u64,
     },
-    /// The change may still happen.
+    /// The wait timed out. The change may still happen.
     #[error("{0} did not change in time")]
     TimedOut(GroupId),
     /// The Raft core of the group has ended.
@@ -191,13 +194,14 @@ pub enum ChangeError {
     Stopped {
         /// The group that was to change.
         group: GroupId,
-        /// For the log.
+        /// The reason, for the log.
         why: String,
     },
 }
 
 impl ChangeError {
-    /// `Busy` if a later attempt may succeed; `Unknown` if this one still may.
+    /// Classifies the error: `Busy` if a later attempt may succeed; `Unknown` if this one still
+    /// may.
     pub fn class(&self) -> ErrorClass {
         match self {
             ChangeError::NotLeader { .. } | ChangeError::Busy(_) | ChangeError::Behind { .. } => {
@@ -213,7 +217,7 @@ impl ChangeError {
 /// Why a node refuses an update of the meta state.
 #[derive(Debug, thiserror::Error)]
 pub enum FeedError {
-    /// The update begins after what this node has: ask again from
+    /// The update begins past this node's position. Request it again from
     /// [`Groups::meta_position`](crate::Groups::meta_position).
     #[error("the update begins after {needs}, this node has the log up to {has}")]
     Gap {
@@ -236,8 +240,8 @@ pub enum FeedError {
 }
 
 impl FeedError {
-    /// `Busy` if another update from the same node can help; `Rejected` if that node is out of
-    /// date.
+    /// Classifies the error: `Busy` if another update from the same node can help; `Rejected` if
+    /// that node is out of date.
     pub fn class(&self) -> ErrorClass {
         match self {
             FeedError::Gap { .. } => ErrorClass::Busy,

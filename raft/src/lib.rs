@@ -3,7 +3,7 @@
 //! No crate but this one names an openraft type, and Raft terms never leave it: a partition's owner
 //! knows only its [`OwnerLease`], which says whether the epoch that it claimed is still valid.
 //!
-//! A proposal goes this way: [`PartitionReplica::propose`] → `group/replica` (limits, errors) →
+//! A proposal takes this path: [`PartitionReplica::propose`] → `group/replica` (limits, errors) →
 //! openraft → `log/log_store` (tail and group commit) → openraft → `state/state_store` (one batch
 //! of rows) → `state/state_machine` (the pure machine, effects) → the caller. The `group/flusher`
 //! makes the rows of all groups durable at once, and only then purges their logs.
@@ -20,9 +20,10 @@
 //! Practice", 2014.
 //!
 //! Heartbeats and the pings of hosts leave every 200 ms, at the same moment on all nodes. An idle
-//! node then wakes seldom. Groups without writes are **quiescent**: one heartbeat for each pair of
-//! nodes renews all their leases, and no Raft core wakes (`group/quiescence.rs`). That needs the
-//! answer of every member. While one is down or slow, the group has its own heartbeats, too.
+//! node therefore rarely wakes. Groups without writes are **quiescent**: one heartbeat for each
+//! pair of nodes renews all their leases, and no Raft core wakes (`group/quiescence.rs`). That
+//! needs the response of every member. While one is down or slow, the group has its own heartbeats,
+//! too.
 //!
 //! # A replica that is behind
 //!
@@ -49,15 +50,15 @@
 //! - The last writes of actors are known for a million log entries, and then forgotten
 //!   (`state/partition_tables.rs`, `forget_old_writes`).
 //! - A replica that has acknowledged a coalesced heartbeat helps no candidate during the lease
-//!   (`vote_promise.rs`, asked in `group/server.rs` and `network/client.rs`).
+//!   (`vote_promise.rs`, checked in `group/server.rs` and `network/client.rs`).
 //! - No response to an append counts for the lease as the response to a later one
 //!   (`network/pipeline.rs`, `on_success`).
 //! - A replica whose log has less than its mark votes only for nodes that have those entries; an
 //!   only voter does not start (`log/marked_log.rs`, `check_end` in `group/replica.rs`).
-//! - A replica takes nothing from a leader that lacks committed entries (`group/replica.rs`,
+//! - A replica accepts nothing from a leader that lacks committed entries (`group/replica.rs`,
 //!   `may_follow`).
 //! - A log is purged only up to what the state has on disk (`group/flusher.rs`).
-//! - A log is kept while a copy that needs it makes progress, but within its share of the disk
+//! - A log is kept while a transfer that needs it makes progress, but within its share of the disk
 //!   (`network/transfers.rs`, `limit_purge`).
 
 mod convert;

@@ -1,15 +1,15 @@
 //! How the replicas of a group send messages to each other.
 //!
 //! The node supplies a [`RaftTransport`], which carries one opaque body to another node and returns
-//! one opaque answer. The Raft meaning of these bodies is in this crate: [`client`] sends them,
-//! [`server`](crate::group::server) answers them, and
+//! one opaque response. The Raft meaning of these bodies is in this crate: [`client`] sends them,
+//! [`server`](crate::group::server) handles them, and
 //! [`snapshot_transfer`](crate::group::snapshot_transfer) receives snapshots.
 //!
 //! Appends ([`pipeline`]) and snapshots ([`snapshot_sender`]) have several messages in flight, as
 //! many as their [`window`] allows. For a replica that is behind, [`transfers`] keeps the log and
 //! knows the progress, and [`rate_limit`] bounds the bandwidth.
 //!
-//! Invariants: a message names the replica that it is for, and no other replica answers it; a
+//! Invariants: a message names the replica that it is for, and no other replica handles it; a
 //! replica that was not reached has granted nothing; every wait has a time limit.
 
 use std::time::Duration;
@@ -28,7 +28,8 @@ mod snapshot_sender;
 pub mod transfers;
 mod window;
 
-/// Which link to a node carries a message: small and urgent messages never wait behind large ones.
+/// The link to a node that carries a message. Small and urgent messages never wait behind large
+/// ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RaftLane {
     /// Votes, heartbeats and small appends.
@@ -37,26 +38,26 @@ pub enum RaftLane {
     Bulk,
 }
 
-/// Where a message goes.
+/// The destination of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MessageTarget<'a> {
     /// The node that holds the receiving replica.
     pub node: NodeId,
-    /// From the group's membership: a hint, and empty where it is not known.
+    /// The address from the group's membership. Only a hint, and empty if unknown.
     pub address: &'a str,
 }
 
-/// Why there is no response.
+/// Why a sent message got no response.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TransportError {
     /// Nothing has left this node.
     #[error("the node was not reached: {0}")]
     Unreachable(String),
-    /// The other node has answered with a [`ReceiveError`], or has too many requests. The message
+    /// The other node has responded with a [`ReceiveError`], or has too many requests. The message
     /// had no effect.
     #[error("the node has refused the message: {0}")]
     Refused(String),
-    /// It may have arrived.
+    /// The connection was lost. The message may have arrived.
     #[error("the connection was lost: {0}")]
     Lost(String),
     /// The timeout has passed. The message may have arrived.
@@ -66,7 +67,7 @@ pub enum TransportError {
 
 /// Sends messages to other nodes.
 pub trait RaftTransport: Send + Sync + 'static {
-    /// Sends `body` to another node, which answers it by
+    /// Sends `body` to another node, which handles it with
     /// [`Groups::receive`](crate::Groups::receive).
     fn send<'a>(
         &'a self,
@@ -102,7 +103,8 @@ impl RaftTransport for NoPeers {
 /// sender may try again.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReceiveError {
-    /// A node whose disk was wiped does not answer for an old replica id.
+    /// The replica is not on this node. A node whose disk was wiped does not respond for an old
+    /// replica id.
     #[error("replica {replica} of {group} is not here")]
     NotHere {
         /// The group that the message names.

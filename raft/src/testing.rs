@@ -1,4 +1,4 @@
-//! Several nodes in one process: a transport with switchable faults, for the tests of this crate.
+//! An in-process transport with fault injection, for the multi-node tests of this crate.
 //!
 //! [`TestMesh`] delivers messages directly to [`Groups::receive`]. A fault has one direction:
 //! messages in the other direction still arrive. As on a real network, a sender notices a lost
@@ -44,13 +44,13 @@ struct LinkFaults {
     stalled: HashSet<(MeshLink, RaftLane)>,
 }
 
-/// What has been sent over a link.
+/// Counters of the traffic over a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LinkCount {
     pub messages: usize,
     pub largest: usize,
     pub bytes: usize,
-    /// The most messages that were delayed at the same time.
+    /// The highest number of messages that were delayed at the same time.
     pub max_concurrent: usize,
     delayed: usize,
 }
@@ -68,7 +68,7 @@ impl TestMesh {
         Self::default()
     }
 
-    /// The transport of a node, to be given to [`Groups::open`].
+    /// Creates the transport of a node, to be given to [`Groups::open`].
     pub fn plug(&self, node: NodeId) -> Arc<MeshPlug> {
         Arc::new(MeshPlug {
             net: self.net.clone(),
@@ -77,22 +77,22 @@ impl TestMesh {
         })
     }
 
-    /// What is sent to `node` arrives at `groups`.
+    /// Routes the messages for `node` to `groups`.
     pub fn attach(&self, node: NodeId, groups: Groups) {
         self.net.nodes.lock().insert(node, groups);
     }
 
-    /// No message reaches the node any more.
+    /// Makes the node unreachable.
     pub fn detach(&self, node: NodeId) {
         self.net.nodes.lock().remove(&node);
     }
 
-    /// Messages from `from` to `to` are lost.
+    /// Drops all messages from `from` to `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.net.faults.lock().cut.insert((from, to));
     }
 
-    /// Messages to the node and from the node are lost.
+    /// Drops all messages between `node` and `others`, in both directions.
     pub fn isolate(&self, node: NodeId, others: impl IntoIterator<Item = NodeId>) {
         for other in others.into_iter().filter(|other| *other != node) {
             self.cut(node, other);
@@ -100,12 +100,12 @@ impl TestMesh {
         }
     }
 
-    /// Requests from `from` to `to` arrive and take effect, but the responses are lost.
+    /// Drops the responses to requests from `from` to `to`. The requests still take effect.
     pub fn drop_responses(&self, from: NodeId, to: NodeId) {
         self.net.faults.lock().dropping_responses.insert((from, to));
     }
 
-    /// The next `count` from `to` to `from` are lost.
+    /// Drops the next `count` responses that `to` sends to `from`.
     pub fn drop_next_responses(&self, from: NodeId, to: NodeId, count: usize) {
         self.net
             .faults
@@ -114,18 +114,19 @@ impl TestMesh {
             .insert((from, to), count);
     }
 
-    /// Messages from `from` to `to` take this long.
+    /// Delays each message from `from` to `to`.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.net.faults.lock().delay.insert((from, to), delay);
     }
 
-    /// Each message from `from` to `to` takes a random time up to this, so it may overtake others.
+    /// Delays each message from `from` to `to` by a random time up to `max_delay`, which may
+    /// reorder them.
     pub fn jitter(&self, from: NodeId, to: NodeId, max_delay: Duration) {
         self.net.faults.lock().jitter.insert((from, to), max_delay);
     }
 
-    /// The next `count` requests over one lane arrive and take effect, but their sender gets this
-    /// error.
+    /// Returns `error` to the sender of the next `count` requests over one lane. The requests still
+    /// take effect.
     pub fn fail_responses(
         &self,
         from: NodeId,
@@ -141,7 +142,7 @@ impl TestMesh {
             .insert(((from, to), lane), vec![error; count]);
     }
 
-    /// Messages from `from` to `to` over one lane wait until [`TestMesh::heal`].
+    /// Holds the messages from `from` to `to` over one lane until [`TestMesh::heal`].
     pub fn stall(&self, from: NodeId, to: NodeId, lane: RaftLane) {
         self.net.faults.lock().stalled.insert(((from, to), lane));
     }
@@ -152,7 +153,7 @@ impl TestMesh {
         self.net.healed.notify_waiters();
     }
 
-    /// What `from` has sent to `to` so far.
+    /// Returns the counters of what `from` has sent to `to` so far.
     pub fn count(&self, from: NodeId, to: NodeId, lane: RaftLane) -> LinkCount {
         self.net
             .counts
@@ -164,7 +165,7 @@ impl TestMesh {
 }
 
 impl MeshPlug {
-    /// The node has ended, even if some of its tasks still run.
+    /// Disconnects the node as if it had stopped, even if some of its tasks still run.
     pub fn unplug(&self) {
         self.unplugged.store(true, Ordering::Release);
     }
@@ -173,6 +174,7 @@ impl MeshPlug {
         self.unplugged.load(Ordering::Acquire)
     }
 
+    /// Delivers a request, subject to the link's faults. Never returns if a message is lost.
     async fn deliver(
         &self,
         to: NodeId,
@@ -190,6 +192,7 @@ impl MeshPlug {
             count.delayed += 1;
             count.max_concurrent = count.max_concurrent.max(count.delayed);
         }
+
         let (cut, delay) = {
             let faults = self.net.faults.lock();
             let jitter = faults
@@ -210,6 +213,7 @@ impl MeshPlug {
             .entry((link, lane))
             .or_default()
             .delayed -= 1;
+
         if cut {
             return lost.await;
         }
@@ -220,6 +224,7 @@ impl MeshPlug {
             }
             healed.await;
         }
+
         let groups = self.net.nodes.lock().get(&to).cloned();
         let Some(groups) = groups else {
             return Err(TransportError::Unreachable(format!(
@@ -227,6 +232,7 @@ impl MeshPlug {
             )));
         };
         let response = groups.receive(body).await;
+
         let is_response_lost = {
             let mut faults = self.net.faults.lock();
             if let Some(error) = faults.failing.get_mut(&(link, lane)).and_then(Vec::pop) {
@@ -265,6 +271,7 @@ impl RaftTransport for MeshPlug {
                     "this node has ended".to_owned(),
                 ));
             }
+
             let delivery = self.deliver(to.node, lane, body);
             tokio::time::timeout(timeout, delivery)
                 .await

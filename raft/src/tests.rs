@@ -1,5 +1,5 @@
-//! A node's groups from outside: what survives a restart or a crash, which node may write, and what
-//! a log may lose.
+//! Black-box tests of a node's groups: what survives a restart or a crash, which node may write,
+//! and what a log may lose.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub fn config() -> GroupsConfig {
     }
 }
 
-/// Purges all that may be purged, and survives a failed commit.
+/// Returns a tuning that purges as much as it may, and survives a failed commit.
 pub fn eager_tuning() -> GroupsTuning {
     GroupsTuning {
         flush: FlushPolicy {
@@ -108,6 +108,7 @@ pub fn node_record() -> NodeRecord {
     }
 }
 
+/// An observer that records all applied effects.
 #[derive(Default)]
 pub struct EffectRecorder(Mutex<Vec<(PartitionId, PartitionEffect)>>);
 
@@ -140,7 +141,7 @@ pub async fn open_with(config: GroupsConfig, stores: StorePair) -> Result<Groups
     .await
 }
 
-/// A single node that forms its cluster, or continues it.
+/// Starts a single node, which bootstraps its cluster if the stores are empty.
 pub async fn start(stores: StorePair, partitions: u32) -> Groups {
     let groups = open(stores).await;
     if groups.is_empty() {
@@ -191,7 +192,7 @@ pub fn upsert(key: &str, value: impl Into<Bytes>) -> ActorOp {
     }
 }
 
-/// The value that the actor `tom` has under a key.
+/// Reads the value that the actor `tom` has under a key.
 pub fn stored(reader: &PartitionReader, key: &str) -> Option<Bytes> {
     reader
         .state(&actor("tom"), key, NOW)

@@ -67,8 +67,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Where a replica is. A group's membership contains it, so that a replica finds the others without
-/// another table.
+/// The location of a replica. A group's membership contains it, so that a replica finds the others
+/// without another table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReplicaMember {
     pub node: NodeId,
@@ -81,16 +81,16 @@ pub struct ReplicaMember {
 /// entry at the same time.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LogProposal {
-    /// For a partition of actors.
+    /// A command for a partition of actors.
     Partition(Arc<PartitionCommand>),
-    /// For the meta group.
+    /// A command for the meta group.
     Meta(Arc<MetaCommand>),
-    /// For the registry's group.
+    /// A command for the registry's group.
     Registry(Arc<RegistryCommand>),
 }
 
 impl fmt::Display for LogProposal {
-    /// Only the kind: payloads must not appear in traces.
+    /// Writes only the kind: payloads must not appear in traces.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             LogProposal::Partition(command) => match &**command {
@@ -136,8 +136,8 @@ impl<T> ProposalReply<T> {
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalReply<T> {
     fn on_complete(self, result: T) {
-        // Releases the permit first: a caller that has its response may propose again at once. It is
-        // no error if the caller has stopped waiting.
+        // Releases the permit first: a caller that has its response may propose again at once. It
+        // is no error if the caller has stopped waiting.
         drop(self.permit);
         let _ = self.response.send(result);
     }
@@ -149,12 +149,12 @@ pub struct ElectionTiming {
     /// How often a leader sends a heartbeat.
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also the length of the leader's lease.
+    /// The maximum election timeout, which is also the length of the leader's lease.
     pub election_max: Duration,
 }
 
 impl ElectionTiming {
-    /// The meta group may be slower: actor calls never wait for it.
+    /// The timing of the meta group. It may be slower: actor calls never wait for it.
     pub const META: ElectionTiming = ElectionTiming {
         heartbeat: Duration::from_millis(200),
         election_min: Duration::from_millis(1_000),
@@ -162,18 +162,19 @@ impl ElectionTiming {
     };
 }
 
-/// Entries that openraft sends, applies or appends at once.
+/// The maximum number of entries in one replication message.
 const MAX_PAYLOAD_ENTRIES: u64 = 512;
+/// The maximum number of entries in one append to the log.
 const MAX_APPEND_ENTRIES: u64 = 1_024;
 const REPLICATION_LAG_THRESHOLD: u64 = 20_000;
 const API_CHANNEL_SIZE: u64 = 1_024;
 const NOTIFICATION_CHANNEL_SIZE: u64 = 1_024;
-/// When this queue is full, openraft stops all work of the group, heartbeats included. During a
-/// write stall of the store, it gets at most one message for each proposal in flight at a leader,
-/// and 20 a second at a follower.
+/// The capacity of the state machine's queue. When it is full, openraft stops all work of the
+/// group, heartbeats included. During a write stall of the store, it gets at most one message for
+/// each proposal in flight at a leader, and 20 a second at a follower.
 const STATE_MACHINE_CHANNEL_SIZE: u64 = 8_192;
 
-/// openraft's settings for one group.
+/// Builds openraft's settings for one group.
 ///
 /// openraft itself never starts a snapshot or a purge: only the flusher of the node knows which
 /// applied entries are on disk. A restarted leader does not resume its term, since its state rows
@@ -186,8 +187,8 @@ pub fn raft_config(
     let config = openraft::Config {
         cluster_name: group.to_string(),
         // openraft waits this long for the response to a heartbeat. Heartbeats are sent more often
-        // ([`GroupReplica::supervise`](crate::group::replica::GroupReplica::supervise)); otherwise an
-        // answer that takes longer than one interval would never count.
+        // ([`GroupReplica::supervise`](crate::group::replica::GroupReplica::supervise)); otherwise
+        // a response that takes longer than one interval would never count.
         heartbeat_interval: millis(timing.election_min * 3 / 4),
         election_timeout_min: millis(timing.election_min),
         election_timeout_max: millis(timing.election_max),
@@ -211,6 +212,7 @@ pub fn raft_config(
         api_batch_linger_ms: 0,
         ..openraft::Config::default()
     };
+
     let config = config.validate().map_err(|error| StartError::Raft {
         group,
         why: error.to_string(),
@@ -223,12 +225,12 @@ pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new_term_index(term, index)
 }
 
-/// The term under which an entry was proposed.
+/// Returns the term under which an entry was proposed.
 pub fn log_term(id: &LogId) -> u64 {
     id.committed_leader_id().term
 }
 
-/// Index after an optional log id.
+/// Returns the index that follows `id`, or 0 for `None`.
 pub fn next_index(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }

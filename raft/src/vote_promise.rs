@@ -1,4 +1,5 @@
-//! The promise behind a lease, for a quiescent group ([`crate::group::quiescence`]). Pure code.
+//! The promise not to vote, which backs the leader's lease in a quiescent group
+//! ([`crate::group::quiescence`]). Pure code.
 //!
 //! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not
 //! even itself. openraft keeps that promise for the heartbeats that it sees. It does not see
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What one replica has promised, and in which elections it has taken part.
+/// A replica's promise not to vote, and the latest election that it has taken part in.
 #[derive(Debug, Default)]
 pub struct VotePromise {
     /// The end of the last promise.
@@ -25,8 +26,8 @@ pub struct VotePromise {
 }
 
 impl VotePromise {
-    /// Promises the leader of `term` to give no vote for `lease`. `false`: the replica may have
-    /// voted in a later term.
+    /// Promises the leader of `term` not to vote for the length of `lease`. Returns `false` if the
+    /// replica may have voted in a later term.
     pub fn renew(&mut self, term: u64, lease: Duration, now: Instant) -> bool {
         let is_current = term >= self.max_voted_term;
         if is_current {
@@ -45,17 +46,18 @@ impl VotePromise {
         admits
     }
 
-    /// The leader has ended its lease, so any replica may be elected at once.
+    /// Cancels the promise after the leader has ended its lease, so that any replica may be elected
+    /// at once.
     pub fn release(&mut self) {
         self.until = None;
     }
 
-    /// Whether a promise runs at `now`.
+    /// Whether a promise is in force at `now`.
     pub fn holds(&self, now: Instant) -> bool {
         self.ended_within(Duration::ZERO, now)
     }
 
-    /// Whether a promise runs, or has ended less than `time` before `now`.
+    /// Whether a promise is in force, or has ended less than `time` before `now`.
     pub fn ended_within(&self, time: Duration, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until + time)
     }

@@ -20,19 +20,21 @@ use crate::Error;
 pub trait VersionedRecord: Sized {
     /// The name of the record in error messages.
     const NAME: &'static str;
-    /// 1 for the first format. Rises with every change of the body.
+    /// The format version. It starts at 1 and rises with every change of the body.
     const VERSION: u8;
     /// The type of the previous version, or [`NoPrevious`].
     type Previous: VersionedRecord;
 
     /// Appends the body, without the version byte.
     fn encode(&self, out: &mut Vec<u8>);
+
     /// Reads a body of exactly [`VersionedRecord::VERSION`].
     ///
     /// # Errors
     ///
     /// [`Error::Corrupt`]: the body is not valid.
     fn decode(body: &[u8]) -> Result<Self, Error>;
+
     /// Converts a record of the previous version.
     fn migrate(previous: Self::Previous) -> Self;
 
@@ -72,7 +74,7 @@ impl VersionedRecord for NoPrevious {
     }
 }
 
-/// The version byte and the body.
+/// Encodes a record as its version byte followed by its body.
 pub fn encode<R: VersionedRecord>(record: &R) -> Bytes {
     let mut out = vec![R::VERSION];
     record.encode(&mut out);
@@ -110,7 +112,7 @@ fn with_record_name(what: &'static str, error: Error) -> Error {
     }
 }
 
-/// The first version had no revision.
+/// The first version of state rows, which had no revision.
 const STATE_VERSION_1: u8 = 1;
 const STATE_VERSION: u8 = 2;
 const NO_EXPIRY: u8 = 0;
@@ -119,11 +121,11 @@ const EXPIRY: u8 = 1;
 /// The row of one state key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredValue {
-    /// The value is invisible from this instant on; `None`: it does not expire.
+    /// The instant from which the value is invisible, or `None` if it does not expire.
     pub expires_at: Option<Timestamp>,
     /// Log index of the entry that wrote the row. 0 in rows of the first version.
     pub revision: u64,
-    /// Stored as it is, to the end of the row.
+    /// The value, stored verbatim up to the end of the row.
     pub value: Bytes,
 }
 
@@ -139,6 +141,7 @@ impl StoredValue {
                 out.put_i64(at.as_micros());
             }
         }
+
         out.put_u64(self.revision);
         out.put_slice(&self.value);
         out.into()
@@ -157,6 +160,7 @@ impl StoredValue {
             Some((revision, value)) => (u64::from_be_bytes(*revision), value),
             None => return Err(Error::corrupt(STATE_RECORD_NAME, "cut off in the revision")),
         };
+
         Ok(Self {
             expires_at,
             revision,
@@ -176,7 +180,7 @@ pub fn state_value_expiry(row: &[u8]) -> Result<Option<Timestamp>, Error> {
 
 const STATE_RECORD_NAME: &str = "state value";
 
-/// Reads the beginning that all versions share, and returns the expiry and the rest.
+/// Reads the header that all versions share, and returns the expiry and the rest.
 fn parse_state_header(row: &[u8]) -> Result<(Option<Timestamp>, &[u8]), Error> {
     match row {
         [] | [_] => Err(Error::corrupt(STATE_RECORD_NAME, "cut off")),

@@ -76,6 +76,7 @@ fn synced_marks_survive_a_crash(engine: &mut dyn ConformanceEngine) {
         .write_marks(&[(P0, None), (P1, Some([3; 7])), (GroupId::Meta, None)])
         .unwrap();
     stores.marks.sync_marks().unwrap();
+
     engine.crash(stores);
     let marks = engine.open().marks.read_marks().unwrap();
     assert_eq!(marks.into_iter().collect::<Vec<_>>(), [(P1, [3; 7])]);
@@ -139,6 +140,7 @@ fn writes_of_one_commit_take_effect_in_their_order(engine: &mut dyn ConformanceE
             append(4..5, "c"),
         ],
     );
+
     check_across_crash(engine, stores, |log| {
         assert_eq!(
             all_entries(log, P0),
@@ -162,8 +164,10 @@ fn a_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn ConformanceEngi
             },
         ],
     );
+
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 11 }]);
     assert_eq!(all_entries(&*stores.log, P0), entries(1..11, "a"));
+
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 8 }]);
     commit(&*stores.log, P0, [append(8..9, "b")]);
     check_across_crash(engine, stores, |log| {
@@ -173,6 +177,7 @@ fn a_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn ConformanceEngi
         );
         assert_eq!(log.last(P0).unwrap(), Some(entry(8, "b")));
     });
+
     let stores = engine.open();
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 0 }]);
     check_across_crash(engine, stores, |log| {
@@ -191,6 +196,7 @@ fn a_long_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn Conformanc
         P0,
         [LogWrite::Truncate { from: 101 }, append(101..104, "b")],
     );
+
     check_across_crash(engine, stores, |log| {
         assert_eq!(
             all_entries(log, P0),
@@ -204,6 +210,7 @@ fn a_long_truncation_takes_the_tail_and_nothing_else(engine: &mut dyn Conformanc
 fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) {
     let stores = engine.open();
     commit(&*stores.log, P0, [append(1..5_001, "a")]);
+
     for up_to in [0, 1, 10, 1_500, 4_000, 4_010] {
         let marker = bytes(&up_to.to_string());
         commit(
@@ -214,6 +221,7 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
                 marker: marker.clone(),
             }],
         );
+
         assert_eq!(
             all_entries(&*stores.log, P0),
             entries(up_to + 1..5_001, "a")
@@ -225,10 +233,12 @@ fn a_purge_hides_everything_up_to_its_index(engine: &mut dyn ConformanceEngine) 
         assert_eq!(stores.log.last(P0).unwrap(), Some(entry(5_000, "a")));
         assert_eq!(stores.log.slot(P0, LogSlot::Purged).unwrap(), Some(marker));
     }
+
     check_across_crash(engine, stores, |log| {
         assert_eq!(all_entries(log, P0), entries(4_011..5_001, "a"));
         assert_eq!(log.slot(P0, LogSlot::Purged).unwrap(), Some(bytes("4010")));
     });
+
     let stores = engine.open();
     commit(&*stores.log, P0, [append(5_001..5_003, "a")]);
     commit(
@@ -257,11 +267,13 @@ fn a_purge_above_the_last_entry_empties_the_log(engine: &mut dyn ConformanceEngi
             },
         ],
     );
+
     check_across_crash(engine, stores, |log| {
         assert_eq!(all_entries(log, P0), []);
         assert_eq!(log.last(P0).unwrap(), None);
         assert_eq!(log.groups().unwrap(), [P0]);
     });
+
     let stores = engine.open();
     commit(&*stores.log, P0, [append(101..103, "b")]);
     check_across_crash(engine, stores, |log| {
@@ -278,6 +290,7 @@ fn reading_stops_at_the_byte_limit_but_returns_one_entry(engine: &mut dyn Confor
         })
         .collect();
     commit(&*log, P0, [LogWrite::Append { entries }]);
+
     let count = |max_bytes| log.entries(P0, 1..11, max_bytes).unwrap().len();
     assert_eq!(
         (count(0), count(1), count(100), count(101), count(1_000)),
@@ -290,6 +303,7 @@ fn reading_outside_the_log_returns_what_is_there(engine: &mut dyn ConformanceEng
     assert_eq!(all_entries(&*log, P0), []);
     assert_eq!(log.last(P0).unwrap(), None);
     assert_eq!(log.slot(P0, LogSlot::Committed).unwrap(), None);
+
     commit(&*log, P0, [append(5..8, "a")]);
     let read = |range: Range<u64>| log.entries(P0, range, usize::MAX).unwrap();
     assert_eq!(read(0..6), entries(5..6, "a"));
@@ -316,6 +330,7 @@ fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine) {
         };
         commit(&*stores.log, group, [vote]);
     }
+
     commit(&*stores.log, P0, [LogWrite::Truncate { from: 0 }]);
     commit(&*stores.log, groups[3], [LogWrite::RemoveGroup]);
     commit(
@@ -326,6 +341,7 @@ fn groups_do_not_touch_each_other(engine: &mut dyn ConformanceEngine) {
             marker: bytes("m"),
         }],
     );
+
     check_across_crash(engine, stores, |log| {
         assert_eq!(all_entries(log, GroupId::Meta), entries(0..3, "meta"));
         assert_eq!(all_entries(log, P0), []);
@@ -349,13 +365,16 @@ fn a_removed_group_starts_afresh(engine: &mut dyn ConformanceEngine) {
             marker: bytes("m"),
         }],
     );
+
     commit(&*stores.log, P0, [LogWrite::RemoveGroup]);
     assert_eq!(stores.log.groups().unwrap(), []);
     assert_eq!(stores.log.slot(P0, LogSlot::Purged).unwrap(), None);
+
     commit(&*stores.log, P0, [append(1..3, "b")]);
     check_across_crash(engine, stores, |log| {
         assert_eq!(all_entries(log, P0), entries(1..3, "b"))
     });
+
     let stores = engine.open();
     commit(
         &*stores.log,
@@ -374,6 +393,7 @@ fn committed_writes_survive_a_crash(engine: &mut dyn ConformanceEngine) {
         assert!(stores.paired);
         let expected: Vec<LogEntry> = (0..round).map(|index| entry(index, "round")).collect();
         assert_eq!(all_entries(&*stores.log, P0), expected);
+
         let committed = LogWrite::SetSlot {
             slot: LogSlot::Committed,
             bytes: bytes(&round.to_string()),
@@ -383,6 +403,7 @@ fn committed_writes_survive_a_crash(engine: &mut dyn ConformanceEngine) {
             P0,
             [append(round..round + 1, "round"), committed],
         );
+
         engine.crash(stores);
         let slot = engine.open().log.slot(P0, LogSlot::Committed).unwrap();
         assert_eq!(slot, Some(bytes(&round.to_string())));
@@ -416,6 +437,7 @@ fn a_batch_takes_effect_in_all_tables_ranges_first_puts_last(engine: &mut dyn Co
         put(&mut batch, table, "d", "old");
     }
     state.write(batch).unwrap();
+
     let mut batch = StateBatch::default();
     put(&mut batch, StateTable::State, "c", "new");
     batch.delete(StateTable::State, bytes("c"));
@@ -425,6 +447,7 @@ fn a_batch_takes_effect_in_all_tables_ranges_first_puts_last(engine: &mut dyn Co
     put(&mut batch, StateTable::System, "b", "new");
     assert!(!batch.is_empty());
     state.write(batch).unwrap();
+
     assert_eq!(
         rows(&*state, StateTable::State),
         [pair("c", "new"), pair("d", "old")]
@@ -451,6 +474,7 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
     (0..3_000).for_each(|n| batch.put(StateTable::State, key(n), bytes("v")));
     put(&mut batch, StateTable::Reminder, "k00100", "other table");
     stores.state.write(batch).unwrap();
+
     // Ranges with few keys, with many keys and without any.
     for (from, to) in [
         (10, 20),
@@ -463,6 +487,7 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
         batch.delete_range(StateTable::State, key(from)..key(to));
         stores.state.write(batch).unwrap();
     }
+
     let check = |state: &dyn StateDb| {
         let remaining: Vec<Bytes> = rows(state, StateTable::State)
             .into_iter()
@@ -479,6 +504,7 @@ fn emptying_a_range_takes_its_keys_and_nothing_else(engine: &mut dyn Conformance
             [pair("k00100", "other table")]
         );
     };
+
     check(&*stores.state);
     stores.state.flush().unwrap();
     engine.crash(stores);
@@ -498,17 +524,20 @@ fn a_crash_takes_what_no_flush_reached_and_nothing_else(engine: &mut dyn Conform
             .iter()
             .for_each(|table| assert_eq!(rows(state, *table), [pair("key", value)], "{table:?}"));
     };
+
     let stores = engine.open();
     commit(&*stores.log, P0, [append(1..3, "kept")]);
     write(&*stores.state, "flushed");
     stores.state.flush().unwrap();
     write(&*stores.state, "not flushed");
     check(&*stores.state, "not flushed");
+
     engine.crash(stores);
     let stores = engine.open();
     check(&*stores.state, "flushed");
     assert_eq!(all_entries(&*stores.log, P0), entries(1..3, "kept"));
     assert!(stores.paired);
+
     write(&*stores.state, "flushed again");
     stores.state.flush().unwrap();
     engine.crash(stores);
@@ -519,12 +548,14 @@ fn flushing_counts_down_what_is_unflushed(engine: &mut dyn ConformanceEngine) {
     let state = engine.open().state;
     state.flush().unwrap();
     assert_eq!(state.unflushed_bytes(), 0);
+
     let mut batch = StateBatch::default();
     put(&mut batch, StateTable::State, "key", "value");
     batch.delete(StateTable::System, bytes("ab"));
     assert_eq!(batch.bytes(), 10);
     state.write(batch).unwrap();
     assert_eq!(state.unflushed_bytes(), 10);
+
     state.flush().unwrap();
     assert_eq!(state.unflushed_bytes(), 0);
 }
@@ -536,12 +567,14 @@ fn a_view_does_not_change(engine: &mut dyn ConformanceEngine) {
     put(&mut batch, StateTable::State, "b", "1");
     state.write(batch).unwrap();
     let view = state.view().unwrap();
+
     let mut batch = StateBatch::default();
     put(&mut batch, StateTable::State, "a", "2");
     batch.delete(StateTable::State, bytes("b"));
     put(&mut batch, StateTable::State, "c", "2");
     state.write(batch).unwrap();
     state.flush().unwrap();
+
     assert_eq!(
         rows(&*view, StateTable::State),
         [pair("a", "1"), pair("b", "1")]
@@ -556,6 +589,7 @@ fn a_view_does_not_change(engine: &mut dyn ConformanceEngine) {
         rows(&*state, StateTable::State),
         [pair("a", "2"), pair("c", "2")]
     );
+
     drop(state);
     assert_eq!(
         rows(&*view, StateTable::State),
@@ -571,6 +605,7 @@ fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
         .for_each(|key| put(&mut batch, StateTable::State, key, key));
     put(&mut batch, StateTable::Reminder, "b", "other table");
     state.write(batch).unwrap();
+
     let keys = |pairs: Vec<KeyValue>| pairs.into_iter().map(|(key, _)| key).collect::<Vec<_>>();
     let scan = |from: &str, to: &str, limit| {
         let range = bytes(from)..bytes(to);
@@ -599,6 +634,7 @@ fn a_scan_keeps_to_its_range_and_limit(engine: &mut dyn ConformanceEngine) {
             keys.iter().map(|key| bytes(key)).collect(),
         )
     };
+
     assert_eq!(
         scan("a", "z", usize::MAX),
         both_directions(&["a", "b", "ba", "c", "d"])
@@ -620,6 +656,7 @@ fn row_prefixes_do_not_leak_into_each_other(engine: &mut dyn ConformanceEngine) 
     let actor = ActorKey::new("default", "cat", "hobbit");
     let due = Timestamp::from_secs(1);
     let row_prefixes = [1, 2, 254, 255, 256, u64::MAX - 1, u64::MAX];
+
     let mut batch = StateBatch::default();
     for row_prefix in row_prefixes {
         let value = bytes(&row_prefix.to_string());
@@ -642,15 +679,18 @@ fn row_prefixes_do_not_leak_into_each_other(engine: &mut dyn ConformanceEngine) 
     }
     batch.put(StateTable::System, keyspace::pointer(P0), bytes("node"));
     state.write(batch).unwrap();
+
     assert_eq!(
         keyspace::row_prefixes(&*state).unwrap(),
         row_prefixes.into_iter().collect()
     );
+
     let mut batch = StateBatch::default();
     StateTable::ALL
         .iter()
         .for_each(|table| batch.delete_range(*table, keyspace::prefix_range(255)));
     state.write(batch).unwrap();
+
     for row_prefix in row_prefixes {
         let range = keyspace::prefix_range(row_prefix);
         let count = |table| {
@@ -689,6 +729,7 @@ fn ingested_pairs_are_there_and_survive_a_flush_and_a_crash(engine: &mut dyn Con
     put(&mut batch, StateTable::State, "k00001", "written");
     put(&mut batch, StateTable::State, "l", "written");
     stores.state.write(batch).unwrap();
+
     stores
         .state
         .ingest(StateTable::State, &mut ok_pairs(0..2_000))
@@ -697,10 +738,12 @@ fn ingested_pairs_are_there_and_survive_a_flush_and_a_crash(engine: &mut dyn Con
         .state
         .ingest(StateTable::Reminder, &mut ok_pairs(0..0))
         .unwrap();
+
     let mut batch = StateBatch::default();
     put(&mut batch, StateTable::State, "k00002", "written");
     stores.state.write(batch).unwrap();
     stores.state.flush().unwrap();
+
     let check = |state: &dyn StateDb| {
         let rows = rows(state, StateTable::State);
         assert_eq!(rows.len(), 2_002);
@@ -715,12 +758,14 @@ fn ingested_pairs_are_there_and_survive_a_flush_and_a_crash(engine: &mut dyn Con
         assert_eq!(rows[3], pair("k00002", "written"));
         assert_eq!(rows[2_001], pair("l", "written"));
     };
+
     check(&*stores.state);
     engine.crash(stores);
     check(&*engine.open().state);
 }
 
-/// No caller may rely on this, but each must expect it.
+/// Checks that ingested pairs can outlive earlier writes. No caller may rely on this, but each must
+/// expect it.
 fn ingested_pairs_survive_a_crash_that_takes_earlier_writes(engine: &mut dyn ConformanceEngine) {
     let stores = engine.open();
     let mut batch = StateBatch::default();
@@ -751,6 +796,7 @@ fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(
             .to_string()
     };
     let unordered = "unreadable ingested pairs: keys that do not rise";
+
     assert_eq!(
         ingest_error(Box::new(ok_pairs(5..6).chain(ok_pairs(4..5)))),
         unordered
@@ -765,5 +811,6 @@ fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(
         )),
         "unreadable snapshot: checksum"
     );
+
     assert_eq!(rows(&*state, StateTable::State), []);
 }

@@ -1,6 +1,6 @@
 //! How a node divides its disk. All sizes follow from the size of the disk.
 //!
-//! RocksDB needs room to free room: a compaction writes its new files before it removes the old
+//! RocksDB needs space to free space: a compaction writes its new files before it removes the old
 //! ones. With RocksDB's default sizes, one compaction can be larger than a small disk. So the write
 //! buffers and levels shrink with the disk, and the reserve is calculated from the same numbers.
 //!
@@ -14,9 +14,9 @@
 
 const MIN_WRITE_BUFFER: u64 = 2 << 20;
 const MAX_WRITE_BUFFER: u64 = 32 << 20;
-/// RocksDB compacts level 0 when it has this many files.
+/// The number of files at which RocksDB compacts level 0.
 const LEVEL_0_FILES: u64 = 4;
-/// One store has at most this many full write buffers.
+/// The maximum number of full write buffers of one store.
 const BUFFERS_PER_STORE: u64 = 4;
 /// The log store and the state store.
 const STORES: u64 = 2;
@@ -35,17 +35,17 @@ impl Default for DiskPlan {
 }
 
 impl DiskPlan {
-    /// The plan for a file system of `size` bytes.
+    /// Creates the plan for a file system of `size` bytes.
     pub const fn new(size: u64) -> Self {
         Self { size }
     }
 
-    /// What stays free for a flush and a compaction of both stores at once.
+    /// The bytes that stay free for a flush and a compaction of both stores at once.
     pub fn reserve(self) -> u64 {
         STORES * (self.flush_bytes() + self.compaction_bytes())
     }
 
-    /// What a store needs beyond the reserve, if its next compaction writes so many bytes.
+    /// The bytes that a store needs beyond the reserve, given the size of its next compaction.
     pub fn debt(self, next_compaction: u64) -> u64 {
         next_compaction.saturating_sub(self.compaction_bytes())
     }
@@ -55,17 +55,17 @@ impl DiskPlan {
         self.flush_bytes() + self.compaction_bytes()
     }
 
-    /// What the logs of all groups keep together, for replicas that are behind.
+    /// The bytes that the logs of all groups keep together, for replicas that are behind.
     pub fn retained_log_bytes(self) -> u64 {
         self.size / 16
     }
 
-    /// What a flush of one store writes.
+    /// The bytes that a flush of one store writes.
     pub fn flush_bytes(self) -> u64 {
         BUFFERS_PER_STORE * self.write_buffer()
     }
 
-    /// How many compactions the state store may run at once. The reserve has room for one; the
+    /// How many compactions the state store may run at once. The reserve has space for one; the
     /// others may take 1/32 of the disk.
     pub(crate) fn max_compactions(self) -> u64 {
         1 + self.size / 32 / self.compaction_bytes()
@@ -80,19 +80,19 @@ impl DiskPlan {
         2 * self.write_buffer()
     }
 
-    /// The level that level 0 is merged into.
+    /// The size of the level that level 0 is merged into.
     pub(crate) fn base_level_bytes(self) -> u64 {
         8 * self.write_buffer()
     }
 
-    /// What one compaction writes. While writes come faster than RocksDB compacts, it is more: see
-    /// [`Self::debt`].
+    /// The bytes that one compaction writes. While writes come faster than RocksDB compacts, it is
+    /// more: see [`Self::debt`].
     pub(crate) fn compaction_bytes(self) -> u64 {
         LEVEL_0_FILES * self.write_buffer() + self.base_level_bytes()
     }
 }
 
-/// The disk on which a compaction must fit.
+/// The disk space in which a compaction must fit.
 #[derive(Debug, Clone, Copy)]
 pub struct CompactionSpace {
     /// The plan with which the stores were opened.

@@ -22,7 +22,7 @@ use crate::{CompactionSpace, Error};
 pub struct ReplicaClock {
     /// The prefix of its values.
     pub row_prefix: u64,
-    /// Its actors under that prefix. `None`: all.
+    /// The range of the replica's actors under that prefix, or `None` for all of them.
     pub range: Option<HashRange>,
     /// The highest proposer clock that it has applied.
     pub at: Timestamp,
@@ -31,7 +31,7 @@ pub struct ReplicaClock {
 /// One encoded Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its position in the log of its group.
+    /// The entry's position in the log of its group.
     pub index: u64,
     /// The whole entry, with its term. The store does not interpret it.
     pub bytes: Bytes,
@@ -53,14 +53,14 @@ pub enum LogSlot {
 pub enum LogWrite {
     /// Adds entries at the end of the log.
     Append {
-        /// With consecutive, rising indexes.
+        /// The entries, with consecutive, rising indexes.
         entries: Vec<LogEntry>,
     },
     /// Replaces the value of a slot.
     SetSlot {
         /// Which of the group's values changes.
         slot: LogSlot,
-        /// The store does not interpret them.
+        /// The new value, which the store does not interpret.
         bytes: Bytes,
     },
     /// Removes every entry at `from` and above.
@@ -89,8 +89,9 @@ pub trait LogDb: Send + Sync + 'static {
     /// [`Error::Io`]: the write or the sync has failed. It is then unknown whether the batch is on
     /// disk.
     fn commit(&self, writes: &[(GroupId, LogWrite)]) -> Result<(), Error>;
-    /// Entries of `range` in order. Stops early, after at least one entry, when `max_bytes` is
-    /// reached.
+
+    /// Returns the entries of `range` in order. Stops early, after at least one entry, when
+    /// `max_bytes` is reached.
     ///
     /// Does not stop at a gap. The caller must check that the entries are consecutive.
     ///
@@ -103,41 +104,52 @@ pub trait LogDb: Send + Sync + 'static {
         range: Range<u64>,
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, Error>;
-    /// The entry with the highest index; `None`: the log is empty, or purged to its end.
+
+    /// Returns the entry with the highest index, or `None` if the log is empty, or purged to its
+    /// end.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn last(&self, group: GroupId) -> Result<Option<LogEntry>, Error>;
-    /// The value of a slot; `None`: it was never set.
+
+    /// Returns the value of a slot, or `None` if it was never set.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn slot(&self, group: GroupId, slot: LogSlot) -> Result<Option<Bytes>, Error>;
-    /// All groups with entries or slots, in order. Without removed groups.
+
+    /// Returns all groups with entries or slots, in order. Removed groups are left out.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn groups(&self) -> Result<Vec<GroupId>, Error>;
-    /// About how much free disk the next compaction needs. It does not read the disk.
+
+    /// Estimates how much free disk space the next compaction needs. It does not read the disk.
     fn next_compaction_bytes(&self) -> u64 {
         0
     }
+
     /// Stops or resumes the compactions that the store begins by itself. They would use up the last
-    /// room of a full disk.
+    /// space of a full disk.
     fn pause_compactions(&self, _is_paused: bool) {}
-    /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns
-    /// `false`. It does nothing if the result is not expected to fit.
+
+    /// Reclaims the disk space of purged entries.
+    ///
+    /// It blocks for long, and ends early if `should_continue` returns `false`. It does nothing if
+    /// the result is not expected to fit.
     fn compact(&self, _space: CompactionSpace, _should_continue: &dyn Fn() -> bool) {}
-    /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the
-    /// number of bytes after each part. `go_on` may wait, to leave time for other reads, and ends
-    /// the check by returning `false`.
+
+    /// Reads everything from the disk, and fails at the first corruption.
+    ///
+    /// Calls `should_continue` with the number of bytes after each part. It may wait, to leave time
+    /// for other reads, and ends the check by returning `false`.
     ///
     /// # Errors
     ///
-    /// The first damaged place ([`Error::is_corruption`]), or a read that has failed.
+    /// The first corruption ([`Error::is_corruption`]), or a read that has failed.
     fn verify(&self, _should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         Ok(())
     }
@@ -148,12 +160,13 @@ pub type MarkWords = [u64; 7];
 
 /// Keeps one small mark for each group, outside the log store. It says how far the log has come.
 pub trait MarkDb: Send + Sync + 'static {
-    /// All marks. A damaged one is left out.
+    /// Returns all marks. A corrupt one is left out.
     ///
     /// # Errors
     ///
     /// The marks cannot be read.
     fn read_marks(&self) -> Result<BTreeMap<GroupId, MarkWords>, Error>;
+
     /// Replaces the marks of these groups; `None` removes one. They survive the end of the process
     /// when this returns. A power cut may undo each of them, until [`MarkDb::sync_marks`].
     ///
@@ -161,6 +174,7 @@ pub trait MarkDb: Send + Sync + 'static {
     ///
     /// [`Error::Io`]: the write has failed.
     fn write_marks(&self, marks: &[(GroupId, Option<MarkWords>)]) -> Result<(), Error>;
+
     /// Makes all marks durable that were written before the call.
     ///
     /// # Errors
@@ -196,9 +210,9 @@ pub type KeyValue = (Bytes, Bytes);
 /// range key by key, and then only the keys that were there when the batch arrived.
 #[derive(Debug, Clone, Default)]
 pub struct StateBatch {
-    /// Table, key and value. Of two puts of one key the later one counts.
+    /// The rows to write, as table, key and value. If a key is put twice, the later value wins.
     pub puts: Vec<(StateTable, Bytes, Bytes)>,
-    /// Table and key. A key that does not exist is no error.
+    /// The rows to delete, as table and key. A missing key is not an error.
     pub deletes: Vec<(StateTable, Bytes)>,
     /// Key ranges to delete. Applied before deletes and puts.
     pub delete_ranges: Vec<(StateTable, Range<Bytes>)>,
@@ -226,7 +240,7 @@ impl StateBatch {
         self.puts.is_empty() && self.deletes.is_empty() && self.delete_ranges.is_empty()
     }
 
-    /// Bytes of all keys and values. [`StateDb::unflushed_bytes`] rises by this number.
+    /// The total bytes of all keys and values. [`StateDb::unflushed_bytes`] rises by this number.
     pub fn bytes(&self) -> u64 {
         let puts = self
             .puts
@@ -237,6 +251,7 @@ impl StateBatch {
             .delete_ranges
             .iter()
             .map(|(_, range)| range.start.len() + range.end.len());
+
         puts.chain(deletes)
             .chain(ranges)
             .map(|bytes| bytes as u64)
@@ -257,7 +272,7 @@ pub fn block_in_place<T>(wait: impl FnOnce() -> T) -> T {
 /// The result of a read that gives up instead of waiting for the disk, or of working for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CacheLookup<T> {
-    /// What a complete read would return, too.
+    /// The same result that a complete read would return.
     Hit(T),
     /// The read has given up. This says nothing about the rows, and the same read may give up every
     /// time. A caller that needs the rows must fall back to [`StateView::get`] or
@@ -293,14 +308,15 @@ pub enum ScanReach {
 
 /// Reads the state store.
 pub trait StateView: Send + Sync {
-    /// The value of one key. The store does not hide expired values.
+    /// Returns the value of one key. The store does not hide expired values.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// Gives the pairs of `range` to `visitor` in key order, until it returns `false`. Copies nothing,
-    /// because values may be large. `visitor` must not call the store.
+
+    /// Passes the pairs of `range` to `visitor` in key order, until it returns `false`. Copies
+    /// nothing, because values may be large. `visitor` must not call the store.
     ///
     /// # Errors
     ///
@@ -311,7 +327,8 @@ pub trait StateView: Send + Sync {
         range: Range<Bytes>,
         visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error>;
-    /// Pairs of `range` in descending key order, at most `limit`.
+
+    /// Returns the pairs of `range` in descending key order, at most `limit`.
     ///
     /// # Errors
     ///
@@ -323,9 +340,9 @@ pub trait StateView: Send + Sync {
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error>;
 
-    /// About how many bytes the pairs of `range` take in the store. A snapshot of the store on disk
-    /// reads no pair for this: it gives their compressed size in its files, without what is not
-    /// flushed.
+    /// Estimates how many bytes the pairs of `range` take in the store. A snapshot of the store on
+    /// disk reads no pair for this: it gives their compressed size in its files, without what is
+    /// not flushed.
     ///
     /// # Errors
     ///
@@ -339,7 +356,7 @@ pub trait StateView: Send + Sync {
         Ok(bytes)
     }
 
-    /// Pairs of `range` in key order, at most `limit`.
+    /// Returns the pairs of `range` in key order, at most `limit`.
     ///
     /// # Errors
     ///
@@ -360,7 +377,7 @@ pub trait StateView: Send + Sync {
         Ok(pairs)
     }
 
-    /// Keys of `range` in order, at most `limit`.
+    /// Returns the keys of `range` in order, at most `limit`.
     ///
     /// # Errors
     ///
@@ -381,13 +398,14 @@ pub trait StateView: Send + Sync {
         Ok(keys)
     }
 
-    /// The keys of `range`, for a caller that deletes them one by one. `None`: there are more than
-    /// `limit`, or some are damaged. The caller then deletes the range as a whole, which reads
-    /// nothing.
+    /// Returns the keys of `range`, for a caller that deletes them one by one.
+    ///
+    /// Returns `None` if there are more than `limit`, or some are corrupt. The caller then deletes
+    /// the range as a whole, which reads nothing.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, for another reason than damage.
+    /// The store cannot be read, for a reason other than corruption.
     fn keys_if_few(
         &self,
         table: StateTable,
@@ -414,6 +432,7 @@ pub trait StateDb: StateView + 'static {
         table: StateTable,
         key: &[u8],
     ) -> Result<CacheLookup<Option<Bytes>>, Error>;
+
     /// Scans like [`StateView::visit`], but gives up if that is not cheap.
     ///
     /// It is a miss if the store needs more than `reach`. With any reach, it is a miss if the scan
@@ -430,16 +449,18 @@ pub trait StateDb: StateView + 'static {
         reach: ScanReach,
         visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<CacheLookup<()>, Error>;
+
     /// Writes a batch atomically. It is visible at once and durable after the next
     /// [`StateDb::flush`].
     ///
     /// An async task may call this. While the store stalls its writes, the call waits, but the
-    /// other tasks go on.
+    /// other tasks keep running.
     ///
     /// # Errors
     ///
     /// [`Error::Io`]: the store has refused the batch.
     fn write(&self, batch: StateBatch) -> Result<(), Error>;
+
     /// Makes everything durable that was written before the call, in all tables as of one moment.
     /// After a failure the process must end, as for [`LogDb::commit`].
     ///
@@ -447,41 +468,51 @@ pub trait StateDb: StateView + 'static {
     ///
     /// [`Error::Io`]: the files could not be written or synced.
     fn flush(&self) -> Result<(), Error>;
-    /// Gives the disk of trimmed events back, if there are many. It belongs after a flush, and may
+
+    /// Reclaims the disk space of trimmed events, if there are many. Call it after a flush. It may
     /// block for seconds.
     fn reclaim(&self) {}
-    /// As [`LogDb::next_compaction_bytes`].
+
+    /// Estimates the space that the next compaction needs, like [`LogDb::next_compaction_bytes`].
     fn next_compaction_bytes(&self) -> u64 {
         0
     }
-    /// As [`LogDb::pause_compactions`].
+
+    /// Stops or resumes automatic compactions, like [`LogDb::pause_compactions`].
     fn pause_compactions(&self, _is_paused: bool) {}
-    /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as
+
+    /// Reclaims the disk space of all deleted, replaced and expired rows. Otherwise it behaves like
     /// [`LogDb::compact`].
     fn compact(&self, _space: CompactionSpace, _should_continue: &dyn Fn() -> bool) {}
-    /// Records whether the node's data has known damage. The mark survives a restart. A marked
-    /// store compacts nothing, because RocksDB refuses all writes once a compaction has met damage.
-    /// It may block.
+
+    /// Records whether the node's data is known to be corrupt. The mark survives a restart. A
+    /// marked store compacts nothing, because RocksDB refuses all writes once a compaction has hit
+    /// corruption. It may block.
     fn mark_corrupt(&self, _is_corrupt: bool) {}
-    /// Whether the store has that mark, or a read of this process has met damage.
+
+    /// Whether the store is marked as corrupt, or a read of this process has hit corruption.
     fn is_corrupt(&self) -> bool {
         false
     }
+
     /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this
     /// number. It is an upper bound, because the store may have written some of them to disk by
     /// itself.
     fn unflushed_bytes(&self) -> u64;
+
     /// Sets the clock of each replica at the last flush. Values that expired more than an hour
     /// before the clock of their replica cannot be seen any more, whatever is applied next or
     /// again, so a compaction may remove them. Before the first call no value is removed.
     fn set_clocks(&self, clocks: Vec<ReplicaClock>);
-    /// A consistent view that later writes do not change. Rows that expired over an hour ago may
-    /// still disappear from it.
+
+    /// Returns a consistent view that later writes do not change. Rows that expired over an hour
+    /// ago may still disappear from it.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn view(&self) -> Result<Box<dyn StateView>, Error>;
+
     /// Loads many pairs, such as those of a snapshot. Their keys must rise strictly. This is not
     /// atomic: the caller loads them under an unused row prefix, flushes, and then switches to that
     /// prefix.
@@ -495,11 +526,12 @@ pub trait StateDb: StateView + 'static {
         table: StateTable,
         pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>,
     ) -> Result<(), Error>;
-    /// As [`LogDb::verify`].
+
+    /// Checks all data on disk for corruption, like [`LogDb::verify`].
     ///
     /// # Errors
     ///
-    /// The first damaged place ([`Error::is_corruption`]), or a read that has failed.
+    /// The first corruption ([`Error::is_corruption`]), or a read that has failed.
     fn verify(&self, _should_continue: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         Ok(())
     }

@@ -7,36 +7,36 @@ use std::collections::BTreeSet;
 use callboard_types::ErrorClass;
 use parking_lot::Mutex;
 
-/// How many damaged places the process names in its log.
+/// The maximum number of corrupt locations that the process logs.
 const MAX_LOGGED_CORRUPTIONS: usize = 100;
 
 static LOGGED_CORRUPTIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
-/// Whether this is the first error with this text. Callers may read a damaged place again and
-/// again.
+/// Records a corruption, and returns whether it is new and should be logged. Callers may read a
+/// corrupt location again and again.
 fn record_corruption(text: &str) -> bool {
     let mut logged = LOGGED_CORRUPTIONS.lock();
     logged.len() < MAX_LOGGED_CORRUPTIONS && logged.insert(text.to_owned())
 }
 
-/// Whether RocksDB has found a damaged file. Its error names the file and the place in it.
+/// Whether RocksDB has found a corrupt file. Its error names the file and the position in it.
 fn is_rocksdb_corruption(source: &(dyn std::error::Error + Send + Sync + 'static)) -> bool {
     source
         .downcast_ref::<rocksdb::Error>()
         .is_some_and(|error| error.kind() == rocksdb::ErrorKind::Corruption)
 }
 
-/// How many damaged places this process has found.
+/// The number of corrupt locations that this process has found.
 pub fn corruption_count() -> usize {
     LOGGED_CORRUPTIONS.lock().len()
 }
 
-/// Called after all data on disk was read again without an error.
+/// Forgets all corrupt locations. Called after all data on disk was read again without an error.
 pub fn clear_corruptions() {
     LOGGED_CORRUPTIONS.lock().clear();
 }
 
-/// Why a store has not done what it was asked. Only `Locked` is not fatal.
+/// Why an operation of a store has failed. Only `Locked` is not fatal.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The disk or RocksDB failed.
@@ -55,7 +55,8 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// Another version has written a record or a file. The data is whole, and must not be replaced.
+    /// Another version has written a record or a file. The data is intact, and must not be
+    /// replaced.
     #[error("unreadable {what}: {why}")]
     Newer {
         /// The kind of record or file.
@@ -68,7 +69,8 @@ pub enum Error {
     Locked {
         /// The directory.
         path: String,
-        /// Such as ` (pid 42)`; empty if the lock file names no process.
+        /// The process that holds the lock, such as ` (pid 42)`; empty if the lock file names no
+        /// process.
         holder: String,
     },
     /// The log writer has ended and accepts no writes.
@@ -77,7 +79,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Names a damaged file in the log, because callers may show only that something has failed.
+    /// Creates an I/O error. A corrupt file is logged here, because callers may report only that
+    /// something has failed.
     pub(crate) fn io(
         action: &'static str,
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -113,7 +116,7 @@ impl Error {
         }
     }
 
-    /// `Rejected` for a directory that is in use; else `Fatal`.
+    /// Returns the error's class: `Rejected` for a directory that is in use, otherwise `Fatal`.
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::Io { .. } | Error::Corrupt { .. } | Error::Newer { .. } | Error::Stopped => {

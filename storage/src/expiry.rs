@@ -19,6 +19,7 @@ use crate::{ReplicaClock, codec, keyspace};
 /// How long a row is kept after its expiry, in microseconds.
 const GRACE_MICROS: i64 = 3_600 * 1_000_000;
 
+/// The compaction filter that removes expired state rows.
 pub struct ExpiryFilter {
     wall_clock: Arc<AtomicI64>,
     /// The wall clock at the last sweep, or when the store was opened.
@@ -62,6 +63,7 @@ impl ExpiryFilter {
         if !is_past(self.wall_clock.load(Ordering::Relaxed)) {
             return false;
         }
+
         let Ok((row_prefix, actor, _)) = keyspace::parse_actor_state(key) else {
             return false;
         };

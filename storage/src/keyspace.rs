@@ -30,7 +30,7 @@
 //! to this node and never used twice on it. A received snapshot is loaded under an unused row
 //! prefix, and then the group's pointer row is changed to that prefix. Row prefix 0 is for rows of
 //! the node itself and not for replicas. All rows of a row prefix in one table are one key range.
-//! So are the rows of an actor type, of all ids of a type with a common beginning, and of one
+//! So are the rows of an actor type, of all ids of a type with a common prefix, and of one
 //! actor.
 //!
 //! After a split, both halves keep their values and reminders under the same row prefix, and only
@@ -54,9 +54,11 @@ use order::{KeyBuilder, KeyParser};
 /// The row prefix of the rows of the node itself.
 pub const NODE_ROW_PREFIX: u64 = 0;
 
+// The tags of the rows in the reminder table.
 const REMINDER: u8 = 1;
 const DUE: u8 = 2;
 
+// The tags of a replica's rows in the system table.
 const APPLIED: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 const OWNERSHIP: u8 = 3;
@@ -74,6 +76,7 @@ const INTENT: u8 = 14;
 const LINEAGE: u8 = 15;
 const LAST_SPLIT: u8 = 16;
 
+// The tags of the node's own rows in the system table.
 const NODE_POINTER: u8 = 1;
 const NODE_NEXT_PREFIX: u8 = 2;
 const NODE_PAIRING: u8 = 3;
@@ -93,7 +96,7 @@ pub fn log_entry(group: GroupId, index: u64) -> Bytes {
     KeyBuilder::new().u32(group.to_u32()).u64(index).finish()
 }
 
-/// The inverse of [`log_entry`].
+/// Parses a key built by [`log_entry`].
 ///
 /// # Errors
 ///
@@ -104,17 +107,17 @@ pub fn parse_log_entry(key: &[u8]) -> Result<(GroupId, u64), Error> {
     key.end().map(|()| parsed)
 }
 
-/// All entries of a group, or, in `meta`, all its slots.
+/// The key range of all entries of a group, or, in `meta`, all its slots.
 pub fn log_group_range(group: GroupId) -> Range<Bytes> {
     KeyBuilder::new().u32(group.to_u32()).range()
 }
 
-/// Entries of `indexes`.
+/// The key range of the entries at `indexes`.
 pub(crate) fn log_range(group: GroupId, indexes: Range<u64>) -> Range<Bytes> {
     log_entry(group, indexes.start)..log_entry(group, indexes.end)
 }
 
-/// Entries from `from` on, including the highest possible index.
+/// The key range of the entries from `from` on, including the highest possible index.
 pub(crate) fn log_range_from(group: GroupId, from: u64) -> Range<Bytes> {
     log_entry(group, from)..log_group_range(group).end
 }
@@ -129,12 +132,13 @@ pub(crate) fn log_slot(group: GroupId, slot: LogSlot) -> Bytes {
     KeyBuilder::new().u32(group.to_u32()).u8(slot).finish()
 }
 
-/// The lowest index that counts. Lower entries are purged, even if their bytes are still there.
+/// The key of the lowest valid index. Lower entries are purged, even if their bytes are still
+/// there.
 pub(crate) fn log_first_index(group: GroupId) -> Bytes {
     KeyBuilder::new().u32(group.to_u32()).u8(4).finish()
 }
 
-/// The group of a row of `meta`. `None` for a row of the node.
+/// Parses the group from a key of `meta`. Returns `None` for a row of the node.
 ///
 /// # Errors
 ///
@@ -143,6 +147,7 @@ pub fn parse_log_meta(key: &[u8]) -> Result<Option<GroupId>, Error> {
     if key.starts_with(LOG_NODE_PREFIX) {
         return Ok(None);
     }
+
     let mut key = KeyParser::new("log slot key", key);
     let group = GroupId::from_u32(key.u32()?);
     match key.u8()? {
@@ -151,11 +156,11 @@ pub fn parse_log_meta(key: &[u8]) -> Result<Option<GroupId>, Error> {
     }
 }
 
-/// The beginning of the node's own keys. It is longer than the key of a slot and above all groups,
+/// The prefix of the node's own keys. It is longer than the key of a slot and above all groups,
 /// so the two cannot be confused.
 const LOG_NODE_PREFIX: &[u8] = b"\xFF\xFF\xFF\xFFnode/";
 
-/// The pairing id of the two stores. The state store has it under [`state_pairing`].
+/// The key of the pairing id of the two stores. The state store has it under [`state_pairing`].
 pub(crate) fn log_pairing() -> Bytes {
     KeyBuilder::new()
         .tail(LOG_NODE_PREFIX)
@@ -163,14 +168,14 @@ pub(crate) fn log_pairing() -> Bytes {
         .finish()
 }
 
-/// All rows of `meta`.
+/// The key range of all rows of `meta`.
 pub(crate) fn log_meta_range() -> Range<Bytes> {
     Bytes::new()..KeyBuilder::new().tail(LOG_NODE_PREFIX).range().end
 }
 
 // ---- state store: row prefixes ----
 
-/// All rows of a row prefix, in any table.
+/// The key range of all rows of a row prefix, in any table.
 pub fn prefix_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).range()
 }
@@ -185,13 +190,14 @@ pub fn split_prefix(key: &[u8]) -> Result<(u64, &[u8]), Error> {
     Ok((key.u64()?, key.tail()))
 }
 
-/// The inverse of [`split_prefix`]. Changing these eight bytes moves a row to another row prefix.
+/// Prepends a row prefix to a key, as the inverse of [`split_prefix`]. Changing these eight bytes
+/// moves a row to another row prefix.
 pub fn join_prefix(row_prefix: u64, key: &[u8]) -> Bytes {
     under_prefix(row_prefix).tail(key).finish()
 }
 
-/// All row prefixes that have a row in any table, without the node's own. Needs one read per row
-/// prefix and table.
+/// Lists all row prefixes that have a row in any table, without the node's own. Needs one read per
+/// row prefix and table.
 ///
 /// # Errors
 ///
@@ -199,6 +205,7 @@ pub fn join_prefix(row_prefix: u64, key: &[u8]) -> Bytes {
 pub fn row_prefixes(view: &(impl StateView + ?Sized)) -> Result<BTreeSet<u64>, Error> {
     let mut found = BTreeSet::new();
     let end = prefix_range(u64::MAX).end;
+
     for table in StateTable::ALL {
         let mut from = prefix_range(NODE_ROW_PREFIX).end;
         while let Some((key, _)) = view.scan(table, from..end.clone(), 1)?.into_iter().next() {
@@ -212,7 +219,7 @@ pub fn row_prefixes(view: &(impl StateView + ?Sized)) -> Result<BTreeSet<u64>, E
 
 // ---- state store: actor state ----
 
-/// One value of an actor, in [`StateTable::State`].
+/// The key of one value of an actor, in [`StateTable::State`].
 pub fn actor_state(row_prefix: u64, actor: &ActorKey, key: &str) -> Bytes {
     under_prefix(row_prefix)
         .actor(actor)
@@ -220,7 +227,7 @@ pub fn actor_state(row_prefix: u64, actor: &ActorKey, key: &str) -> Bytes {
         .finish()
 }
 
-/// The inverse of [`actor_state`].
+/// Parses a key built by [`actor_state`].
 ///
 /// # Errors
 ///
@@ -230,17 +237,18 @@ pub fn parse_actor_state(key: &[u8]) -> Result<(u64, ActorKey, String), Error> {
     Ok((key.u64()?, key.actor()?, key.tail_text()?))
 }
 
-/// All values of one actor.
+/// The key range of all values of one actor.
 pub fn actor_range(row_prefix: u64, actor: &ActorKey) -> Range<Bytes> {
     under_prefix(row_prefix).actor(actor).range()
 }
 
-/// The values of one actor whose keys are in `keys`.
+/// The key range of the values of one actor whose keys are in `keys`.
 pub fn actor_keys_range(row_prefix: u64, actor: &ActorKey, keys: &Range<String>) -> Range<Bytes> {
     actor_state(row_prefix, actor, &keys.start)..actor_state(row_prefix, actor, &keys.end)
 }
 
-/// All values of the actors of a type whose id starts with `id_prefix`, sorted by id.
+/// The key range of all values of the actors of a type whose id starts with `id_prefix`, sorted by
+/// id.
 pub fn type_range(
     row_prefix: u64,
     namespace: &str,
@@ -254,14 +262,14 @@ pub fn type_range(
         .range()
 }
 
-/// All values of the actors of a namespace, sorted by type and id.
+/// The key range of all values of the actors of a namespace, sorted by type and id.
 pub fn namespace_range(row_prefix: u64, namespace: &str) -> Range<Bytes> {
     under_prefix(row_prefix).text(namespace).range()
 }
 
 // ---- state store: reminders ----
 
-/// One reminder of an actor, in [`StateTable::Reminder`].
+/// The key of one reminder of an actor, in [`StateTable::Reminder`].
 pub fn reminder(row_prefix: u64, actor: &ActorKey, name: &str) -> Bytes {
     under_prefix(row_prefix)
         .u8(REMINDER)
@@ -270,7 +278,7 @@ pub fn reminder(row_prefix: u64, actor: &ActorKey, name: &str) -> Bytes {
         .finish()
 }
 
-/// The inverse of [`reminder`].
+/// Parses a key built by [`reminder`].
 ///
 /// # Errors
 ///
@@ -288,17 +296,19 @@ pub fn is_reminder(key: &[u8]) -> bool {
     split_prefix(key).is_ok_and(|(_, rest)| rest.first() == Some(&REMINDER))
 }
 
-/// All reminders of a row prefix, sorted by actor and name. Without the index of due times.
+/// The key range of all reminders of a row prefix, sorted by actor and name. It excludes the index
+/// of due times.
 pub fn reminders_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(REMINDER).range()
 }
 
-/// All reminders of one actor.
+/// The key range of all reminders of one actor.
 pub fn actor_reminders_range(row_prefix: u64, actor: &ActorKey) -> Range<Bytes> {
     under_prefix(row_prefix).u8(REMINDER).actor(actor).range()
 }
 
-/// All reminders of the actors of a type whose id starts with `id_prefix`, sorted by id.
+/// The key range of all reminders of the actors of a type whose id starts with `id_prefix`, sorted
+/// by id.
 pub fn type_reminders_range(
     row_prefix: u64,
     namespace: &str,
@@ -313,7 +323,7 @@ pub fn type_reminders_range(
         .range()
 }
 
-/// All reminders of the actors of a namespace, sorted by type and id.
+/// The key range of all reminders of the actors of a namespace, sorted by type and id.
 pub fn namespace_reminders_range(row_prefix: u64, namespace: &str) -> Range<Bytes> {
     under_prefix(row_prefix)
         .u8(REMINDER)
@@ -331,7 +341,7 @@ pub fn due(row_prefix: u64, due_at: Timestamp, actor: &ActorKey, name: &str) -> 
         .finish()
 }
 
-/// The inverse of [`due`].
+/// Parses a key built by [`due`].
 ///
 /// # Errors
 ///
@@ -343,13 +353,13 @@ pub fn parse_due(key: &[u8]) -> Result<(u64, Timestamp, ActorKey, String), Error
     Ok((row_prefix, key.time()?, key.actor()?, key.tail_text()?))
 }
 
-/// The whole index of due times of a row prefix.
+/// The key range of the whole index of due times of a row prefix.
 pub fn due_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DUE).range()
 }
 
-/// The actor of a value, a reminder or an entry of the index of due times, and the range of its
-/// rows around this key.
+/// Returns the actor of a value, a reminder or an entry of the index of due times, and the range of
+/// its rows around this key.
 ///
 /// # Errors
 ///
@@ -361,48 +371,49 @@ pub fn parse_actor_rows(table: StateTable, key: &[u8]) -> Result<(ActorKey, Rang
         parts.time()?;
     }
     let actor = parts.actor()?;
+
     let actor_prefix = &key[..key.len() - parts.tail().len()];
     Ok((actor, KeyBuilder::new().tail(actor_prefix).range()))
 }
 
 // ---- state store: system rows ----
 
-/// The last log id whose writes are applied to the rows of this prefix.
+/// The key of the last log id whose writes are applied to the rows of this prefix.
 pub fn applied(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(APPLIED).finish()
 }
 
-/// The last applied membership of the group.
+/// The key of the last applied membership of the group.
 pub fn membership(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(MEMBERSHIP).finish()
 }
 
-/// The last applied claim of the partition.
+/// The key of the last applied claim of the partition.
 pub fn ownership(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(OWNERSHIP).finish()
 }
 
-/// The highest proposer clock seen.
+/// The key of the highest proposer clock seen.
 pub fn clock(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(CLOCK).finish()
 }
 
-/// What the latest restore holds in the partition.
+/// The key of the hold that the latest restore has placed on the partition.
 pub fn restore_hold(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(RESTORE_HOLD).finish()
 }
 
-/// The splits that the partition comes from. Absent if there were none.
+/// The key of the splits that the partition comes from. The row is absent if there were none.
 pub fn lineage(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(LINEAGE).finish()
 }
 
-/// The log id of the entry by which the partition has last split.
+/// The key of the log id of the entry by which the partition has last split.
 pub fn last_split(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(LAST_SPLIT).finish()
 }
 
-/// The position of the last snapshot that was taken or received.
+/// The key of the position of the last snapshot that was taken or received.
 pub fn snapshot(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(SNAPSHOT).finish()
 }
@@ -412,11 +423,11 @@ pub fn snapshot(row_prefix: u64) -> Bytes {
 pub enum RowCounter {
     /// Number of stored firings that were given up by their failure policy.
     DroppedFirings,
-    /// By how much the revisions of a partition's values are above their log indexes.
+    /// The amount by which the revisions of a partition's values are above their log indexes.
     RevisionOffset,
 }
 
-/// A count that would otherwise need a scan.
+/// The key of a count that would otherwise need a scan.
 pub fn counter(row_prefix: u64, counter: RowCounter) -> Bytes {
     let counter = match counter {
         RowCounter::DroppedFirings => 1,
@@ -425,7 +436,8 @@ pub fn counter(row_prefix: u64, counter: RowCounter) -> Bytes {
     under_prefix(row_prefix).u8(COUNTER).u8(counter).finish()
 }
 
-/// The last write of an actor in a generation. A repeated write is answered with its outcome.
+/// The key of an actor's last write in a generation. A repeated write gets the outcome that is
+/// stored there.
 pub fn last_write(row_prefix: u64, generation: u64, actor: &ActorKey) -> Bytes {
     match generation {
         0 => under_prefix(row_prefix)
@@ -449,7 +461,7 @@ pub fn last_writes_before(row_prefix: u64, generation: u64) -> [Range<Bytes>; 2]
     ]
 }
 
-/// A firing that was given up by its failure policy. The oldest sorts first.
+/// The key of a firing that was given up by its failure policy. The oldest sorts first.
 pub fn dropped(row_prefix: u64, index: u64, position: u32) -> Bytes {
     under_prefix(row_prefix)
         .u8(DROPPED)
@@ -458,12 +470,12 @@ pub fn dropped(row_prefix: u64, index: u64, position: u32) -> Bytes {
         .finish()
 }
 
-/// All firings that were given up, the oldest first.
+/// The key range of all firings that were given up, the oldest first.
 pub fn dropped_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DROPPED).range()
 }
 
-/// The record of a write that the owner of this epoch holds in memory.
+/// The key of an intent: a write that the owner of this epoch holds in memory.
 pub fn intent(row_prefix: u64, epoch: u64, number: u64) -> Bytes {
     under_prefix(row_prefix)
         .u8(INTENT)
@@ -472,7 +484,7 @@ pub fn intent(row_prefix: u64, epoch: u64, number: u64) -> Bytes {
         .finish()
 }
 
-/// The inverse of [`intent`].
+/// Parses a key built by [`intent`].
 ///
 /// # Errors
 ///
@@ -485,7 +497,7 @@ pub fn parse_intent(key: &[u8]) -> Result<(u64, u64, u64), Error> {
     key.end().map(|()| parsed)
 }
 
-/// A row of the meta group. Its state machine defines `table` and `row`.
+/// The key of a row of the meta group. Its state machine defines `table` and `row`.
 pub fn meta_row(row_prefix: u64, table: u8, row: &[u8]) -> Bytes {
     under_prefix(row_prefix)
         .u8(META_ROW)
@@ -494,7 +506,7 @@ pub fn meta_row(row_prefix: u64, table: u8, row: &[u8]) -> Bytes {
         .finish()
 }
 
-/// The inverse of [`meta_row`].
+/// Parses a key built by [`meta_row`].
 ///
 /// # Errors
 ///
@@ -506,24 +518,24 @@ pub fn parse_meta_row(key: &[u8]) -> Result<(u64, u8, &[u8]), Error> {
     Ok((row_prefix, key.u8()?, key.tail()))
 }
 
-/// All rows of the meta group, sorted by table.
+/// The key range of all rows of the meta group, sorted by table.
 pub fn meta_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(META_ROW).range()
 }
 
 // ---- state store: the registry ----
 
-/// A row of the registry. The registry itself defines the bytes of `key`.
+/// The key of a row of the registry. The registry itself defines the bytes of `key`.
 pub fn registry_row(row_prefix: u64, key: &[u8]) -> Bytes {
     under_prefix(row_prefix).tail(key).finish()
 }
 
-/// All rows of the registry whose keys begin with `prefix`.
+/// The key range of all rows of the registry whose keys begin with `prefix`.
 pub fn registry_range(row_prefix: u64, prefix: &[u8]) -> Range<Bytes> {
     under_prefix(row_prefix).tail(prefix).range()
 }
 
-/// The outcome of a command of the registry.
+/// The key of the outcome of a registry command.
 pub fn outcome(row_prefix: u64, id: u128) -> Bytes {
     under_prefix(row_prefix)
         .u8(OUTCOME)
@@ -531,7 +543,7 @@ pub fn outcome(row_prefix: u64, id: u128) -> Bytes {
         .finish()
 }
 
-/// The id of the command that was applied at this log index.
+/// The key of the id of the command that was applied at this log index.
 pub fn outcome_order(row_prefix: u64, index: u64) -> Bytes {
     under_prefix(row_prefix)
         .u8(OUTCOME_ORDER)
@@ -539,7 +551,7 @@ pub fn outcome_order(row_prefix: u64, index: u64) -> Bytes {
         .finish()
 }
 
-/// The ids of the commands that were applied before this log index.
+/// The key range of the ids of the commands that were applied before this log index.
 pub fn outcomes_before(row_prefix: u64, index: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(OUTCOME_ORDER).finish()..outcome_order(row_prefix, index)
 }
@@ -554,7 +566,7 @@ pub fn pointer(group: GroupId) -> Bytes {
         .finish()
 }
 
-/// The inverse of [`pointer()`].
+/// Parses a key built by [`pointer()`].
 ///
 /// # Errors
 ///
@@ -570,17 +582,18 @@ pub fn parse_pointer(key: &[u8]) -> Result<GroupId, Error> {
             ));
         }
     }
+
     let group = GroupId::from_u32(key.u32()?);
     key.end().map(|()| group)
 }
 
-/// The pointers of all groups.
+/// The key range of the pointers of all groups.
 pub fn pointers_range() -> Range<Bytes> {
     under_prefix(NODE_ROW_PREFIX).u8(NODE_POINTER).range()
 }
 
-/// The record of a replica that a split has made, until the node opens it. `row_prefix` is that of
-/// its system rows.
+/// The key that records a replica that a split has made, until the node opens it. `row_prefix` is
+/// that of its system rows.
 pub fn fork(group: GroupId, row_prefix: u64) -> Bytes {
     under_prefix(NODE_ROW_PREFIX)
         .u8(NODE_FORK)
@@ -589,7 +602,7 @@ pub fn fork(group: GroupId, row_prefix: u64) -> Bytes {
         .finish()
 }
 
-/// The group of a key of [`fork`].
+/// Parses the group from a key of [`fork`].
 ///
 /// # Errors
 ///
@@ -601,13 +614,13 @@ pub fn parse_fork(key: &[u8]) -> Result<GroupId, Error> {
     key.u32().map(GroupId::from_u32)
 }
 
-/// All keys of [`fork`], by group.
+/// The range of all keys of [`fork`], by group.
 pub fn forks_range() -> Range<Bytes> {
     under_prefix(NODE_ROW_PREFIX).u8(NODE_FORK).range()
 }
 
-/// Says that the replica with its system rows under `system_prefix` has left rows under
-/// `row_prefix`.
+/// The key that records that the replica with its system rows under `system_prefix` has left rows
+/// under `row_prefix`.
 pub fn sweep(row_prefix: u64, system_prefix: u64) -> Bytes {
     under_prefix(NODE_ROW_PREFIX)
         .u8(NODE_SWEEP)
@@ -616,7 +629,7 @@ pub fn sweep(row_prefix: u64, system_prefix: u64) -> Bytes {
         .finish()
 }
 
-/// The `row_prefix` of a key of [`sweep`].
+/// Parses the `row_prefix` from a key of [`sweep`].
 ///
 /// # Errors
 ///
@@ -628,7 +641,7 @@ pub fn parse_sweep(key: &[u8]) -> Result<u64, Error> {
     key.u64()
 }
 
-/// All keys of [`sweep`], by row prefix.
+/// The range of all keys of [`sweep`], by row prefix.
 pub fn sweeps_range() -> Range<Bytes> {
     under_prefix(NODE_ROW_PREFIX).u8(NODE_SWEEP).range()
 }
@@ -638,17 +651,17 @@ pub fn next_row_prefix() -> Bytes {
     under_prefix(NODE_ROW_PREFIX).u8(NODE_NEXT_PREFIX).finish()
 }
 
-/// The pairing id of the two stores. The log store has it under [`log_pairing`].
+/// The key of the pairing id of the two stores. The log store has it under [`log_pairing`].
 pub(crate) fn state_pairing() -> Bytes {
     under_prefix(NODE_ROW_PREFIX).u8(NODE_PAIRING).finish()
 }
 
-/// The copy of the meta state on a node without a replica of the meta group.
+/// The key for the copy of the meta state on a node without a replica of the meta group.
 pub fn meta_copy() -> Bytes {
     under_prefix(NODE_ROW_PREFIX).u8(NODE_META_COPY).finish()
 }
 
-/// The copy of the registry's rows on a node without a replica of the registry's group.
+/// The key for the copy of the registry's rows on a node without a replica of the registry's group.
 pub fn registry_copy() -> Bytes {
     under_prefix(NODE_ROW_PREFIX)
         .u8(NODE_REGISTRY_COPY)

@@ -25,9 +25,10 @@
 //!
 //! # Guarantees
 //!
-//! - RocksDB never takes damage in a write-ahead log or a manifest for its end (`rocks/wal.rs`).
-//! - Topics leave room for state; writes leave room for a compaction; a node on a full disk starts,
-//!   deletes, and gets its room back (`disk_plan.rs`,
+//! - RocksDB never treats corruption in a write-ahead log or a manifest as its end
+//!   (`rocks/wal.rs`).
+//! - Topics leave space for state; writes leave space for a compaction; a node on a full disk
+//!   starts, deletes, and gets its space back (`disk_plan.rs`,
 //!   `node/platform/os/src/{disk_room,ballast}.rs`, `node/cluster/server/src/disk_upkeep.rs`).
 //! - A write stall of the state store holds up no heartbeat (`rocks/state.rs`, `write`;
 //!   `raft/src/type_config.rs`, `STATE_MACHINE_CHANNEL_SIZE`).

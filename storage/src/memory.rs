@@ -37,8 +37,8 @@ use crate::{
     ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace,
 };
 
-/// With [`MemoryDisk::randomize`], flushed rows take this many times less space than their keys and
-/// values.
+/// The simulated compression. With [`MemoryDisk::randomize`], flushed rows take this many times
+/// less space than their keys and values.
 const COMPRESSION_RATIO: u64 = 3;
 
 /// A failure of a log commit.
@@ -90,11 +90,12 @@ struct DiskData {
     state: TableCopies,
     flushed: TableCopies,
     unflushed_bytes: u64,
-    /// `None`: the state store is predictable.
+    /// The source of random outcomes, or `None` if the state store is predictable.
     choices: Option<RandomChoices>,
     health: DiskHealth,
 }
 
+/// Whether log commits proceed or are held back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum CommitFlow {
     #[default]
@@ -108,7 +109,7 @@ struct MemoryLog {
     slots: HashMap<LogSlot, Bytes>,
 }
 
-/// Cheap to clone: a table is copied only when it is written next.
+/// The tables of the state store. Cheap to clone: a table is copied only when it is written next.
 #[derive(Clone, Default)]
 struct TableCopies {
     state: Arc<BTreeMap<Bytes, Bytes>>,
@@ -117,7 +118,7 @@ struct TableCopies {
 }
 
 impl MemoryDisk {
-    /// An empty disk without planned faults.
+    /// Creates an empty disk without planned faults.
     pub fn new() -> Self {
         Self::default()
     }
@@ -132,6 +133,7 @@ impl MemoryDisk {
             crashes,
             expiry,
         });
+
         StorePair {
             log: handle.clone(),
             marks: handle.clone(),
@@ -174,13 +176,13 @@ impl MemoryDisk {
         LogCheckpoint(self.disk.data.lock().log.clone())
     }
 
-    /// The log store loses its end: it has no commit after `point` any more. The marks and the
+    /// Discards all log commits after `point`. The marks and the
     /// flushed state stay. Call this while no process uses the disk.
     pub fn lose_log_since(&self, point: &LogCheckpoint) {
         self.disk.data.lock().log = point.0.clone();
     }
 
-    /// A second disk with what is on this one.
+    /// Returns a second disk with the contents of this one.
     pub fn copy(&self) -> Self {
         let data = self.disk.data.lock();
         let (log, flushed) = (data.log.clone(), data.flushed.clone());
@@ -317,6 +319,7 @@ impl TableCopies {
             let rows = self.table_mut(table);
             deleted_keys.iter().for_each(|key| drop(rows.remove(key)));
         }
+
         for (table, key) in batch.deletes {
             self.table_mut(table).remove(&key);
         }
@@ -412,6 +415,7 @@ struct MemoryStores {
 }
 
 impl MemoryStores {
+    /// Locks the disk's data. Fails if the machine has crashed since these stores were opened.
     fn lock_data(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
         let data = self.disk.data.lock();
         if data.crashes == self.crashes {
@@ -436,16 +440,19 @@ impl LogDb for MemoryStores {
     fn commit(&self, writes: &[(GroupId, LogWrite)]) -> Result<(), Error> {
         const ACTION: &str = "sync the log";
         let failed = || Err(Error::io(ACTION, "injected sync error"));
+
         let mut data = self.lock_data(ACTION)?;
         data.commits += 1;
         let number = data.commits;
         self.disk.changed.notify_all();
+
         while data.commit_flow == CommitFlow::Holding && data.crashes == self.crashes {
             self.disk.changed.wait(&mut data);
         }
         if data.crashes != self.crashes {
             return Err(crash_error(ACTION));
         }
+
         match data.faults.remove(&number) {
             None => {
                 data.apply_log(writes);
@@ -475,6 +482,7 @@ impl LogDb for MemoryStores {
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, Error> {
         let data = self.readable_log("read log entries")?;
+
         let mut found = Vec::new();
         let mut bytes = 0;
         let entries = data.log.get(&group).filter(|_| range.start < range.end);
@@ -491,6 +499,7 @@ impl LogDb for MemoryStores {
                 break;
             }
         }
+
         Ok(found)
     }
 
@@ -605,7 +614,7 @@ impl StateDb for MemoryStores {
             return self.visit(table, range, visitor).map(CacheLookup::Hit);
         };
 
-        // If the range has fewer rows, the tombstones are behind the last one.
+        // If the range has fewer rows, the tombstones are after the last one.
         let mut outcome = CacheLookup::Miss;
         self.visit(table, range, &mut |key, value| {
             if rows_left == 0 {
@@ -674,8 +683,8 @@ impl StateDb for MemoryStores {
         }))
     }
 
-    /// As in RocksDB, the pairs are durable at once. Earlier writes are flushed only if they
-    /// overlap with them.
+    /// Loads the pairs. As in RocksDB, they are durable at once. Earlier writes are flushed only if
+    /// they overlap with them.
     fn ingest(
         &self,
         table: StateTable,
@@ -704,6 +713,7 @@ impl StateDb for MemoryStores {
         {
             data.flushed = data.state.clone();
         }
+
         data.flushed.write(batch.clone());
         data.state.write(batch);
         Ok(())

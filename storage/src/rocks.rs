@@ -54,11 +54,13 @@ pub struct OpenOptions {
     pub background_jobs: u8,
     /// Limits the size of flushes and compactions.
     pub disk: DiskPlan,
-    /// The stores open as after [`StateDb::pause_compactions`].
+    /// Whether the stores open with compactions paused, as after [`StateDb::pause_compactions`].
     pub pauses_compactions: bool,
     /// About how many files both instances keep open together. `None`: all, so that no read has to
     /// open one.
     pub open_files: Option<usize>,
+    /// Whether commits are synced.
+    ///
     /// **Unsafe**: if false, a commit returns before it is on disk, and a power failure loses
     /// acknowledged writes. Exists only so that a test can show that the sync is necessary.
     #[doc(hidden)]
@@ -106,7 +108,7 @@ impl fmt::Debug for OpenOptions {
 ///
 /// # Errors
 ///
-/// [`Error::Locked`]: another process uses the directory. [`Error::Corrupt`]: a file is damaged.
+/// [`Error::Locked`]: another process uses the directory. [`Error::Corrupt`]: a file is corrupt.
 /// [`Error::Newer`]: a newer program has written it. [`Error::Io`]: any other failure of the disk.
 /// Stores that do not belong together are no error: see [`StorePair::paired`].
 pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
@@ -114,12 +116,15 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     if let Some(engine) = crate::simulated::engine() {
         return engine.open(dir);
     }
+
     if !options.sync {
         tracing::warn!(dir = %dir.display(), "the log is not synced: a power cut loses acknowledged writes");
     }
+
     for store_dir in [directory.log_dir(), directory.state_dir()] {
         wal::check_manifest(&store_dir)?;
     }
+
     let marks = if options.sync {
         mark_file::open(dir)?
     } else {
@@ -129,10 +134,12 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     let log = RocksLog::open(directory.clone(), &memory, options)?;
     let state = RocksState::open(directory.clone(), &memory, options)?;
     directory.sync()?;
+
     let paired = check_pairing(&log, &state)?;
     if !paired {
         tracing::error!(dir = %dir.display(), "log store and state store do not belong together: one of them was replaced");
     }
+
     Ok(StorePair {
         log: Arc::new(log),
         marks,
@@ -152,6 +159,7 @@ fn check_pairing(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
     if !log.is_empty()? || !state.is_empty()? {
         return Ok(false);
     }
+
     let id = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
     let mut batch = StateBatch::default();
     batch.put(StateTable::System, keyspace::state_pairing(), id.clone());

@@ -1,4 +1,4 @@
-//! Where the simulation (`tests/sim`) puts its own disks below a node.
+//! The hook by which the simulation (`tests/sim`) puts its own disks below a node.
 //!
 //! A node never installs an engine. [`open`](crate::open) then opens RocksDB, and the log writer
 //! has a thread.
@@ -18,9 +18,11 @@ pub trait SimulatedEngine: Sync {
     ///
     /// As [`open`](crate::open).
     fn open(&self, dir: &Path) -> Result<StorePair, Error>;
+
     /// Takes the place of the log writer's thread: the simulation decides when a batch begins and
     /// when it is synced.
     fn drive(&self, committer: LogCommitter);
+
     /// How many applied entries a log keeps, if it is to keep few. A short run then has purges and
     /// snapshots, too.
     fn kept_entries(&self) -> Option<u64>;
@@ -31,12 +33,12 @@ pub fn install(engine: &'static dyn SimulatedEngine) {
     ENGINE.get_or_init(|| engine);
 }
 
-/// `None` outside the simulation.
+/// Returns the installed engine, or `None` outside the simulation.
 pub fn engine() -> Option<&'static dyn SimulatedEngine> {
     ENGINE.get().copied()
 }
 
-/// [`LogWriter::start`], unless an engine is installed: then that one drives the writer.
+/// Starts the log writer with [`LogWriter::start`], or lets an installed engine drive it.
 ///
 /// # Errors
 ///

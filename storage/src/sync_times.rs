@@ -1,8 +1,9 @@
-//! How long the syncs of the log take. A sync that never returns is seen by its age.
+//! Measures how long the syncs of the log take. A sync that never returns is seen by its age.
 
 use std::time::{Duration, Instant};
 
-/// A finished sync counts for at least this long, and for less than twice as long.
+/// The length of a measurement window. A finished sync counts for at least this long, and for less
+/// than twice as long.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// The syncs of the log at one moment.
@@ -26,6 +27,7 @@ impl SyncTimes {
     }
 }
 
+/// Records the beginning and the end of each sync.
 #[derive(Default)]
 pub(crate) struct SyncTimer {
     began: Option<Instant>,
@@ -40,13 +42,14 @@ impl SyncTimer {
         self.began = Some(now);
     }
 
-    /// Returns how long the sync has taken.
+    /// Ends the running sync, and returns how long it has taken.
     pub fn end(&mut self, now: Instant) -> Duration {
         let elapsed = self
             .began
             .take()
             .map_or(Duration::ZERO, |began| now - began);
         self.latest = Some((now, elapsed));
+
         match &mut self.windows[0] {
             Some((start, slowest)) if now - *start < WINDOW => *slowest = elapsed.max(*slowest),
             Some(_) | None => self.windows = [Some((now, elapsed)), self.windows[0]],
@@ -64,6 +67,7 @@ impl SyncTimer {
             .map(|(_, slowest)| *slowest)
             .max()
             .unwrap_or_default();
+
         SyncTimes {
             running: self.began.map(|began| now - began),
             slowest,

@@ -37,9 +37,9 @@ use crate::{Error, LogDb, LogWrite};
 /// Limits of the writer.
 #[derive(Debug, Clone)]
 pub struct WriterConfig {
-    /// Most bytes that wait or are being written. Further submissions wait.
+    /// The maximum bytes that wait or are being written. Further submissions wait.
     pub max_queued_bytes: usize,
-    /// Most bytes of one batch.
+    /// The maximum bytes of one batch.
     pub max_batch_bytes: usize,
 }
 
@@ -52,7 +52,7 @@ impl Default for WriterConfig {
     }
 }
 
-/// Most writes of one batch. Limits the time until the first `done` is called.
+/// The maximum number of writes of one batch. Limits the time until the first `done` is called.
 const MAX_BATCH_WRITES: usize = 4_096;
 
 /// Counters since the start.
@@ -64,7 +64,7 @@ pub struct WriterStats {
     pub writes: u64,
     /// Log entries in these writes.
     pub entries: u64,
-    /// Their payload, plus 64 bytes for each write and each entry.
+    /// The payload bytes of these writes, plus 64 bytes for each write and each entry.
     pub bytes: u64,
     /// Total time of the synced commits, in microseconds.
     pub sync_micros: u64,
@@ -146,8 +146,8 @@ impl LogWriter {
         Self::start_with(db, config, Box::new(abort))
     }
 
-    /// Like [`LogWriter::start`], but a failed commit calls `on_fatal`. For tests, which must
-    /// survive it.
+    /// Starts the thread like [`LogWriter::start`], but a failed commit calls `on_fatal`. For
+    /// tests, which must survive it.
     ///
     /// # Errors
     ///
@@ -162,15 +162,18 @@ impl LogWriter {
             .name("log-writer".into())
             .spawn(move || committer.run(on_fatal))
             .map_err(|error| Error::io("start the log writer's thread", error))?;
+
         *writer.shared.thread.lock() = Some(thread);
         Ok(writer)
     }
 
+    /// Creates a writer, and the committer that the caller must drive.
     pub(crate) fn without_thread(db: Arc<dyn LogDb>, config: WriterConfig) -> (Self, LogCommitter) {
         // A permit counts a byte, and one call acquires at most u32::MAX of them.
         let capacity = config
             .max_queued_bytes
             .clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
+
         let (queue, jobs) = mpsc::channel();
         let shared = Arc::new(WriterShared {
             free_bytes: Arc::new(Semaphore::new(capacity)),
@@ -179,6 +182,7 @@ impl LogWriter {
             timer: Mutex::default(),
             thread: Mutex::new(None),
         });
+
         let committer = LogCommitter {
             db,
             jobs,
@@ -204,6 +208,7 @@ impl LogWriter {
         else {
             return;
         };
+
         // If the channel is closed, `send` returns the job. Dropping it calls `done` with an error.
         drop(self.queue.send(WriterMessage::Job(WriteJob {
             group,
@@ -214,7 +219,7 @@ impl LogWriter {
         })));
     }
 
-    /// Like [`LogWriter::submit`], but waits until the write is on disk.
+    /// Queues a write like [`LogWriter::submit`], and waits until the write is on disk.
     ///
     /// # Errors
     ///
@@ -228,7 +233,7 @@ impl LogWriter {
         outcome.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Each counter is read by itself, so they may differ by one batch.
+    /// Returns the writer's counters. Each is read by itself, so they may differ by one batch.
     pub fn stats(&self) -> WriterStats {
         let Stats {
             syncs,
@@ -258,6 +263,7 @@ impl LogWriter {
         self.shared.free_bytes.close();
         // If the channel is closed, the thread has already ended.
         drop(self.queue.send(WriterMessage::End));
+
         let thread = self.shared.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
@@ -267,8 +273,8 @@ impl LogWriter {
     }
 }
 
-/// The end of the queue: it makes batches and commits them. The writer's thread has it, or the
-/// simulation.
+/// The receiving end of the queue, which builds batches and commits them. The writer's thread owns
+/// it, or the simulation does.
 pub struct LogCommitter {
     db: Arc<dyn LogDb>,
     jobs: mpsc::Receiver<WriterMessage>,
@@ -285,7 +291,8 @@ enum BatchEnd {
 }
 
 impl LogCommitter {
-    /// Takes the writes that wait as one batch, whose sync begins now. `None`: no write waits.
+    /// Takes the queued writes as one batch, whose sync begins now. Returns `None` if the queue is
+    /// empty.
     pub fn begin_queued_batch(&self) -> Option<CommitBatch> {
         let mut jobs = Vec::new();
         self.fill_batch(self.jobs.try_iter(), &mut jobs);
@@ -312,15 +319,18 @@ impl LogCommitter {
         CommitBatch::new(jobs)
     }
 
+    /// Commits batches until the shutdown, or until a commit fails.
     fn run(self, on_fatal: OnFatal) {
         // If the thread ends for any reason, such as a panic in a `done`, submissions must not wait
-        // for room any more.
+        // for capacity any more.
         let _close = CloseOnDrop(self.shared.free_bytes.clone());
         let (mut policy, mut began) = (GatherPolicy::default(), Instant::now());
+
         while let Ok(first) = self.jobs.recv() {
             let wait = policy.period().saturating_sub(began.elapsed());
             let (jobs, end, late_writes) = self.gather(first, wait, std::thread::sleep);
             let writes = jobs.len();
+
             began = Instant::now();
             if writes > 0
                 && let Err((error, _batch)) = self.commit(self.begin_batch(jobs))
@@ -337,9 +347,10 @@ impl LogCommitter {
         }
     }
 
-    /// Makes the batch that begins with `first`, and waits up to `wait` for more writes. The number
-    /// says how many have come in the last half that it has waited. It sleeps, and does not wait at
-    /// the queue: each write would wake it.
+    /// Builds the batch that begins with `first`, and waits up to `wait` for more writes.
+    ///
+    /// The returned number says how many writes arrived in the last half of `wait` that it slept.
+    /// It sleeps instead of blocking on the queue, where each write would wake it.
     fn gather(
         &self,
         first: WriterMessage,
@@ -348,6 +359,7 @@ impl LogCommitter {
     ) -> (Vec<WriteJob>, BatchEnd, Option<usize>) {
         let (mut jobs, mut late_writes) = (Vec::new(), None);
         let mut end = self.fill_batch([first].into_iter().chain(self.jobs.try_iter()), &mut jobs);
+
         for _half in 0..2 {
             if end == BatchEnd::QueueEmpty && !wait.is_zero() {
                 sleep(wait / 2);
@@ -401,7 +413,7 @@ impl CommitBatch {
         }
     }
 
-    /// Calls all `done`s in order, and releases the room of each write.
+    /// Calls all `done`s in order, and releases the permit of each write.
     fn acknowledge(self) {
         for (response, permit) in self.responses {
             response.send(Ok(()));
@@ -418,6 +430,7 @@ impl Stats {
             .iter()
             .map(|(_, write)| write.entry_count())
             .sum();
+
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.writes
             .fetch_add(batch.writes.len() as u64, Ordering::Relaxed);

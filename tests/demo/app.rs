@@ -1,9 +1,9 @@
-//! The app: it hosts the actor type `cat`.
+//! The demo app, which hosts the actor type `cat`.
 //!
-//! It answers four kinds of request of its node: what it hosts, method calls, reminders, and the
-//! end of an activation. It reads and writes state at the node with plain HTTP, without a library.
-//! The HTTP server is the one of the tests' apps, which answers what is the same for every app that
-//! hosts actors.
+//! It handles four kinds of request from its node: the list of hosted types, method calls,
+//! reminders, and deactivations. It reads and writes state at the node with plain HTTP, without a
+//! library. It uses the HTTP server of the test apps, which handles the routes that all actor hosts
+//! share.
 
 use std::env;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use callboard_tests::app::{App, Call, Reply};
 use callboard_tests::http::{Session, request};
 use serde_json::{Value, json};
 
-/// The HTTP server records calls for tests; this app does not need the records.
+/// How often to discard the calls that the HTTP server records for tests.
 const CLEAR_CALLS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Serves on `APP_PORT`, with the node at `DAPR_HTTP_PORT`: the names every Dapr SDK reads.
@@ -31,6 +31,7 @@ pub async fn serve() -> anyhow::Result<()> {
         address: ([127, 0, 0, 1], port("DAPR_HTTP_PORT")?).into(),
         session: Session::default(),
     });
+
     let app = App::listening(json!({"entities": ["cat"]}), port("APP_PORT")?).await;
     app.respond_with(
         "/hello",
@@ -46,13 +47,14 @@ pub async fn serve() -> anyhow::Result<()> {
                 .unwrap_or_else(|error| Reply::status(500).body(format!("{error:#}")))
         }
     });
+
     loop {
         tokio::time::sleep(CLEAR_CALLS_INTERVAL).await;
         app.forget_calls();
     }
 }
 
-/// The node beside this app.
+/// A client of the node beside this app.
 struct SidecarClient {
     address: SocketAddr,
     session: Session,
@@ -74,8 +76,8 @@ async fn handle_actor_call(node: &SidecarClient, call: &Call) -> anyhow::Result<
     })
 }
 
-/// One turn: read, change, write. No lock is needed, since turns of one cat never overlap, wherever
-/// they run.
+/// Appends a meal to the cat's state, in one turn. No lock is needed, since turns of one cat never
+/// overlap, wherever they run.
 async fn feed(node: &SidecarClient, id: &str, meal: &[u8]) -> anyhow::Result<Value> {
     let path = format!("/v1.0/actors/cat/{id}/state");
     let send = async |request| {
@@ -84,15 +86,18 @@ async fn feed(node: &SidecarClient, id: &str, meal: &[u8]) -> anyhow::Result<Val
             .await
             .map_err(anyhow::Error::from_boxed)
     };
+
     let stored = send(request(node.address, "GET", &format!("{path}/meals"))).await?;
     let mut meals = if stored.status == 200 {
         stored.json()
     } else {
         json!([])
     };
+
     let list = meals.as_array_mut().context("meals are a list")?;
     list.push(serde_json::from_slice(meal)?);
     let count = list.len();
+
     let change = json!([{"operation": "upsert", "request": {"key": "meals", "value": meals}}]);
     let written = send(request(node.address, "POST", &path).json(&change)).await?;
     anyhow::ensure!(written.status == 204, "not written: {}", written.text());

@@ -17,17 +17,17 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 pub const CATS: usize = 24;
-/// Between a response and the next call.
+/// The delay between a response and the next call.
 const CALL_INTERVAL: Duration = Duration::from_millis(50);
 /// A caller counts as delayed when it waits longer than this.
 const DELAY_THRESHOLD: Duration = Duration::from_millis(250);
-/// The longest wait until every cat has answered.
+/// The maximum time to wait until every cat has responded.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A response, and how long its caller waited for it: from the first attempt after the previous
-/// answer.
+/// The timing of one successful call.
 struct MealResponse {
     cat: usize,
+    /// When the caller made its first attempt after its previous successful call.
     first_attempt_at: Instant,
     sent_at: Instant,
     received_at: Instant,
@@ -45,7 +45,7 @@ struct MealLog {
 pub struct CallSummary {
     pub succeeded: usize,
     pub failed: usize,
-    /// Callers that waited longer than [`DELAY_THRESHOLD`].
+    /// The number of callers that waited longer than [`DELAY_THRESHOLD`].
     pub delayed: usize,
     pub max_wait: Duration,
     pub duration: Duration,
@@ -59,6 +59,7 @@ pub struct MealCheck {
     pub duplicated: usize,
 }
 
+/// The background callers, one for each cat.
 pub struct Audience {
     is_stopping: Arc<AtomicBool>,
     log: Arc<Mutex<MealLog>>,
@@ -121,6 +122,7 @@ impl Audience {
             .iter()
             .filter(|response| response.wait_time(start) > DELAY_THRESHOLD)
             .map(|response| response.cat);
+
         CallSummary {
             succeeded: responses.len(),
             failed: log
@@ -152,6 +154,7 @@ impl Audience {
             .await;
             let stored: Vec<u64> = serde_json::from_value(response.expect(200).json())?;
             let distinct: BTreeSet<_> = stored.iter().copied().collect();
+
             verdict.acknowledged += acknowledged.len();
             verdict.lost += acknowledged.difference(&distinct).count();
             verdict.duplicated += stored.len() - distinct.len();
@@ -159,7 +162,7 @@ impl Audience {
         Ok(verdict)
     }
 
-    /// Lets each caller finish its last call.
+    /// Stops the callers, and waits until each has finished its last call.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.is_stopping.store(true, Ordering::Relaxed);
         for caller in self.callers.drain(..) {
@@ -169,6 +172,7 @@ impl Audience {
     }
 }
 
+/// Feeds one cat until `is_stopping` is set, switching to the next endpoint after each failure.
 async fn run_caller(
     cat: usize,
     endpoints: Vec<SocketAddr>,
@@ -179,10 +183,12 @@ async fn run_caller(
     let mut endpoint = cat % endpoints.len();
     let session = Session::default();
     let mut first_attempt_at = None;
+
     for meal in 1_u64.. {
         if is_stopping.load(Ordering::Relaxed) {
             return;
         }
+
         let sent_at = Instant::now();
         let waiting_since = *first_attempt_at.get_or_insert(sent_at);
         let response = session
@@ -202,6 +208,7 @@ async fn run_caller(
             log.lock().failures.push(Instant::now());
             endpoint = (endpoint + 1) % endpoints.len();
         }
+
         tokio::time::sleep(CALL_INTERVAL).await;
     }
 }

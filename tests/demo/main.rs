@@ -3,9 +3,9 @@
 //!
 //! Without arguments it tells the story: it starts nodes with the commands it prints, each with the
 //! app as its child, and calls the actors all the time, while a node dies, comes back, joins and
-//! leaves. It measures every number it prints, or asks the nodes for it. At the end the nodes keep
-//! running, and the demo prints how to use and how to stop them; `KEEP=0` stops them. With `app`
-//! the program *is* the app, which is all that a user would have to write.
+//! leaves. It measures every number it prints, or queries the nodes for it. At the end the nodes
+//! keep running, and the demo prints how to use and how to stop them; `KEEP=0` stops them. With
+//! `app` the program *is* the app, which is all that a user would have to write.
 
 mod app;
 mod audience;

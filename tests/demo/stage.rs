@@ -34,6 +34,7 @@ impl DemoStage {
             .or_else(home)
             .context("HOME is not set")?;
         let cluster = format!("demo-{}", std::process::id());
+
         // The directory where a node stores its data by default.
         let directory = data.join("callboard").join(&cluster);
         fs::create_dir_all(&directory).with_context(|| format!("make {}", directory.display()))?;
@@ -52,6 +53,7 @@ impl DemoStage {
              --ingress-port {ingress} --console-port {console} -- callboard-demo app",
             self.cluster
         );
+
         let log = self.directory.join(format!("{name}.log"));
         let process = Process::start(&mut command(&name, &args), &log);
         DemoNode {
@@ -90,6 +92,7 @@ fn command(name: &str, args: &str) -> Command {
     command
 }
 
+/// A node of the demo, with the app as its child process.
 pub struct DemoNode {
     pub name: String,
     pub http: SocketAddr,
@@ -134,7 +137,7 @@ impl DemoNode {
         begun.elapsed()
     }
 
-    /// `kill -9` of the node. Its app ends too, as `callboard run -- app` promises.
+    /// Kills the node with SIGKILL. Its app ends too, as `callboard run -- app` promises.
     pub fn kill(&mut self) {
         self.process.kill();
     }
@@ -183,13 +186,14 @@ impl DemoNode {
                 .find(|node| node["name"] == *self.name)?;
             entry["leads"].as_u64().filter(|leads| *leads > 0)
         };
+
         eventually(STEP_TIMEOUT, "the node has its share", owned).await;
         self.wait_settled().await;
         eventually(STEP_TIMEOUT, "the node has its share", owned).await
     }
 
-    /// Asks the node to stop. When all nodes stop, the last ones cannot hand over, so their exit
-    /// codes say nothing.
+    /// Sends SIGTERM. When all nodes stop, the last ones cannot hand over, so their exit
+    /// codes are meaningless.
     pub fn stop(&self) {
         self.process.signal(rustix::process::Signal::TERM);
     }

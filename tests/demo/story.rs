@@ -1,4 +1,4 @@
-//! The story. It shows its commands and requests as a user would type them.
+//! The steps of the demo. Each prints its commands and requests as a user would type them.
 
 use std::env;
 use std::io::IsTerminal;
@@ -20,6 +20,7 @@ const DINNER_DELAY: Duration = Duration::from_secs(1);
 /// The demo observes the callers for this long after a change.
 const OBSERVATION_TIME: Duration = Duration::from_secs(1);
 
+/// Runs all steps, and checks that no meal was lost or stored twice.
 pub async fn run() -> anyhow::Result<()> {
     let stage = DemoStage::new()?;
     let begun = Instant::now();
@@ -30,6 +31,7 @@ pub async fn run() -> anyhow::Result<()> {
         nodes[1].console_url(),
         nodes[2].console_url()
     );
+
     print_title(
         "1. Three nodes, each with an actor app as its child. They find each other by the \
          cluster's name.",
@@ -37,6 +39,7 @@ pub async fn run() -> anyhow::Result<()> {
     for node in &nodes {
         println!("   $ {}", node.command_line());
     }
+
     let mut serving = Duration::ZERO;
     for node in &mut nodes {
         serving = serving.max(node.wait_ready(begun).await);
@@ -58,6 +61,7 @@ pub async fn run() -> anyhow::Result<()> {
     let started = Instant::now();
     audience.wait_all_served(started).await;
     tokio::time::sleep(OBSERVATION_TIME).await;
+
     let summary = audience.summary_since(started);
     let rate = summary.succeeded as f64 / summary.duration.as_secs_f64();
     println!(
@@ -84,10 +88,12 @@ pub async fn run() -> anyhow::Result<()> {
     )
     .await;
     let due = Instant::now() + DINNER_DELAY;
+
     println!("   $ kill -9 {}", nodes[victim].id());
     nodes[victim].kill();
     let killed = Instant::now();
     audience.wait_all_served(killed).await;
+
     let summary = audience.summary_since(killed);
     let verdict = audience.check(nodes[witness].http).await?;
     println!(
@@ -111,6 +117,7 @@ pub async fn run() -> anyhow::Result<()> {
     nodes[victim].respawn();
     let ready = nodes[victim].wait_ready(begun).await;
     nodes[witness].wait_settled().await;
+
     println!(
         "   Serving after {}, and everything is there three times again after {}.",
         format_seconds(ready),
@@ -124,6 +131,7 @@ pub async fn run() -> anyhow::Result<()> {
     println!("   $ {}", fourth.command_line());
     fourth.wait_ready(begun).await;
     let owned = fourth.wait_owned_partitions().await;
+
     println!(
         "   After {} it owns {owned} of the {} partitions.",
         format_seconds(begun.elapsed()),
@@ -142,6 +150,7 @@ pub async fn run() -> anyhow::Result<()> {
         nodes[0].http.port()
     ))
     .await?;
+
     println!("   It took {}.", format_seconds(begun.elapsed()));
     print_call_summary(&audience, begun);
 
@@ -152,6 +161,7 @@ pub async fn run() -> anyhow::Result<()> {
         nodes[0].http.port()
     ))
     .await?;
+
     println!("   It took {}.", format_seconds(begun.elapsed()));
     print_call_summary(&audience, begun);
 
@@ -165,6 +175,7 @@ pub async fn run() -> anyhow::Result<()> {
         nodes[1].http.port()
     ))
     .await?;
+
     let ingress = nodes[2].ingress;
     println!("   $ curl localhost:{ingress}/dinner/tom");
     let served = eventually(
@@ -214,6 +225,7 @@ fn leave_running(stage: &DemoStage, nodes: Vec<DemoNode>) {
         .parent()
         .map(|directory| directory.display().to_string())
         .unwrap_or_default();
+
     println!("The nodes run on. What to try next:\n");
     println!("   export PATH={directory}:$PATH");
     println!("   xdg-open {}      # the console", nodes[0].console_url());
@@ -232,6 +244,7 @@ fn leave_running(stage: &DemoStage, nodes: Vec<DemoNode>) {
         "   callboard stop --app-id {APP_ID} && rm -r {}      # the end",
         stage.directory.display()
     );
+
     nodes.into_iter().for_each(DemoNode::detach);
 }
 
@@ -267,7 +280,7 @@ async fn feed(node: &DemoNode, meal: &str) -> String {
         .to_owned()
 }
 
-/// Makes a request, and shows it with its response.
+/// Sends a request, and prints it as a `curl` command with its response.
 async fn send_and_print(
     node: &DemoNode,
     method: &str,
@@ -279,6 +292,7 @@ async fn send_and_print(
         "   $ curl -X{method} localhost:{}{path} -d '{body}'",
         node.http.port()
     );
+
     let response = request(node.http, method, path)
         .json(body)
         .send()
@@ -291,7 +305,7 @@ async fn send_and_print(
     response
 }
 
-/// The node that delivered tom's reminder, and how long after `due`.
+/// Waits for tom's reminder. Returns the node that delivered it, and the time since `due`.
 async fn wait_for_dinner(nodes: &[DemoNode], due: Instant) -> (String, Duration) {
     let find_host = async || {
         nodes
@@ -302,12 +316,13 @@ async fn wait_for_dinner(nodes: &[DemoNode], due: Instant) -> (String, Duration)
     (host.name.clone(), due.elapsed())
 }
 
-/// Runs the binary as a user does, and shows what it says.
+/// Runs the binary as a user does, and prints its output.
 async fn run_cli(args: &str) -> anyhow::Result<()> {
     println!("   $ callboard {args}");
     let mut command = Command::new(binary::callboard());
     command.args(args.split(' '));
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
+
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         println!("     {line}");
     }

@@ -6,7 +6,7 @@
 //! is an actor host that does nothing: 200 for everything under `/actors/`, its configuration at
 //! `/dapr/config`, 200 at `/healthz`, 404 elsewhere.
 //!
-//! For answers that no HTTP server would send, a test writes the bytes itself: [`App::raw`],
+//! For responses that no HTTP server would send, a test writes the bytes itself: [`App::raw`],
 //! [`App::scripted`].
 
 mod reply;
@@ -50,7 +50,7 @@ type Script = Box<dyn Fn(TcpStream) -> BoxFuture<'static, ()> + Send + Sync>;
 #[derive(Debug, Clone)]
 pub struct Call {
     pub method: Method,
-    /// As it came over the wire.
+    /// The path exactly as it was received.
     pub path: String,
     pub query: Option<String>,
     pub version: Version,
@@ -58,13 +58,14 @@ pub struct Call {
     pub body: Bytes,
     /// When its head arrived.
     pub begun: Instant,
-    /// The same instant by the wall clock. That clock may be changed later.
+    /// The wall-clock time of `begun`. Unlike `begun`, it is affected by clock changes.
     pub arrived: DateTime<Utc>,
-    /// When its response was ready; `None` while the handler runs, or when the peer left before.
+    /// When its response was ready; `None` while the handler runs, or if the peer disconnected
+    /// first.
     pub ended: Option<Instant>,
 }
 
-/// Calls that an app takes at a time on one HTTP/2 connection.
+/// The maximum number of concurrent calls on one HTTP/2 connection.
 pub const MAX_STREAMS: u32 = 100;
 
 /// How long connections may take to close after the app has ended.
@@ -115,7 +116,7 @@ enum Route {
     Stream(StreamHandler),
 }
 
-/// How it answers on a connection.
+/// How the app serves a connection.
 enum ServingMode {
     Http,
     Tls(TlsAcceptor),
@@ -127,7 +128,7 @@ struct Inner {
     mode: ServingMode,
     config: Mutex<Value>,
     calls: Mutex<Vec<Call>>,
-    /// Path prefixes and their handlers. The last one that matches answers.
+    /// Path prefixes and their handlers. The last match wins.
     routes: Mutex<Vec<(String, Arc<Route>)>>,
     connections: AtomicUsize,
     accepted: AtomicUsize,
@@ -143,6 +144,7 @@ impl Inner {
         calls.len() - 1
     }
 
+    /// Records that the response to the call at `index` is ready.
     fn record_response(&self, index: usize, begun: Instant) {
         // A test may have cleared the list meanwhile.
         if let Some(call) = self
@@ -156,7 +158,7 @@ impl Inner {
     }
 }
 
-/// One connection, for as long as it is open.
+/// Counts a connection as open until it is dropped.
 struct AppConnectionGuard(Arc<Inner>);
 
 impl AppConnectionGuard {
@@ -173,6 +175,7 @@ impl Drop for AppConnectionGuard {
     }
 }
 
+/// A running test app. Dropping it closes its port and all its connections.
 pub struct App {
     pub address: SocketAddr,
     inner: Arc<Inner>,
@@ -180,32 +183,32 @@ pub struct App {
 }
 
 impl App {
-    /// An app that hosts these actor types with default settings.
+    /// Starts an app that hosts these actor types with default settings.
     pub async fn hosting(types: &[&str]) -> Self {
         Self::configured(json!({ "entities": types })).await
     }
 
-    /// An app that hosts no actors.
+    /// Starts an app that hosts no actors.
     pub async fn plain() -> Self {
         Self::configured(json!({})).await
     }
 
-    /// An app whose `/dapr/config` is this.
+    /// Starts an app that serves `config` at `/dapr/config`.
     pub async fn configured(config: Value) -> Self {
         Self::listening(config, 0).await
     }
 
-    /// The same on a chosen port, for an app that starts after its node.
+    /// Starts an app on a specific port, for tests in which the app starts after its node.
     pub async fn listening(config: Value, port: u16) -> Self {
         Self::bind(config, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
     }
 
-    /// The same on a chosen address, such as one of a network that the test has created.
+    /// Starts an app on a specific address, such as one in a network that the test has created.
     pub async fn bind(config: Value, address: SocketAddr) -> Self {
         Self::start(ServingMode::Http, config, address).await
     }
 
-    /// The same inside TLS.
+    /// Starts an app that serves over TLS.
     pub async fn with_tls(config: Value, tls: ServerConfig) -> Self {
         Self::start(
             ServingMode::Tls(TlsAcceptor::from(Arc::new(tls))),
@@ -215,8 +218,8 @@ impl App {
         .await
     }
 
-    /// An app that sends these bytes as its whole response to a request of this path, and then closes
-    /// the connection. It answers only the node's own requests properly.
+    /// Starts an app that writes the bytes that `response` returns for a request's path, and then
+    /// closes the connection. Only the node's own requests get regular responses.
     pub async fn raw(
         config: Value,
         response: impl Fn(&str) -> Vec<u8> + Send + Sync + 'static,
@@ -224,8 +227,8 @@ impl App {
         Self::start(ServingMode::Raw(Box::new(response)), config, ANY_PORT).await
     }
 
-    /// An app that passes each connection to `script`, which reads and writes the bytes itself. It
-    /// records no calls.
+    /// Starts an app that passes each connection to `script`, which reads and writes the bytes
+    /// itself. It records no calls.
     pub async fn scripted<F>(script: impl Fn(TcpStream) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -249,6 +252,7 @@ impl App {
             closing: Notify::new(),
             closed: AtomicBool::new(false),
         });
+
         let (address, accept_task) = listen(address, inner.clone()).await;
         Self {
             address,
@@ -261,12 +265,12 @@ impl App {
         self.address.port()
     }
 
-    /// Changes what `/dapr/config` answers.
+    /// Replaces the configuration served at `/dapr/config`.
     pub fn set_config(&self, config: Value) {
         *self.inner.config.lock() = config;
     }
 
-    /// Answers requests whose path begins with `prefix`.
+    /// Installs a handler for requests whose path begins with `prefix`.
     pub fn on<F>(&self, prefix: &str, handler: impl Fn(Call) -> F + Send + Sync + 'static)
     where
         F: Future<Output = Reply> + Send + 'static,
@@ -278,7 +282,7 @@ impl App {
             .push((prefix.to_owned(), Arc::new(Route::Buffered(handler))));
     }
 
-    /// Answers requests whose path begins with `prefix` without reading their body first. Their
+    /// Installs a handler that streams the body of requests whose path begins with `prefix`. Their
     /// recorded body is empty.
     pub fn on_stream<F>(
         &self,
@@ -294,7 +298,7 @@ impl App {
             .push((prefix.to_owned(), Arc::new(Route::Stream(handler))));
     }
 
-    /// Always gives the same response: status and body.
+    /// Installs a fixed status and body for requests whose path begins with `prefix`.
     pub fn respond_with(&self, prefix: &str, status: u16, body: &str) {
         let body = Bytes::copy_from_slice(body.as_bytes());
         self.on(prefix, move |_| {
@@ -303,7 +307,8 @@ impl App {
         });
     }
 
-    /// Holds requests whose path begins with `prefix` at a gate, before an empty answer.
+    /// Holds requests whose path begins with `prefix` at a gate, and then responds with an
+    /// empty 200.
     pub fn hold_at(&self, prefix: &str, gate: &Arc<Gate>) {
         let gate = gate.clone();
         self.on(prefix, move |_| {
@@ -315,19 +320,20 @@ impl App {
         });
     }
 
-    /// What has reached the app, in order of arrival.
+    /// Returns all requests that have reached the app, in order of arrival.
     pub fn calls(&self) -> Vec<Call> {
         self.inner.calls.lock().clone()
     }
 
-    /// The same without the node's own questions. It may ask those again at any time.
+    /// Returns all requests except the node's configuration and subscription queries, which it may
+    /// repeat at any time.
     pub fn invocations(&self) -> Vec<Call> {
         let mut calls = self.calls();
         calls.retain(|call| !["/dapr/config", "/dapr/subscribe"].contains(&call.path.as_str()));
         calls
     }
 
-    /// Requests whose path begins with `prefix`.
+    /// Returns the requests whose path begins with `prefix`.
     pub fn calls_to(&self, prefix: &str) -> Vec<Call> {
         self.inner
             .calls
@@ -347,7 +353,7 @@ impl App {
             .count()
     }
 
-    /// How often this method was used on paths beginning with `prefix`.
+    /// Counts the requests with this HTTP method whose path begins with `prefix`.
     pub fn count_with_method(&self, method: &str, prefix: &str) -> usize {
         let calls = self.inner.calls.lock();
         calls
@@ -365,7 +371,7 @@ impl App {
         .await
     }
 
-    /// Waits until at least `count` requests with this prefix have been answered.
+    /// Waits until at least `count` requests with this prefix have a response.
     pub async fn wait_for_responses(
         &self,
         count: usize,
@@ -380,7 +386,7 @@ impl App {
         .await
     }
 
-    /// Connections that are open.
+    /// The number of open connections.
     pub fn connections(&self) -> usize {
         self.inner.connections.load(Ordering::SeqCst)
     }
@@ -394,8 +400,8 @@ impl App {
         self.inner.calls.lock().clear();
     }
 
-    /// Accepts no more connections and finishes its requests, as a server does in an orderly
-    /// shutdown. Each connection of HTTP/1.1 closes after its next answer. Those of HTTP/2 stay
+    /// Stops accepting connections but finishes running requests, like a server in a graceful
+    /// shutdown. An HTTP/1.1 connection closes after its next response. HTTP/2 connections stay
     /// open.
     pub fn close_port(&self) {
         self.inner.closed.store(true, Ordering::SeqCst);
@@ -407,11 +413,12 @@ impl App {
         self.die().await;
     }
 
-    /// The same, but the app can be started again.
+    /// Stops the app like [`App::stop`], but allows it to be started again.
     pub async fn die(&mut self) {
         self.accept_task.abort();
         // The listener ends with its task, and the connections a moment later.
         let _ = (&mut self.accept_task).await;
+
         let are_closed =
             async || (self.inner.connections.load(Ordering::SeqCst) == 0).then_some(());
         eventually(
@@ -422,17 +429,20 @@ impl App {
         .await;
     }
 
-    /// After [`App::die`]: waits until clients of HTTP/2 have closed their side, too. Before that,
-    /// one may still write a request to the dead connection, and cannot know whether the app has
-    /// read it.
+    /// Waits until HTTP/2 clients have closed their side too, after [`App::die`].
+    ///
+    /// Until then, a client may still write a request to the dead connection, and cannot know
+    /// whether the app has read it.
     pub async fn wait_clients_closed(&self) {
         /// `TCP_ESTABLISHED` and `TCP_CLOSE_WAIT`, as proc_net(5) shows them.
         const OPEN_STATES: [&str; 2] = ["01", "08"];
+
         let port = format!(":{:04X}", self.address.port());
         let is_open_client = |line: &str| {
             let fields: Vec<_> = line.split_whitespace().collect();
             matches!(fields[..], [_, _, remote, state, ..] if remote.ends_with(&port) && OPEN_STATES.contains(&state))
         };
+
         eventually(
             CLOSE_TIMEOUT,
             "the app's clients have closed their connections",
@@ -458,17 +468,18 @@ impl Drop for App {
     }
 }
 
-/// An id no other test uses.
+/// Returns an id that no other test in this process uses.
 pub fn unique(prefix: &str) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     format!("{prefix}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// `/actors/{kind}/{id}/`, as the apps see it.
+/// Returns `/actors/{kind}/{id}/`, the path prefix under which an app receives an actor's requests.
 pub fn actor_path_prefix(kind: &str, id: &str) -> String {
     format!("/actors/{kind}/{id}/")
 }
 
+/// Binds `address` on the background runtime. Returns the bound address and the accept task.
 async fn listen(address: SocketAddr, inner: Arc<Inner>) -> (SocketAddr, JoinHandle<()>) {
     let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
     let accept_task = crate::background().spawn(async move {
@@ -493,6 +504,7 @@ async fn accept(listener: TcpListener, inner: Arc<Inner>) {
             () = inner.closing.notified() => break,
         };
         let Ok((stream, _)) = accepted else { break };
+
         while connections.try_join_next().is_some() {}
         let guard = AppConnectionGuard::new(inner.clone());
         connections.spawn(async move {
@@ -511,6 +523,7 @@ async fn accept(listener: TcpListener, inner: Arc<Inner>) {
             }
         });
     }
+
     drop(listener);
     while connections.join_next().await.is_some() {}
 }
@@ -522,6 +535,7 @@ async fn serve(inner: &Arc<Inner>, stream: impl AsyncRead + AsyncWrite + Unpin +
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 
+/// Records a request and runs the handler for its path.
 async fn handle(
     inner: Arc<Inner>,
     request: Request<Incoming>,
@@ -536,6 +550,7 @@ async fn handle(
             .find(|(prefix, _)| call.path.starts_with(prefix.as_str()))
             .map(|(_, route)| route.clone())
     };
+
     let (begun, version) = (call.begun, call.version);
     let (index, reply) = match route.as_deref() {
         Some(Route::Stream(handler)) => {
@@ -552,6 +567,7 @@ async fn handle(
             (index, reply)
         }
     };
+
     inner.record_response(index, begun);
     let mut response = reply.into_response()?;
     if version < Version::HTTP_2 && inner.closed.load(Ordering::SeqCst) {
@@ -562,7 +578,7 @@ async fn handle(
     Ok(response)
 }
 
-/// One request and the bytes that answer it.
+/// Reads one request, writes the raw response, and closes the connection.
 async fn serve_raw(
     inner: &Inner,
     mut stream: TcpStream,
@@ -582,6 +598,7 @@ async fn serve_raw(
     let call = Call::from_head(&head);
     let begun = call.begun;
     let index = inner.record(call);
+
     let bytes = match path {
         "/dapr/config" => {
             let config = inner.config.lock().to_string();
@@ -597,9 +614,11 @@ async fn serve_raw(
         "/healthz" => b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_vec(),
         path => response(path),
     };
+
     stream.write_all(&bytes).await?;
     stream.shutdown().await?;
     inner.record_response(index, begun);
+
     // Read the rest. Otherwise the connection is reset when it closes, and the response is lost.
     while stream.read(&mut [0; 4096]).await? > 0 {}
     Ok(())

@@ -1,8 +1,8 @@
-//! Where the binary under test is.
+//! Locates the binary under test.
 //!
 //! `CALLBOARD_BIN` names it; otherwise it is the one that cargo has put beside this test: same
-//! target directory, same profile. The tests never search the PATH for it, because they could find an
-//! older version there.
+//! target directory, same profile. The tests never search the PATH for it, because they could find
+//! an older version there.
 //!
 //! `cargo test` does not build the binaries of other packages. So a program that cargo has started
 //! builds them itself, once. `make` builds them first, and then starts the programs without cargo.
@@ -15,9 +15,10 @@ use std::sync::OnceLock;
 
 use crate::docs::root;
 
+/// The environment variable that overrides the path of the binary.
 pub const VARIABLE: &str = "CALLBOARD_BIN";
 
-/// The path of `callboard`. Panics with what to do when there is none, or when it does not compile.
+/// Returns the path of `callboard`. Panics with instructions if it is missing or does not compile.
 pub fn callboard() -> PathBuf {
     static IS_BUILT: OnceLock<bool> = OnceLock::new();
 
@@ -30,12 +31,14 @@ pub fn callboard() -> PathBuf {
         );
         return path;
     }
+
     let current_exe = env::current_exe().expect("know the own executable");
     let directory = current_exe
         .ancestors()
         .skip(1)
         .find(|directory| !directory.ends_with("deps"))
         .expect("a program is in a folder");
+
     if let Some(cargo) = env::var_os("CARGO") {
         let is_built = *IS_BUILT.get_or_init(|| {
             build_command(&cargo, directory)
@@ -48,6 +51,7 @@ pub fn callboard() -> PathBuf {
             "cargo could not build the binaries: see its errors above"
         );
     }
+
     let path = directory.join("callboard");
     assert!(
         path.is_file(),
@@ -57,7 +61,7 @@ pub fn callboard() -> PathBuf {
     path
 }
 
-/// The build of `make binaries`, into the directory of a profile, such as `target/debug`.
+/// Returns the cargo command of `make binaries` for a profile's directory, such as `target/debug`.
 fn build_command(cargo: &OsStr, directory: &Path) -> Command {
     let profile = directory
         .file_name()
@@ -66,6 +70,7 @@ fn build_command(cargo: &OsStr, directory: &Path) -> Command {
     let target = directory
         .parent()
         .expect("the folder of a profile is in a target folder");
+
     let mut command = Command::new(cargo);
     command.current_dir(root()).stdin(Stdio::null());
     command.args(["build", "--locked", "--workspace", "--bins"]);
@@ -74,8 +79,9 @@ fn build_command(cargo: &OsStr, directory: &Path) -> Command {
         .arg(profile)
         .arg("--target-dir")
         .arg(target);
-    // Cargo sets these for a test. The build script of ring watches them, so they would compile
-    // half of the crates again.
+
+    // Cargo sets these for a test. The build script of ring watches them, so keeping them would
+    // recompile half of the crates.
     for (name, _) in env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"]
             .iter()
@@ -84,6 +90,7 @@ fn build_command(cargo: &OsStr, directory: &Path) -> Command {
             command.env_remove(name);
         }
     }
+
     command
 }
 

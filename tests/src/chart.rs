@@ -1,4 +1,4 @@
-//! Nodes with the flags and the tokens that the Helm chart gives, on loopback.
+//! Runs nodes on loopback with the flags and tokens that the Helm chart sets.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use crate::binary::callboard;
 use crate::http::TestRequest;
 use crate::node::{Node, Setup};
 
-/// `DAPR_API_TOKEN` of all nodes.
+/// The `DAPR_API_TOKEN` of all nodes.
 pub const API_TOKEN: &str = "api-token-of-the-chart";
 
 /// One installation of the chart, with one storage node.
@@ -23,6 +23,7 @@ impl ChartRelease {
             .output()
             .expect("run the command");
         let join_token = String::from_utf8_lossy(&generated.stdout).trim().to_owned();
+
         let setup = member_setup("app", namespace, &join_token).args(&[
             "--role=storage",
             "--name-owners",
@@ -35,8 +36,8 @@ impl ChartRelease {
         }
     }
 
-    /// A gateway, as the injector adds it to a pod. Its `APP_API_TOKEN` is `token-of-` and the app
-    /// id.
+    /// Returns the setup of a gateway as the injector adds it to a pod. Its `APP_API_TOKEN` is
+    /// `token-of-` followed by the app id.
     pub fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
         member_setup(app_id, namespace, &self.join_token)
             .args(&["--role=gateway", "--enable-console=false"])
@@ -45,7 +46,7 @@ impl ChartRelease {
     }
 }
 
-/// A request of an app to its sidecar.
+/// Builds an authenticated request from an app to its sidecar.
 pub fn app_request(sidecar: &Node, method: &str, path: &str) -> TestRequest {
     crate::http::request(sidecar.http(), method, path).header("dapr-api-token", API_TOKEN)
 }

@@ -1,7 +1,7 @@
 //! Several nodes on one machine, each the sidecar of an app in the test's own process.
 //!
-//! Every app answers an actor call with its own index in the cluster. The method `relay` does what
-//! an SDK would do inside a turn: it sends the given request to the app's own node
+//! Every app responds to an actor call with its own index in the cluster. The method `relay` does
+//! what an SDK would do inside a turn: it sends the given request to the app's own node
 //! ([`Cluster::relay`]). All apps record their calls on one clock, so that tests can compare the
 //! turns of one actor over all apps ([`Cluster::overlaps`], [`Cluster::duplicate_activations`]).
 
@@ -21,14 +21,16 @@ use crate::node::{Node, Setup};
 use crate::slots::Slot;
 use crate::wait::{TIMEOUT, eventually};
 
-/// Only a few groups move at a time, so all moves together take longer than a single event.
+/// How long a cluster may take to settle. Only a few groups move at a time, so this takes longer
+/// than a single event.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The limit of one attempt; the next attempt may find another owner. No call may wait this long
-/// for the loss of a node.
+/// The timeout of one attempt; the next one may find another owner. The loss of a node must not
+/// delay any call this long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
+/// A node and its app.
 pub struct Member {
     pub node: Node,
     pub app: App,
@@ -40,18 +42,21 @@ type Prepare = Box<dyn Fn(usize, Setup) -> Setup + Send + Sync>;
 /// Installs the actors of an app, given the app's index and the address of its node.
 type ActorInstaller = Box<dyn Fn(usize, &App, SocketAddr) + Send + Sync>;
 
+/// A running test cluster. Members are identified by their index, in the order in which they
+/// joined.
 pub struct Cluster {
     members: Vec<Member>,
     prepare: Prepare,
     actor_installer: Option<ActorInstaller>,
-    /// Where the apps listen.
+    /// The IP address on which the apps listen.
     app_ip: IpAddr,
-    /// The killed nodes, with the time. A turn that ran there at that time has no effect.
+    /// The index of each killed node and the time of the kill. A turn that was running there has no
+    /// effect.
     killed: Vec<(usize, Instant)>,
     _slot: Slot,
 }
 
-/// What a node answered to the request that an app relayed.
+/// A node's response to the request that its app relayed.
 #[derive(Debug)]
 pub struct Relayed {
     pub status: u16,
@@ -59,8 +64,8 @@ pub struct Relayed {
 }
 
 impl Cluster {
-    /// Starts this many nodes whose apps host the same types, and waits until every partition is at
-    /// its planned place.
+    /// Starts this many nodes whose apps host the same types, and waits until every partition is
+    /// placed as planned.
     pub async fn start(count: usize, types: &[&str]) -> Self {
         Self::from_configs(&vec![json!({ "entities": types }); count]).await
     }
@@ -80,8 +85,8 @@ impl Cluster {
         cluster
     }
 
-    /// As [`Cluster::from_configs`], but `prepare` changes the setup of each node, and the apps listen on
-    /// `app_ip`.
+    /// Starts a node for each app configuration. `prepare` changes the setup of each node, and the
+    /// apps listen on `app_ip`.
     pub async fn with_setup(
         configs: &[Value],
         app_ip: IpAddr,
@@ -110,14 +115,15 @@ impl Cluster {
         cluster
     }
 
-    /// As [`Cluster::bootstrap`], with a node for each of these app configurations. Waits for
-    /// nothing.
+    /// Spawns a node for each app configuration at the same moment, without waiting until they are
+    /// ready.
     pub async fn spawn_together(configs: &[Value]) -> Self {
         let mut cluster = Self::empty(LOOPBACK, |_, setup| setup).await;
         let mut apps = Vec::new();
         for (index, config) in configs.iter().enumerate() {
             apps.push(cluster.start_app(index, config.clone()).await);
         }
+
         let peers: Vec<_> = apps
             .iter()
             .map(|(_, setup)| setup.peer().to_string())
@@ -126,6 +132,7 @@ impl Cluster {
             format!("--bootstrap-expect={}", peers.len()),
             format!("--join={}", peers.join(",")),
         );
+
         let spawned = apps.into_iter().map(|(app, setup)| {
             let node = setup.arg(&expect).arg(&join).spawn();
             Member {
@@ -173,7 +180,7 @@ impl Cluster {
         self.join_with_args(&[], config).await
     }
 
-    /// As [`Cluster::join`], with these arguments.
+    /// Starts another node with extra arguments, joins it to the cluster, and returns its index.
     pub async fn join_with_args(&mut self, args: &[&str], config: Value) -> usize {
         let index = self.members.len();
         let hosts_actors = config["entities"]
@@ -186,6 +193,7 @@ impl Cluster {
         if let Some(first) = self.members.first() {
             setup = setup.arg(format!("--join={}", first.node.peer()));
         }
+
         self.members.push(Member {
             node: setup.ready().await,
             app,
@@ -236,7 +244,7 @@ impl Cluster {
         &mut self.members[index].app
     }
 
-    /// `kill -9` of one node; its app keeps running.
+    /// Kills one node with SIGKILL and returns the time. Its app keeps running.
     pub fn kill(&mut self, index: usize) -> Instant {
         let now = Instant::now();
         self.killed.push((index, now));
@@ -244,7 +252,7 @@ impl Cluster {
         now
     }
 
-    /// `kill -9` of all nodes, one right after the other.
+    /// Kills all nodes with SIGKILL, in quick succession.
     pub fn kill_all(&mut self) {
         for index in 0..self.len() {
             self.kill(index);
@@ -261,7 +269,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until every node reports that each group is at its planned place and that each
+    /// Waits until every node reports that each group is placed as planned and that each
     /// partition has an owner.
     pub async fn wait_settled(&self) {
         let storage = self
@@ -270,6 +278,7 @@ impl Cluster {
             .filter(|member| member.is_storage)
             .count();
         let voters = if storage < 3 { 1 } else { 3 };
+
         for member in &self.members {
             let mut last = Value::Null;
             let begun = Instant::now();
@@ -290,7 +299,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the app of an actor send a request to its own node, inside a turn. The call to the
+    /// Makes the app of an actor send a request to its own node during a turn. The call to the
     /// actor goes through `entry_node`.
     pub async fn relay(
         &self,
@@ -315,7 +324,7 @@ impl Cluster {
         )
     }
 
-    /// Calls actors of a type through the given nodes until each has answered. Returns the longest
+    /// Calls actors of a type through the given nodes until each has responded. Returns the longest
     /// wait since `since`.
     pub async fn wait_all_respond(
         &self,
@@ -347,11 +356,12 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
+
         join_all(waits).await.into_iter().max().unwrap_or_default()
     }
 
-    /// Every request that the apps received for actors of this type, in order of arrival, with the
-    /// index of the app.
+    /// Returns the requests that the apps received for actors of this type, by actor id. Each list
+    /// is in order of arrival, and includes the index of the receiving app.
     pub fn calls_by_actor(&self, kind: &str) -> BTreeMap<String, Vec<(usize, Call)>> {
         let prefix = format!("/actors/{kind}/");
         let mut by_actor: BTreeMap<String, Vec<_>> = BTreeMap::new();
@@ -365,16 +375,18 @@ impl Cluster {
                 by_actor.entry(id).or_default().push((index, call));
             }
         }
+
         for calls in by_actor.values_mut() {
             calls.sort_by_key(|(_, call)| call.begun);
         }
         by_actor
     }
 
-    /// Turns of one actor that ran at the same time, in one app or in two.
+    /// Describes the turns of one actor that ran at the same time, in one app or in two.
     pub fn overlaps(&self, kind: &str) -> Vec<String> {
         let mut violations = Vec::new();
         for (id, calls) in self.calls_by_actor(kind) {
+            // The app and the end time of the turn that ends last so far.
             let mut until: Option<(usize, Instant)> = None;
             for (index, call) in calls {
                 // A call without an end has lost its caller, so its turn has no effect.
@@ -386,6 +398,7 @@ impl Cluster {
                 {
                     continue;
                 }
+
                 if let Some((other, until)) = until.filter(|(_, until)| call.begun < *until) {
                     let overlap = until - call.begun;
                     violations.push(format!(
@@ -398,11 +411,12 @@ impl Cluster {
                     .or(Some((index, ended)));
             }
         }
+
         violations
     }
 
-    /// Turns of an actor in one app while another app still had it, because that app had received
-    /// no `DELETE`.
+    /// Describes the turns that ran in one app while the actor was still active in another, which
+    /// had received no `DELETE`.
     pub fn duplicate_activations(&self, kind: &str) -> Vec<String> {
         let mut violations = Vec::new();
         for (id, calls) in self.calls_by_actor(kind) {
@@ -418,11 +432,12 @@ impl Cluster {
                 }
             }
         }
+
         violations
     }
 
-    /// Compares what each actor reads, through every given node, with the responses that its writer
-    /// received.
+    /// Compares each actor's state with the writes that were acknowledged, and describes any
+    /// mismatches. The reads are spread over the given nodes.
     pub async fn check_writes(
         &self,
         entry_nodes: &[usize],
@@ -437,6 +452,8 @@ impl Cluster {
     }
 }
 
+/// Whether a `/cluster/v1/partitions` response shows every group placed as planned on `storage`
+/// nodes, with `voters` voters and an owner for each partition.
 pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> bool {
     let meta_voters = if storage < 5 { voters } else { 5 };
     let is_group_settled = |row: &Value, voters: usize| {
@@ -452,6 +469,7 @@ pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> boo
         let first = replicas.first().map(|replica| &replica["id"]);
         row["version"] == row["settled"] && voting == voters && Some(&row["leader"]["id"]) == first
     };
+
     let rows = response["partitions"]
         .as_array()
         .map(Vec::as_slice)
@@ -467,6 +485,7 @@ pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> boo
         .iter()
         .filter_map(|row| row["leader"]["id"].as_str())
         .collect();
+
     nodes.len() == storage
         && leaders.len() == storage.min(rows.len())
         && rows
@@ -476,11 +495,13 @@ pub(crate) fn is_settled(response: &Value, storage: usize, voters: usize) -> boo
         && response["silent"].as_array().is_some_and(Vec::is_empty)
 }
 
-/// What an app does in a turn.
+/// Runs a turn: `relay` forwards a request to the app's node, and any other call returns the app's
+/// index.
 async fn handle_turn(index: usize, node_address: SocketAddr, call: Call) -> Reply {
     if !call.path.ends_with("/method/relay") {
         return Reply::ok().body(index.to_string());
     }
+
     let relay_request = call.json();
     let text = |name: &str| relay_request[name].as_str().unwrap_or_default().to_owned();
     let mut outgoing = request(node_address, &text("verb"), &text("path"));
@@ -490,6 +511,7 @@ async fn handle_turn(index: usize, node_address: SocketAddr, call: Call) -> Repl
     if let Some(chain) = call.header("dapr-reentrancy-id") {
         outgoing = outgoing.header("dapr-reentrancy-id", chain);
     }
+
     let (status, text) = match outgoing.try_send().await {
         Ok(response) => (response.status, response.text()),
         Err(error) => (0, error.to_string()),
@@ -497,7 +519,7 @@ async fn handle_turn(index: usize, node_address: SocketAddr, call: Call) -> Repl
     Reply::ok().json(&json!({ "at": index, "status": status, "text": text }))
 }
 
-/// The body of a call that makes its app send this request.
+/// Builds the body of a `relay` call that makes the app send this request.
 pub fn relay_body(verb: &str, path: &str, body: Value) -> Value {
     json!({ "verb": verb, "path": path, "body": body })
 }
@@ -513,8 +535,9 @@ fn parse_relayed(response: &Value) -> Relayed {
     }
 }
 
-/// The responses that a writer received. Transaction n gives the keys `a`, `b` and `k<n>` of its
-/// actor the value n.
+/// The transactions that one writer attempted, and those that were acknowledged.
+///
+/// Transaction n sets the keys `a`, `b` and `k<n>` of the writer's actor to n.
 #[derive(Debug, Clone, Default)]
 pub struct WriterLog {
     pub actor: String,
@@ -523,6 +546,7 @@ pub struct WriterLog {
 }
 
 impl WriterLog {
+    /// Creates an empty log for each writer, each with its own actor.
     pub fn fresh(writers: usize) -> Vec<Self> {
         (0..writers)
             .map(|n| Self {
@@ -532,6 +556,8 @@ impl WriterLog {
             .collect()
     }
 
+    /// Reads the actor's state, and describes any transaction that is torn, lost or was never
+    /// attempted.
     async fn compare(&self, address: SocketAddr, kind: &str) -> Vec<String> {
         let Self {
             actor,
@@ -558,11 +584,13 @@ impl WriterLog {
                 ),
             }
         };
+
         let mut violations = Vec::new();
         let (a, b) = (read("a").await, read("b").await);
         if a != b {
             violations.push(format!("{actor}: a and b are {a:?} and {b:?}"));
         }
+
         let newest = a.unwrap_or(0);
         if newest > *attempted || acknowledged.last().is_some_and(|last| newest < *last) {
             violations.push(format!(
@@ -570,12 +598,14 @@ impl WriterLog {
                 acknowledged.last()
             ));
         }
+
         for n in acknowledged {
             let value = read(&format!("k{n}")).await;
             if value != Some(*n) {
                 violations.push(format!("{actor}: k{n} was acknowledged and is {value:?}"));
             }
         }
+
         violations
     }
 }
@@ -604,7 +634,7 @@ impl Writers {
         }
     }
 
-    /// Lets each writer finish its last call.
+    /// Stops the writers after their current calls, and returns their logs.
     pub async fn stop(self) -> Vec<WriterLog> {
         self.stop.store(true, Ordering::SeqCst);
         let ended = join_all(self.writers).await;
@@ -635,7 +665,8 @@ async fn write(
             operations,
         );
         let path = format!("/v1.0/actors/{kind}/{actor}/method/relay");
-        // Any other answer acknowledges nothing: the write may be stored or not.
+
+        // Any other response acknowledges nothing: the write may be stored or not.
         if let Ok(response) = session
             .send(request(address, "POST", &path).json(&relay_request))
             .await
@@ -645,14 +676,16 @@ async fn write(
             log.acknowledged.insert(n);
         }
     }
+
     log
 }
 
+/// Returns the total number of acknowledged transactions.
 pub fn acknowledged(logs: &[WriterLog]) -> usize {
     logs.iter().map(|logs| logs.acknowledged.len()).sum()
 }
 
-/// This many ids.
+/// Returns `count` ids of the form `{prefix}-{n}`.
 pub fn ids(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{prefix}-{n}")).collect()
 }

@@ -5,14 +5,14 @@ use std::sync::LazyLock;
 
 use crate::http::{TestRequest, request};
 
-/// One page.
+/// A Markdown page of the documentation.
 #[derive(Debug, Clone)]
 pub struct Page {
     pub path: PathBuf,
     pub text: String,
 }
 
-/// A request that a page names.
+/// An example request from a page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DocumentedRequest {
     pub method: String,
@@ -20,8 +20,8 @@ pub struct DocumentedRequest {
     pub body: String,
 }
 
-/// The directory of this repository. Cargo says at run time where it is; a program may have been built
-/// when it was elsewhere.
+/// Returns the root directory of the repository. The path that Cargo sets at run time takes
+/// precedence, because the repository may have moved since the build.
 pub fn root() -> &'static Path {
     static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
         let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR")
@@ -38,7 +38,7 @@ pub fn readme() -> Page {
     Page::read(root().join("README.md"))
 }
 
-/// The pages of the reference, which are the topics of `callboard help`.
+/// Reads the pages of the reference, which are the topics of `callboard help`.
 pub fn topics() -> Vec<Page> {
     let directory = root().join("deploy/docs");
     let mut paths: Vec<_> = std::fs::read_dir(directory)
@@ -57,7 +57,7 @@ impl Page {
         Self { path, text }
     }
 
-    /// The file's name without its ending.
+    /// The file's name without its extension.
     pub fn name(&self) -> &str {
         self.path
             .file_stem()
@@ -65,7 +65,7 @@ impl Page {
             .expect("a name")
     }
 
-    /// The blocks of code in this language.
+    /// Returns the fenced code blocks in this language.
     pub fn blocks(&self, language: &str) -> Vec<&str> {
         let fence = format!("```{language}\n");
         self.text
@@ -75,12 +75,12 @@ impl Page {
             .collect()
     }
 
-    /// The text outside of the blocks of code.
+    /// Returns the text outside the code blocks.
     fn prose(&self) -> String {
         self.text.split("```").step_by(2).collect()
     }
 
-    /// Pieces of code within sentences.
+    /// Returns the inline code spans.
     pub fn spans(&self) -> Vec<String> {
         self.prose()
             .split('`')
@@ -90,8 +90,8 @@ impl Page {
             .collect()
     }
 
-    /// The command lines of its shell blocks, as words. A line that ends with a backslash continues
-    /// on the next one.
+    /// Returns the command lines of the shell blocks, split into words. A line that ends with a
+    /// backslash continues on the next one.
     pub fn command_lines(&self) -> Vec<Vec<String>> {
         let blocks = self.blocks("sh").join("\n").replace("\\\n", " ");
         blocks
@@ -101,7 +101,7 @@ impl Page {
             .collect()
     }
 
-    /// Where its links lead.
+    /// Returns the targets of the page's links.
     pub fn links(&self) -> Vec<String> {
         let prose = self.prose();
         prose
@@ -111,13 +111,15 @@ impl Page {
             .collect()
     }
 
-    /// Its headings, as links name them: small letters and digits, with `-` for a blank.
+    /// Returns the link anchors of the headings: lowercase letters and digits, with `-` for a
+    /// space.
     pub fn anchors(&self) -> Vec<String> {
         let prose = self.prose();
         let headings = prose
             .lines()
             .filter(|line| line.starts_with('#'))
             .map(|line| line.trim_start_matches('#').trim());
+
         let anchor = |heading: &str| -> String {
             let chars = heading
                 .chars()
@@ -132,11 +134,12 @@ impl Page {
                 })
                 .collect()
         };
+
         headings.map(anchor).collect()
     }
 }
 
-/// The words of a shell line, up to a comment, a pipe or a redirection.
+/// Splits a shell line into words, up to a comment, a pipe or a redirection.
 pub fn split_shell_words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for c in line.chars() {
@@ -152,12 +155,13 @@ pub fn split_shell_words(line: &str) -> Vec<String> {
             _ => word.get_or_insert_default().push(c),
         }
     }
+
     words.extend(word);
     words
 }
 
 impl DocumentedRequest {
-    /// The request of a command line with `curl`.
+    /// Parses a `curl` command line. Returns `None` for other programs and unsupported arguments.
     pub fn from_curl(words: &[String]) -> Option<Self> {
         let (program, arguments) = words.split_first()?;
         let mut parsed = Self {
@@ -165,13 +169,15 @@ impl DocumentedRequest {
             path: String::new(),
             body: String::new(),
         };
+
         let mut arguments = arguments.iter().filter(|_| program == "curl");
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "-X" => parsed.method.clone_from(arguments.next()?),
                 "-d" => parsed.body.clone_from(arguments.next()?),
                 url => {
-                    // The HTTP port of a node, or that of the registry: both answer the same.
+                    // The HTTP port of a node, or that of the registry: both give the same
+                    // responses.
                     let path = url
                         .strip_prefix("localhost:3500")
                         .or_else(|| url.strip_prefix("localhost:30100"));
@@ -179,6 +185,7 @@ impl DocumentedRequest {
                 }
             }
         }
+
         (!parsed.path.is_empty()).then_some(parsed)
     }
 

@@ -1,9 +1,8 @@
 //! Numbered events for two consumer groups, and a ledger that checks what the groups get.
 //!
-//! A publisher numbers its events from 0 and deals them to its keys in turn. It sends a request
-//! again until it gets
-//! 204. So an event may come twice, but it may never come before an earlier event of its key has
-//!      come.
+//! A publisher numbers its events from 0 and assigns them to its keys round robin. It retries a
+//! request until it gets a 204 response. An event may therefore be delivered twice, but never
+//! before all earlier events of its key.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,9 +22,9 @@ use crate::wait::{TIMEOUT, eventually};
 pub const APPS: [&str; 3] = ["billing", "billing", "audit"];
 /// The topic of the numbered events, and their route.
 pub const TOPIC: &str = "orders";
-/// The keys of one publisher.
+/// The number of keys per publisher.
 const KEYS: u64 = 32;
-/// Longer than the longest pause between two attempts, which is a minute.
+/// How long a test waits without progress. It exceeds the maximum retry backoff of one minute.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Adds a Subscription file for a topic of the component `pubsub`. Its route is `/TOPIC`.
@@ -37,7 +36,7 @@ pub fn subscribed(setup: Setup, topic: &str, metadata: Value) -> Setup {
     )
 }
 
-/// One request that publishes these events, each with its key and its data.
+/// Builds a bulk request that publishes these events, each with its key and its data.
 pub fn keyed_bulk(
     address: SocketAddr,
     topic: &str,
@@ -55,7 +54,8 @@ pub fn keyed_bulk(
     .json(&entries.collect::<Vec<_>>())
 }
 
-/// Waits until `count` has reached `target`. It may take any time, as long as it rises.
+/// Waits until `count` has reached `target`. There is no overall timeout as long as the count keeps
+/// rising.
 pub async fn until_counted(description: &str, target: u64, mut count: impl AsyncFnMut() -> u64) {
     let mut last = count().await;
     while last < target {
@@ -67,6 +67,7 @@ pub async fn until_counted(description: &str, target: u64, mut count: impl Async
     }
 }
 
+/// Publishes numbered events, and checks that each group receives all of them in order per key.
 #[derive(Default)]
 pub struct EventLedger {
     counts: Mutex<EventCounts>,
@@ -75,13 +76,14 @@ pub struct EventLedger {
 
 #[derive(Default)]
 struct EventCounts {
-    /// By publisher: how many events it has sent.
+    /// The number of events sent, by publisher.
     sent: BTreeMap<u64, u64>,
-    /// By publisher: how many events are acknowledged.
+    /// The number of events acknowledged, by publisher.
     acknowledged: BTreeMap<u64, u64>,
-    /// By group, publisher and key: how many different events have come.
+    /// The number of distinct events delivered, by group, publisher and key.
     handled: BTreeMap<(&'static str, u64, u64), u64>,
     duplicates: u64,
+    /// The first delivery that was out of order, or of an event that was never sent.
     violation: Option<String>,
 }
 
@@ -92,6 +94,7 @@ impl EventCounts {
             .handled
             .entry((group, publisher, number % KEYS))
             .or_default();
+
         if number >= sent || number / KEYS > *handled {
             let text = format!(
                 "{group} got event {number} of {publisher} after {handled} of its key; {sent} \
@@ -107,7 +110,8 @@ impl EventCounts {
 }
 
 impl EventLedger {
-    /// Starts three storage nodes with the apps [`APPS`]. Both groups run when this returns.
+    /// Starts three storage nodes with the apps [`APPS`]. Both groups are subscribed when this
+    /// returns.
     pub async fn with_cluster() -> (Arc<Self>, Cluster) {
         let prepare = |index: usize, setup: Setup| {
             let setup = setup
@@ -122,10 +126,12 @@ impl EventLedger {
             prepare,
         )
         .await;
+
         let ledger = Arc::new(Self::default());
         APPS.into_iter()
             .enumerate()
             .for_each(|(index, group)| ledger.listen(cluster.app(index), group));
+
         Self::until_subscribed(&cluster).await;
         (ledger, cluster)
     }
@@ -145,7 +151,7 @@ impl EventLedger {
     }
 
     /// Waits until each app gets an event, because events are kept only for the groups that exist.
-    /// No ledger counts these.
+    /// The ledger does not count these probe events.
     pub async fn until_subscribed(cluster: &Cluster) {
         eventually(TIMEOUT, "each app gets an event", async || {
             let probes = (0..KEYS).map(|key| (format!("probe-{key}"), json!({})));
@@ -176,6 +182,7 @@ impl EventLedger {
             if first >= end {
                 return;
             }
+
             self.counts.lock().sent.insert(publisher, end);
             let event = |number: u64| {
                 (
@@ -196,22 +203,23 @@ impl EventLedger {
                 is_accepted.then_some(())
             })
             .await;
+
             self.counts.lock().acknowledged.insert(publisher, end);
         }
     }
 
-    /// The events of all publishers that have got 204.
+    /// The number of acknowledged events, over all publishers.
     pub fn acknowledged(&self) -> u64 {
         self.counts.lock().acknowledged.values().sum()
     }
 
-    /// The deliveries of events that their group had already.
+    /// The number of deliveries of events that their group had already received.
     pub fn duplicates(&self) -> u64 {
         self.counts.lock().duplicates
     }
 
-    /// The number of different events that a group has got. Panics if an event has come out of
-    /// order.
+    /// Returns the number of distinct events that a group has received. Panics if an event arrived
+    /// out of order.
     pub fn handled(&self, group: &str) -> u64 {
         let counts = self.counts.lock();
         assert_eq!(counts.violation, None);

@@ -1,5 +1,5 @@
-//! gRPC from both sides: the generated client, an actor host over a stream, and what a scriptable
-//! app needs to use it.
+//! gRPC helpers for both sides: the generated client, an actor host over a stream, and gRPC
+//! responses for the scriptable app.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,16 +35,16 @@ use crate::wait::eventually;
 
 pub type Client = DaprClient<Channel>;
 
-/// Length of the prefix of each message.
+/// The length of the prefix of each message.
 const PREFIX_LEN: usize = 5;
 
-/// A client of the node's gRPC API.
+/// Connects a client to the node's gRPC API.
 pub async fn client(node: &Node) -> Client {
     let endpoint = Endpoint::try_from(format!("http://{}", node.grpc())).expect("an address");
     DaprClient::new(endpoint.connect().await.expect("the gRPC port is open"))
 }
 
-/// A call of an actor's method, without data or metadata.
+/// Builds a call of an actor's method, without data or metadata.
 pub fn call(kind: &str, id: &str, method: &str) -> InvokeActorRequest {
     InvokeActorRequest {
         actor_type: kind.to_owned(),
@@ -54,18 +54,19 @@ pub fn call(kind: &str, id: &str, method: &str) -> InvokeActorRequest {
     }
 }
 
-/// A value of a response's metadata.
+/// Returns a value from a response's metadata as text.
 pub fn metadata_value<'a>(metadata: &'a MetadataMap, name: &str) -> Option<&'a str> {
     metadata.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The `errorCode` of an error of the API.
+/// Returns the `errorCode` of an API error.
 pub fn reason(status: &Status) -> String {
     let details = rpc::Status::decode(status.details()).expect("details of a status");
     assert!(
         details.code == status.code() as i32 && details.message == status.message(),
         "{details:?}"
     );
+
     let info = details
         .details
         .iter()
@@ -76,7 +77,7 @@ pub fn reason(status: &Status) -> String {
         .reason
 }
 
-/// A message with its prefix, as it is sent.
+/// Encodes a message with its gRPC length prefix.
 pub fn frame(message: &impl Message) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u8(0);
@@ -85,7 +86,7 @@ pub fn frame(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
-/// The message of a frame.
+/// Decodes the message in a frame.
 #[track_caller]
 pub fn message<M: Message + Default>(mut frame: Bytes) -> M {
     assert!(frame.len() >= PREFIX_LEN, "no message: {frame:?}");
@@ -93,7 +94,7 @@ pub fn message<M: Message + Default>(mut frame: Bytes) -> M {
     M::decode(frame).expect("a message")
 }
 
-/// An app's response.
+/// Builds an app's successful gRPC response.
 pub fn ok_reply(message: &impl Message) -> Reply {
     Reply::ok()
         .header("content-type", "application/grpc")
@@ -101,7 +102,7 @@ pub fn ok_reply(message: &impl Message) -> Reply {
         .trailer("grpc-status", "0")
 }
 
-/// An app's refusal, which has no message.
+/// Builds an app's gRPC error response, which has no body.
 pub fn refusal(code: Code, message: &str) -> Reply {
     let reply = Reply::ok().header("content-type", "application/grpc");
     reply
@@ -109,23 +110,24 @@ pub fn refusal(code: Code, message: &str) -> Reply {
         .header("grpc-message", message)
 }
 
-/// A service of an app's own, which [`start_echo_app`] offers.
+/// The path of the app-defined method that [`start_echo_app`] serves.
 pub const ECHO: &str = "/my.own.Service/Echo";
 
-/// An app that returns each message unchanged, and ends with its own status and trailer.
+/// Starts an app that returns each message unchanged, and ends with its own status and trailer.
 pub async fn start_echo_app() -> App {
     let app = App::plain().await;
     install_echo(&app);
     app
 }
 
-/// Has an app answer each message of a stream with the same one.
+/// Installs a handler that echoes each message of a stream.
 pub fn install_echo(app: &App) {
     app.on_stream(ECHO, |request| async move {
         let (reply, chunks) = Reply::ok()
             .header("content-type", "application/grpc")
             .header("x-own", "1")
             .stream();
+
         let mut body = request.into_body();
         tokio::spawn(async move {
             while let Some(Ok(frame)) = body.frame().await {
@@ -135,6 +137,7 @@ pub fn install_echo(app: &App) {
                 }
             }
         });
+
         reply
             .trailer("grpc-status", "10")
             .trailer("grpc-message", "done")
@@ -142,7 +145,7 @@ pub fn install_echo(app: &App) {
     });
 }
 
-/// What comes next on a stream: data, or the trailers.
+/// Reads the next frame of a stream: data as `Ok`, or the trailers as `Err`.
 pub async fn next_frame(body: &mut Incoming) -> Result<Bytes, HeaderMap> {
     let frame = body
         .frame()
@@ -181,7 +184,8 @@ impl StreamHost {
         .expect("the stream is taken")
     }
 
-    /// `handler` may answer a request; the id in its response is ignored.
+    /// Opens the stream and serves the node's requests. `handler` may override a response; the id
+    /// that it sets is ignored.
     pub async fn start(
         node: &Node,
         initial: Initial,
@@ -195,6 +199,7 @@ impl StreamHost {
             .send(first)
             .await
             .expect("the stream is not begun");
+
         let mut client = client(node).await;
         let mut stream = client
             .subscribe_actor_events_alpha1(ReceiverStream::new(outgoing))
@@ -208,6 +213,7 @@ impl StreamHost {
             matches!(welcome, Some(ResponseType::InitialResponse(_))),
             "{welcome:?}"
         );
+
         let requests = Arc::<Mutex<Vec<ResponseType>>>::default();
         let (record, replies, handler): (_, _, Handler) =
             (requests.clone(), responses.clone(), Box::new(handler));
@@ -227,6 +233,7 @@ impl StreamHost {
                 let _ = replies.send(response).await;
             }
         });
+
         Ok(Self {
             requests,
             responses,
@@ -234,7 +241,7 @@ impl StreamHost {
         })
     }
 
-    /// What it has been asked so far.
+    /// Returns the requests received so far.
     pub fn requests(&self) -> Vec<ResponseType> {
         self.requests.lock().clone()
     }
@@ -252,12 +259,12 @@ impl StreamHost {
         .await
     }
 
-    /// How the stream has ended, once it has.
+    /// Waits for the stream to end, and returns its error status, if any.
     pub async fn wait_ended(mut self) -> Option<Status> {
         (&mut self.task).await.expect("the host does not panic")
     }
 
-    /// Sends a message that the node has not asked for.
+    /// Sends an unsolicited message to the node.
     pub async fn send(&self, message: RequestType) {
         self.responses
             .send(FromApp {

@@ -20,13 +20,13 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-/// Longer than any answer of the product takes: its longest wait is that of the router, 15 s.
+/// The default response timeout. It exceeds a node's longest wait, which is the router's 15 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type OutBody = BoxBody<Bytes, Error>;
 
-/// A request in the making.
+/// A builder for one HTTP request.
 #[must_use]
 pub struct TestRequest {
     address: SocketAddr,
@@ -38,6 +38,7 @@ pub struct TestRequest {
     timeout: Duration,
 }
 
+/// Starts building a request to the server at `address`.
 pub fn request(address: SocketAddr, method: &str, path: &str) -> TestRequest {
     TestRequest {
         address,
@@ -50,7 +51,7 @@ pub fn request(address: SocketAddr, method: &str, path: &str) -> TestRequest {
     }
 }
 
-/// A text as one segment of a path, or one value of a query.
+/// Percent-encodes `text` for use as a path segment or a query value.
 pub fn encode(text: &str) -> String {
     let encode_byte = |byte: u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
@@ -83,26 +84,27 @@ impl TestRequest {
         self.header("content-type", "application/json").body(text)
     }
 
-    /// A body of unknown length, fed through the sender; it ends when the sender is dropped.
+    /// Streams a body of unknown length from the returned sender. The body ends when the sender is
+    /// dropped.
     pub fn chunked(mut self) -> (Self, mpsc::Sender<Bytes>) {
         let (sender, receiver) = mpsc::channel(4);
         self.body = StreamBody::new(frames(receiver)).boxed();
         (self, sender)
     }
 
-    /// HTTP/2 without TLS, by prior knowledge.
+    /// Uses HTTP/2 without TLS, by prior knowledge.
     pub fn h2(mut self) -> Self {
         self.h2 = true;
         self
     }
 
-    /// Waits this long for the response, instead of the usual time.
+    /// Overrides the default response timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Returns the whole response. Without one, the test fails.
+    /// Sends the request and reads the whole response. Panics if there is none.
     pub async fn send(self) -> TestResponse {
         let request_line = format!("{} {}", self.method, self.path);
         self.try_send()
@@ -110,13 +112,14 @@ impl TestRequest {
             .unwrap_or_else(|error| panic!("{request_line}: {error}"))
     }
 
-    /// The whole response, or why there is none.
+    /// Sends the request on a new connection and reads the whole response.
     pub async fn try_send(self) -> Result<TestResponse, Error> {
         let client = client(self.h2, 0);
         self.send_with(&client).await
     }
 
-    /// Returns the response when its head has arrived. The body is still to be read.
+    /// Sends the request and returns as soon as the response head has arrived, with the body
+    /// unread.
     pub async fn open(self) -> Result<Response<Incoming>, Error> {
         let client = client(self.h2, 0);
         Ok(client.request(self.build()?).await?)
@@ -141,6 +144,7 @@ impl TestRequest {
                 body,
             })
         };
+
         tokio::time::timeout(timeout, response)
             .await
             .map_err(|_| format!("no whole answer within {timeout:?}"))?
@@ -157,14 +161,14 @@ impl TestRequest {
     }
 }
 
-/// Names the cause, too: the client's error names only the step that failed.
+/// Adds the cause to the message of a client error, which names only the step that failed.
 fn with_cause(error: hyper_util::client::legacy::Error) -> Error {
     let error = anyhow::Error::from(error);
     let text = format!("{error:#}");
     error.context(text).into()
 }
 
-/// A client that keeps up to `max_idle` idle connections to each server.
+/// Builds a client that keeps up to `max_idle` idle connections to each server.
 fn client(h2: bool, max_idle: usize) -> Client<HttpConnector, OutBody> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
@@ -174,7 +178,7 @@ fn client(h2: bool, max_idle: usize) -> Client<HttpConnector, OutBody> {
         .build(connector)
 }
 
-/// Keeps its connections, for many requests. It repeats a request only if the connection ended
+/// A client that reuses its connections. It retries a request only if the connection ended
 /// before the first byte was sent, so no request has its effect twice.
 pub struct Session(Client<HttpConnector, OutBody>);
 
@@ -185,13 +189,13 @@ impl Default for Session {
 }
 
 impl Session {
-    /// The whole response, or why there is none.
+    /// Sends the request on a pooled connection and reads the whole response.
     pub async fn send(&self, request: TestRequest) -> Result<TestResponse, Error> {
         request.send_with(&self.0).await
     }
 }
 
-/// The chunks of a receiver as the frames of a body.
+/// Turns a channel of chunks into a stream of body frames.
 pub fn frames(
     receiver: mpsc::Receiver<Bytes>,
 ) -> impl futures_util::Stream<Item = Result<Frame<Bytes>, Error>> {
@@ -201,7 +205,7 @@ pub fn frames(
     .map_ok(Frame::data)
 }
 
-/// A whole response.
+/// An HTTP response whose body has been read completely.
 #[derive(Debug, Clone)]
 pub struct TestResponse {
     pub status: u16,
@@ -263,6 +267,7 @@ impl TestResponse {
             content_type.starts_with("application/json"),
             "content-type {content_type:?}"
         );
+
         let error = response.json();
         assert!(
             error["errorCode"] == code,
@@ -270,6 +275,7 @@ impl TestResponse {
             error["errorCode"],
             response.text()
         );
+
         let message = error["message"].as_str().unwrap_or_default();
         assert!(
             message.contains(part),
@@ -289,7 +295,7 @@ pub async fn send_chunks(sender: mpsc::Sender<Bytes>, chunk: Bytes, times: usize
     }
 }
 
-/// The length of a body that is read to its end.
+/// Reads a body to its end and returns its length in bytes.
 pub async fn read_body_length(mut body: Incoming) -> usize {
     let mut length = 0;
     while let Some(frame) = body.frame().await {

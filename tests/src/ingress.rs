@@ -21,18 +21,19 @@ pub struct IngressNode {
     directory: TempDir,
 }
 
-/// The bundles of this repository.
+/// Returns the directory of the proxy bundles in this repository.
 pub fn bundles() -> PathBuf {
     root().join("tests/ingress/bundles")
 }
 
 impl IngressNode {
-    /// `environment`: the environment file. `configure`: further settings of the node.
+    /// Starts a node with `environment` as its environment file. `configure` adds further settings.
     pub async fn start(environment: &Value, configure: impl FnOnce(Setup) -> Setup) -> Self {
         let (port, directory) = (ports::free(), TempDir::new().expect("make a folder"));
         let file = directory.path().join("environment.yaml");
         // JSON is YAML, too.
         std::fs::write(&file, environment.to_string()).expect("write the environment");
+
         let setup = Setup::new("edge")
             .arg(format!("--ingress-port={port}"))
             .arg(format!("--ingress-environment={}", file.display()));
@@ -62,7 +63,7 @@ impl IngressNode {
     }
 }
 
-/// The part of an environment file that sends calls of these hosts to this server.
+/// Builds the `hosts` section of an environment file, which routes calls for `names` to `server`.
 pub fn hosts(names: &[&str], server: SocketAddr) -> Value {
     let url = json!(format!("http://{server}"));
     names
@@ -72,7 +73,7 @@ pub fn hosts(names: &[&str], server: SocketAddr) -> Value {
         .into()
 }
 
-/// Nodes that hold data, each with an ingress.
+/// A cluster of storage nodes, each with an ingress.
 pub struct IngressCluster {
     pub nodes: Vec<Node>,
     ports: Vec<u16>,
@@ -80,13 +81,14 @@ pub struct IngressCluster {
 }
 
 impl IngressCluster {
-    /// `hosts`: calls of these hosts go to this server.
+    /// Starts `count` nodes whose proxies route calls for `host_names` to `server`.
     pub async fn start(count: usize, host_names: &[&str], server: SocketAddr) -> Self {
         let mut cluster = Self {
             nodes: Vec::new(),
             ports: Vec::new(),
             _slot: Slot::for_cluster().await,
         };
+
         for index in 0..count {
             let port = ports::free();
             let join = cluster
@@ -101,6 +103,7 @@ impl IngressCluster {
                 .push(join.into_iter().fold(setup, Setup::arg).ready().await);
             cluster.ports.push(port);
         }
+
         let environment = json!({ "hosts": hosts(host_names, server) }).to_string();
         cluster.nodes[count - 1]
             .put("/cluster/v1/environment")
@@ -128,12 +131,13 @@ impl IngressCluster {
         }
     }
 
-    /// The ingress of a node.
+    /// Returns the ingress address of the node at `index`.
     pub fn address(&self, index: usize) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.ports[index]).into()
     }
 
-    /// The status and the text of a response. The status is 0 if there was no response.
+    /// Sends a GET to a node's ingress and returns the status and body. The status is 0 if there
+    /// was no response.
     pub async fn get(&self, index: usize, path: &str) -> (u16, String) {
         match request(self.address(index), "GET", path).try_send().await {
             Ok(response) => (response.status, response.text()),
@@ -141,11 +145,11 @@ impl IngressCluster {
         }
     }
 
-    /// Deploys a directory with a bundle through a node, while the test continues.
+    /// Deploys the bundle in `directory` through the node at `index`, in the background.
     ///
     /// # Errors
     ///
-    /// The error output of the command.
+    /// Returns the command's stderr if it fails.
     pub fn deploy(
         &self,
         index: usize,
@@ -157,6 +161,7 @@ impl IngressCluster {
             &directory.display().to_string(),
         ]);
         let task = tokio::task::spawn_blocking(move || command.output().expect("run the command"));
+
         async move {
             let output = task.await.expect("no panic");
             output
@@ -178,12 +183,14 @@ impl IngressCluster {
     }
 }
 
-/// Writes a bundle with one proxy: the elements of its endpoint, and policies by their names.
+/// Writes a bundle with one proxy. `endpoint` holds the XML elements of its endpoint, and
+/// `policies` holds pairs of name and XML.
 pub fn write_proxy(directory: &Path, name: &str, endpoint: &str, policies: &[(&str, &str)]) {
     let bundle_root = directory.join("apiproxy");
     for part in ["proxies", "policies"] {
         std::fs::create_dir_all(bundle_root.join(part)).expect("make folders");
     }
+
     let connection =
         format!("<HTTPProxyConnection><BasePath>/{name}</BasePath></HTTPProxyConnection>");
     let endpoint = format!("<ProxyEndpoint name='default'>{connection}{endpoint}</ProxyEndpoint>");
@@ -193,6 +200,7 @@ pub fn write_proxy(directory: &Path, name: &str, endpoint: &str, policies: &[(&s
         format!("<APIProxy name='{name}'/>"),
     )
     .expect("write the root");
+
     for (name, text) in policies {
         std::fs::write(bundle_root.join(format!("policies/{name}.xml")), text)
             .expect("write a policy");

@@ -25,12 +25,12 @@ use crate::slots::Slot;
 
 /// This variable is set for the run inside the namespace.
 const INSIDE_NAMESPACE_VAR: &str = "CALLBOARD_LAN";
-/// The longest time of a whole test.
+/// The time limit of a whole test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The address of apps and clients.
 pub const BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 1));
 
-/// Says why a test does nothing here. In CI that is a failure.
+/// Reports that the test is skipped on this machine. Panics in CI.
 pub fn skip(reason: &str) {
     assert!(
         env::var_os("CALLBOARD_CI").is_none(),
@@ -40,12 +40,13 @@ pub fn skip(reason: &str) {
     logs::record_skipped(reason);
 }
 
-/// Which of these programs are not on the PATH.
+/// Returns a reason to skip the test if any of `programs` is not on the PATH.
 pub fn missing_programs(programs: &[&str]) -> Option<String> {
     let path = env::var_os("PATH").unwrap_or_default();
     let directories: Vec<_> = env::split_paths(&path)
         .chain(["/usr/sbin".into(), "/sbin".into()])
         .collect();
+
     let absent = programs.iter().filter(|program| {
         !directories
             .iter()
@@ -55,7 +56,7 @@ pub fn missing_programs(programs: &[&str]) -> Option<String> {
     (!absent.is_empty()).then(|| format!("these programs are missing: {}", absent.join(", ")))
 }
 
-/// Why this user cannot create namespaces and mounts. `None` for root.
+/// Returns a reason to skip the test unless the user is root, which namespaces and mounts require.
 pub fn missing_root() -> Option<String> {
     (!rustix::process::geteuid().is_root())
         .then(|| "only root makes namespaces and mounts".to_owned())
@@ -69,7 +70,11 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// `None`: the test has already run inside, or cannot run here; there is nothing left to do.
+    /// Sets up the bridge if called inside the test's namespace, and otherwise reruns the test in
+    /// one.
+    ///
+    /// Returns `None` if the test has already run inside or was skipped. The caller must then
+    /// return.
     pub async fn enter() -> Option<Self> {
         if env::var_os(INSIDE_NAMESPACE_VAR).is_some() {
             run("ip", &["link", "set", "lo", "up"]);
@@ -83,12 +88,14 @@ impl Lan {
                 holders: Arc::default(),
             });
         }
+
         if let Some(reason) =
             missing_root().or_else(|| missing_programs(&["ip", "nft", "unshare", "nsenter"]))
         {
             skip(&reason);
             return None;
         }
+
         let _slot = Slot::for_cluster().await;
         let test = std::thread::current()
             .name()
@@ -102,6 +109,7 @@ impl Lan {
             .arg(test_binary)
             .args([&test, "--exact", "--include-ignored", "--nocapture"])
             .env(INSIDE_NAMESPACE_VAR, "1");
+
         let mut child = Process::start(&mut command, &home.path().join("log"));
         let status = child.wait_exit(TEST_TIMEOUT).await;
         println!("{}", child.log());
@@ -113,6 +121,7 @@ impl Lan {
         None
     }
 
+    /// Returns the IP address of the node at `index`.
     pub fn address(index: usize) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(
             10,
@@ -126,6 +135,7 @@ impl Lan {
     pub fn attach(&self, index: usize, setup: Setup) -> Setup {
         let mut holders = self.holders.lock();
         assert_eq!(holders.len(), index, "nodes come in order");
+
         let mut command = Command::new("unshare");
         command.args(["--net", "sleep", "infinity"]);
         let holder = Process::start(&mut command, &setup.home().join("namespace"));
@@ -138,6 +148,7 @@ impl Lan {
         while Path::new(&theirs).read_link().ok() == ours {
             std::thread::sleep(Duration::from_millis(2));
         }
+
         holders.push(holder);
         drop(holders);
         let port = format!("port{index}");
@@ -161,6 +172,7 @@ impl Lan {
         );
         self.run_inside(index, &["ip", "link", "set", "eth0", "up"]);
         self.run_inside(index, &["ip", "link", "set", "lo", "up"]);
+
         // One table holds every rule that drops packets here.
         self.run_inside(index, &["nft", "add table inet parted"]);
         self.run_inside(
@@ -170,6 +182,7 @@ impl Lan {
                 "add chain inet parted in { type filter hook input priority 0; }",
             ],
         );
+
         setup
             .listen_on(Self::address(index))
             .wrapped_by(&["nsenter", &format!("--net={theirs}")])
@@ -207,8 +220,8 @@ impl Lan {
         self.drop_incoming(second, first);
     }
 
-    /// `from` has no route to `to`: the kernel drops what it sends there. The other direction stays
-    /// open.
+    /// Adds a blackhole route, so that the kernel drops what `from` sends to `to`. The other
+    /// direction stays open.
     pub fn blackhole_route(&self, from: usize, to: usize) {
         self.run_inside(
             from,

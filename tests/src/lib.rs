@@ -1,4 +1,4 @@
-//! The harness of the tests: the real binary as a process, a scriptable app on a real socket, and
+//! The test harness: the real binary as a process, a scriptable app on a real socket, and
 //! plain clients.
 //!
 //! Everything here looks at Callboard from outside: a command line, sockets, files and signals. The
@@ -44,8 +44,8 @@ pub mod workflows;
 
 use std::sync::OnceLock;
 
-/// The runtime of everything that must outlive a single test function: apps shared by several tests
-/// run here.
+/// Returns the runtime for tasks that must outlive one test function, such as apps shared by
+/// several tests.
 pub fn background() -> &'static tokio::runtime::Handle {
     static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
     RUNTIME

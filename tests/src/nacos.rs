@@ -1,5 +1,4 @@
-//! A client of Nacos that sends single messages. Unlike a real one, it never connects again by
-//! itself.
+//! A minimal Nacos client that sends single messages. Unlike a real client, it never reconnects.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ use crate::wait::TIMEOUT;
 
 const GRPC_OFFSET: u16 = 1_000;
 
-/// A number for `--nacos-port`.
+/// Returns a free port for `--nacos-port`, whose gRPC port is free too.
 pub fn free_port() -> u16 {
     ports::free_pair(GRPC_OFFSET)
 }
@@ -60,7 +59,7 @@ impl NacosPayload {
     }
 }
 
-/// Its stream ends when this is dropped.
+/// A gRPC connection to a node's Nacos API. Dropping it ends its stream.
 pub struct NacosClient {
     pub token: String,
     grpc: Grpc<Channel>,
@@ -69,16 +68,18 @@ pub struct NacosClient {
 }
 
 impl NacosClient {
-    /// `port`: of `--nacos-port`.
+    /// Connects and opens the push stream. `port` is the value of `--nacos-port`.
     pub async fn connect(port: u16) -> Self {
         let endpoint = Endpoint::try_from(format!("http://127.0.0.1:{}", port + GRPC_OFFSET))
             .expect("an address");
         let mut grpc = Grpc::new(endpoint.connect().await.expect("the port is open"));
+
         let (sender, stream) = mpsc::channel(1);
         sender
             .send(NacosPayload::new("ConnectionSetup", "", &json!({})))
             .await
             .expect("the stream is open");
+
         grpc.ready().await.expect("a connection");
         let path = PathAndQuery::from_static("/BiRequestStream/requestBiStream");
         let pushes = grpc
@@ -88,6 +89,7 @@ impl NacosClient {
                 ProstCodec::default(),
             )
             .await;
+
         Self {
             token: String::new(),
             grpc,
@@ -96,7 +98,8 @@ impl NacosClient {
         }
     }
 
-    /// `kind`: without `Request`.
+    /// Sends a request and returns the response body. `kind` is the type name without the suffix
+    /// `Request`.
     pub async fn request(&mut self, kind: &str, body: Value) -> Value {
         self.grpc.ready().await.expect("a connection");
         let request = Request::new(NacosPayload::new(kind, &self.token, &body));
@@ -115,8 +118,8 @@ impl NacosClient {
         response
     }
 
-    /// The next change. Meanwhile the client shows that it is alive. `None`: the node has ended the
-    /// stream.
+    /// Waits for the next pushed change, acknowledging liveness probes meanwhile. Returns `None` if
+    /// the node has ended the stream.
     pub async fn next_push(&mut self) -> Option<Value> {
         let next = async {
             loop {
@@ -130,6 +133,7 @@ impl NacosClient {
                 }
             }
         };
+
         tokio::time::timeout(TIMEOUT * 4, next)
             .await
             .expect("a push, or the end of the stream")

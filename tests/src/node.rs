@@ -41,7 +41,7 @@ const CLEARED_ENV_VARS: [&str; 12] = [
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// The data directories of the nodes that this process has started, by their port for other nodes.
+/// The data directories of the nodes that this process has started, by peer port.
 static DATA_DIRS: Mutex<BTreeMap<u16, PathBuf>> = Mutex::new(BTreeMap::new());
 
 /// The name by which the binary is called. It decides how the binary behaves.
@@ -53,7 +53,7 @@ pub enum InvokedAs {
     Daprd,
 }
 
-/// What a node is started with.
+/// A builder for a node's command line, environment and files.
 #[derive(Clone)]
 #[must_use]
 pub struct Setup {
@@ -66,18 +66,18 @@ pub struct Setup {
     /// A command in front of the binary's own: it prepares the process and then executes the
     /// binary.
     wrapper: Vec<String>,
-    /// Where it listens.
+    /// The address that the node listens on.
     host: IpAddr,
-    /// The address that other nodes use for it, if that is a different one.
+    /// The address that other nodes use to reach the node, if it differs from `host`.
     advertised: Option<IpAddr>,
     home: Arc<TempDir>,
-    /// The home directory of its user, if it has one: other nodes of that user may run there.
+    /// The user's home directory, if set. Other nodes of that user may share it.
     user_home: Option<PathBuf>,
     http: u16,
     grpc: u16,
     peer: u16,
     metrics: u16,
-    /// See [`Setup::splitting`].
+    /// Whether partitions split automatically. See [`Setup::splitting`].
     auto_split: bool,
 }
 
@@ -114,8 +114,10 @@ impl Setup {
         }
     }
 
-    /// The cluster begins with one partition and splits by itself, as that of a user does.
-    /// Otherwise it keeps 16, so that even a single node has its rows in several logs.
+    /// Starts the cluster with one partition and lets it split automatically, as in production.
+    ///
+    /// Otherwise it has a fixed 16 partitions, so that even a single node has its rows in several
+    /// logs.
     pub fn splitting(mut self) -> Self {
         self.auto_split = true;
         self
@@ -127,8 +129,8 @@ impl Setup {
         self
     }
 
-    /// The sidecar of this app. Its handlers end with their connection, so the node need not wait
-    /// long for orphans.
+    /// Makes the node the sidecar of `app`. The app's handlers end with their connection, so the
+    /// node need not wait long for orphans.
     pub fn app(self, app: &App) -> Self {
         self.app_at(app.address)
             .env("CALLBOARD_ORPHAN_TIMEOUT", "200ms")
@@ -158,14 +160,14 @@ impl Setup {
         self
     }
 
-    /// Starts as users start it: with neither `--standalone` nor a data directory, in the home
+    /// Starts the node as users do: with neither `--standalone` nor a data directory, in the home
     /// directory of a user.
     pub fn user_home(mut self, home: &Path) -> Self {
         self.user_home = Some(home.to_owned());
         self
     }
 
-    /// Starts the app as a child process, by the words that follow `--`.
+    /// Makes the node start the app as a child process. `command` is passed after `--`.
     pub fn command(mut self, command: &[&str]) -> Self {
         self.command = command.iter().map(|arg| (*arg).to_owned()).collect();
         self
@@ -176,15 +178,15 @@ impl Setup {
         self
     }
 
-    /// Puts these words in front of the binary's own command line, such as `nsenter` or `faketime`
-    /// with arguments.
+    /// Prefixes the command line with a wrapper command, such as `nsenter` or `faketime` with
+    /// arguments.
     pub fn wrapped_by(mut self, args: &[&str]) -> Self {
         self.wrapper
             .extend(args.iter().map(|arg| (*arg).to_owned()));
         self
     }
 
-    /// Listens on this address, with all of its ports.
+    /// Binds all of the node's ports to `host`.
     pub fn listen_on(mut self, host: IpAddr) -> Self {
         self.host = host;
         for flag in [
@@ -197,14 +199,14 @@ impl Setup {
         self
     }
 
-    /// Other nodes reach it at this address, on the number of its own port.
+    /// Advertises `host` to other nodes, with the node's own peer port.
     pub fn advertise(mut self, host: IpAddr) -> Self {
         self.advertised = Some(host);
         self.arg("--dapr-internal-grpc-listen-address=127.0.0.1")
             .arg(format!("--advertise={host}"))
     }
 
-    /// Other nodes reach it at this port.
+    /// Sets the port on which the node listens for other nodes.
     pub fn peer_port(mut self, port: u16) -> Self {
         self.peer = port;
         self
@@ -214,12 +216,12 @@ impl Setup {
         self.http
     }
 
-    /// Where callers reach it.
+    /// The address of the node's HTTP API.
     pub fn http(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.http)
     }
 
-    /// Where it listens for other nodes.
+    /// The address on which the node listens for other nodes.
     pub fn peer(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.peer)
     }
@@ -233,7 +235,7 @@ impl Setup {
         self.home.path().join("data")
     }
 
-    /// The token of a role, from a node that `--join` names.
+    /// Reads the token of `role` from the data directory of a node that `--join` names.
     fn token_from_seed(&self, role: &str) -> Option<String> {
         let seeds = self
             .args
@@ -249,6 +251,7 @@ impl Setup {
         let directory = self.home.path().join("resources");
         std::fs::create_dir_all(&directory).expect("make the resources folder");
         std::fs::write(directory.join(name), yaml).expect("write a resource");
+
         let flag = format!("--resources-path={}", directory.display());
         if self.args.contains(&flag) {
             self
@@ -263,6 +266,7 @@ impl Setup {
         let path = self.home.path().join(format!("{name}.yaml"));
         std::fs::write(&path, document("Configuration", name, spec))
             .expect("write a configuration");
+
         let flag = format!("--config={}", path.display());
         if self.args.contains(&flag) {
             self
@@ -271,7 +275,7 @@ impl Setup {
         }
     }
 
-    /// Starts the process, and waits for nothing.
+    /// Starts the process without waiting for it to become healthy.
     pub fn spawn(self) -> Node {
         DATA_DIRS.lock().insert(self.peer, self.data());
         let log = self.home.path().join("log");
@@ -287,21 +291,21 @@ impl Setup {
         }
     }
 
-    /// Starts it and waits until its outbound APIs work.
+    /// Starts the node and waits until its outbound APIs work.
     pub async fn start(self) -> Node {
         let mut node = self.spawn();
         node.wait_outbound().await;
         node
     }
 
-    /// Starts it and waits until its app is known and its actors are hosted.
+    /// Starts the node and waits until its app is known and its actors are hosted.
     pub async fn ready(self) -> Node {
         let mut node = self.start().await;
         node.wait_ready().await;
         node
     }
 
-    /// The whole command line.
+    /// Builds the command that starts the node, with its arguments and environment.
     pub fn command_line(&self) -> Command {
         let binary = match self.invoked_as {
             InvokedAs::Run => binary::callboard(),
@@ -333,6 +337,7 @@ impl Setup {
                     .arg(app.ip().to_string());
             }
         }
+
         for (flag, port) in [
             ("--dapr-http-port", self.http),
             ("--dapr-grpc-port", self.grpc),
@@ -341,6 +346,7 @@ impl Setup {
         ] {
             command.arg(flag).arg(port.to_string());
         }
+
         if self.user_home.is_none() {
             if !self
                 .args
@@ -351,6 +357,7 @@ impl Setup {
             }
             command.arg("--standalone");
         }
+
         command.args(&self.args);
         if !self.command.is_empty() {
             command.arg("--").args(&self.command);
@@ -358,13 +365,15 @@ impl Setup {
         for name in CLEARED_ENV_VARS {
             command.env_remove(name);
         }
-        // When a log is purged depends on this, and must not depend on the machine.
+
+        // The memory budget decides when a log is purged, which must not depend on the machine.
         command.env("CALLBOARD_STORE_MEMORY", "64Mi");
         if !self.auto_split {
             command
                 .env("CALLBOARD_PARTITIONS", "16")
                 .env("CALLBOARD_AUTO_SPLIT", "false");
         }
+
         command.current_dir(self.home.path());
         set_home(
             &mut command,
@@ -392,13 +401,13 @@ pub fn set_home(command: &mut Command, home: &Path) {
         .env("XDG_DATA_HOME", home.join("share"));
 }
 
-/// The text of a resource file. JSON is also YAML.
+/// Renders a resource file as JSON, which is also valid YAML.
 pub fn document(kind: &str, name: &str, spec: Value) -> String {
     serde_json::json!({"apiVersion": "dapr.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
         .to_string()
 }
 
-/// A Component of the type `bindings.<kind>`.
+/// Renders a Component of the type `bindings.<kind>`.
 pub fn binding(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
     let setting = |(name, value): &(&str, &str)| serde_json::json!({"name": name, "value": value});
     let settings: Vec<_> = settings.iter().map(setting).collect();
@@ -409,7 +418,7 @@ pub fn binding(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
     )
 }
 
-/// The resources of a node that would show a leak.
+/// Counts of the resources that a node holds, used to detect leaks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceCounts {
     pub sockets: usize,
@@ -423,8 +432,8 @@ pub struct ResourceCounts {
     pub timers: u64,
 }
 
-/// The sum of the samples of a metric that have all the labels of `selector`, as in
-/// `name{label="value"}`.
+/// Sums the samples that match `selector`, such as `name{label="value"}`. A sample may have further
+/// labels.
 fn sum_metric(metrics: &str, selector: &str) -> Option<u64> {
     let (name, labels) = selector.split_once('{').unwrap_or((selector, ""));
     let labels: Vec<_> = labels
@@ -432,6 +441,7 @@ fn sum_metric(metrics: &str, selector: &str) -> Option<u64> {
         .split_inclusive("\",")
         .map(|label| label.trim_end_matches(','))
         .collect();
+
     let samples = metrics.lines().filter_map(|line| {
         let (sample, value) = line.rsplit_once(' ')?;
         let (sample_name, sample_labels) = sample.split_once('{').unwrap_or((sample, ""));
@@ -443,6 +453,7 @@ fn sum_metric(metrics: &str, selector: &str) -> Option<u64> {
         .map(|sum| sum as u64)
 }
 
+/// A node process under test. Dropping it kills the process.
 pub struct Node {
     process: Process,
     started: Instant,
@@ -455,7 +466,7 @@ impl Node {
         &self.setup
     }
 
-    /// When its present process was started.
+    /// The time at which the current process was started.
     pub fn started(&self) -> Instant {
         self.started
     }
@@ -492,7 +503,7 @@ impl Node {
         SocketAddr::new(self.setup.host, self.setup.grpc)
     }
 
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach this one.
     pub fn peer(&self) -> SocketAddr {
         SocketAddr::new(
             self.setup.advertised.unwrap_or(self.setup.host),
@@ -508,7 +519,7 @@ impl Node {
         self.setup.data()
     }
 
-    /// Everything printed so far, over all starts.
+    /// Returns everything that the node has printed, across restarts.
     pub fn log(&self) -> String {
         self.process.log()
     }
@@ -518,8 +529,10 @@ impl Node {
         self.client_command(args).output().expect("run the command")
     }
 
-    /// A client command of the binary for this node. An operator brings the token to a gateway,
-    /// which has none.
+    /// Builds a CLI command that targets this node.
+    ///
+    /// A gateway stores no operator token, so the command gets it from the node that the gateway
+    /// joined.
     pub fn client_command(&self, args: &[&str]) -> Command {
         let port = self.http().port().to_string();
         let mut command = Command::new(binary::callboard());
@@ -528,6 +541,7 @@ impl Node {
             .env("DAPR_HTTP_PORT", &port)
             .env("DAPR_HTTP_ENDPOINT", format!("http://127.0.0.1:{port}"));
         command.env("XDG_RUNTIME_DIR", self.setup.home());
+
         if read_token(&self.data(), "operator").is_none() {
             command.envs(
                 self.setup
@@ -538,12 +552,14 @@ impl Node {
         command
     }
 
-    /// The token of the role `operator` or `reader`. `None`: the cluster asks for none.
+    /// Returns the token of the role `operator` or `reader`, or `None` if the cluster requires
+    /// none.
     pub fn token(&self, role: &str) -> Option<String> {
         read_token(&self.data(), role).or_else(|| self.setup.token_from_seed(role))
     }
 
-    /// A request for the cluster API has the operator's token, as that of a command.
+    /// Starts building a request to this node. Requests to the cluster API carry the operator's
+    /// token, like those of the CLI.
     pub fn request(&self, method: &str, path: &str) -> TestRequest {
         let request = request(self.http(), method, path);
         match path
@@ -601,8 +617,8 @@ impl Node {
             .await
     }
 
-    /// A value of an actor as an operator reads it. This works at a node whose app does not host
-    /// the type.
+    /// Reads one key of an actor's state through the cluster API. This works at a node whose app
+    /// does not host the type.
     pub async fn stored_state(&self, actor_type: &str, id: &str, key: &str) -> Option<Value> {
         let response = self
             .get(&format!(
@@ -623,7 +639,8 @@ impl Node {
         self.get("/v1.0/metadata").send().await.expect(200).json()
     }
 
-    /// The number of active actors of a type by metadata; 0 when the type is not even listed.
+    /// Returns the number of active actors of a type from the metadata API, or 0 if the type is not
+    /// listed.
     pub async fn active_actors(&self, actor_type: &str) -> u64 {
         let metadata = self.metadata().await;
         let entries = metadata["actorRuntime"]["activeActors"]
@@ -637,19 +654,19 @@ impl Node {
             .unwrap_or(0)
     }
 
-    /// The value of a metric, as in `name{label="value"}`; the sum if several samples have these
-    /// labels, and 0 without one.
+    /// Returns the sum of the samples that match `selector`, such as `name{label="value"}`, or 0 if
+    /// none does.
     pub async fn metric(&self, selector: &str) -> u64 {
         sum_metric(&self.metrics_text().await, selector).unwrap_or(0)
     }
 
-    /// How many errors of this code the metrics count.
+    /// Returns the value of the error counter for `code`.
     pub async fn error_count(&self, code: &str) -> u64 {
         self.metric(&format!("dapr_error_code_total{{error_code=\"{code}\"}}"))
             .await
     }
 
-    /// The first problem of this kind in the status of the cluster.
+    /// Returns the first problem of this kind in the status of the cluster.
     pub async fn find_problem(&self, kind: &str) -> Option<Value> {
         let status = self
             .get("/cluster/v1/status")
@@ -672,7 +689,7 @@ impl Node {
             .text()
     }
 
-    /// The resources that it holds now, including the connection of this request.
+    /// Counts the resources that the node holds, including the connection of this request.
     pub async fn resource_counts(&self) -> ResourceCounts {
         let session = Session::default();
         let result = session
@@ -682,6 +699,7 @@ impl Node {
             .unwrap_or_else(|error| panic!("GET /metrics: {error}"))
             .expect(200)
             .text();
+
         let required_metric = |name| {
             sum_metric(&metrics, name).unwrap_or_else(|| panic!("the metrics list no {name}"))
         };
@@ -700,15 +718,17 @@ impl Node {
         }
     }
 
-    /// Waits until `GET path` answers 204.
+    /// Waits until `GET path` returns 204.
     async fn wait_healthy(&mut self, path: &str) {
         let condition = format!("{path} answers 204");
         let address = self.http();
         let process = &mut self.process;
+
         eventually(TIMEOUT, &condition, async || {
             if let Some(status) = process.exit_status() {
                 panic!("the node ended ({status}) before {condition}");
             }
+
             let response = request(address, "GET", path)
                 .timeout(Duration::from_secs(5))
                 .try_send()
@@ -745,6 +765,7 @@ impl Node {
                 .await
                 .expect(200)
                 .json();
+
             let row = listing["nodes"]
                 .as_array()?
                 .iter()
@@ -762,7 +783,7 @@ impl Node {
         self.process.wait_exit(timeout).await
     }
 
-    /// Leaves it running when this program ends, and returns the path of its directory.
+    /// Leaves the node running when this program ends, and returns the path of its directory.
     pub fn detach(self) -> PathBuf {
         self.process.detach();
         Arc::into_inner(self.setup.home)
@@ -770,17 +791,17 @@ impl Node {
             .keep()
     }
 
-    /// `kill -9` of the node and of everything that it has started.
+    /// Sends SIGKILL to the node and to everything that it has started.
     pub fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// `kill -9` of the node only: its app, if it is a child process, keeps running.
+    /// Sends SIGKILL to the node only. An app that is its child process keeps running.
     pub fn kill_alone(&self) {
         self.process.signal(Signal::KILL);
     }
 
-    /// Asks it to stop.
+    /// Sends SIGTERM, which requests a graceful stop.
     pub fn terminate(&self) {
         self.process.signal(Signal::TERM);
     }
@@ -801,20 +822,20 @@ impl Node {
         self.process.signal(Signal::CONT);
     }
 
-    /// Starts it again with the same settings, on the same data, and waits for nothing.
+    /// Restarts the node with the same settings and data, without waiting for it to become healthy.
     pub fn respawn(&mut self) {
         self.process.kill();
         self.started = Instant::now();
         self.process = Process::start(&mut self.setup.command_line(), &self.log);
     }
 
-    /// Starts it again and waits until its outbound APIs work.
+    /// Restarts the node and waits until its outbound APIs work.
     pub async fn restart(&mut self) {
         self.respawn();
         self.wait_outbound().await;
     }
 
-    /// Starts it again and waits until its actors are hosted.
+    /// Restarts the node and waits until its actors are hosted.
     pub async fn restart_ready(&mut self) {
         self.restart().await;
         self.wait_ready().await;

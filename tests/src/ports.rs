@@ -14,16 +14,17 @@ use crate::slots::Slot;
 const PORTS: Range<u16> = 10_000..30_000;
 const BLOCK_SIZE: usize = 100;
 
-/// The reserved blocks, and the rest of the last one.
+/// The reserved blocks, and the unused ports of the last one.
 static RESERVED: Mutex<(Vec<Slot>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
 
-/// A port that nothing listens on, by TCP or UDP.
+/// Returns a port that nothing listens on, by TCP or UDP.
 pub fn free() -> u16 {
     let (blocks, unused) = &mut *RESERVED.lock();
     loop {
         if let Some(port) = unused.find(|port| is_free(*port)) {
             return port;
         }
+
         let next = PORTS
             .step_by(BLOCK_SIZE)
             .find_map(|first| Some((Slot::try_take("ports", first.into())?, first)));
@@ -33,7 +34,8 @@ pub fn free() -> u16 {
     }
 }
 
-/// A free port, and `distance` above it another one. The distance is a multiple of 100.
+/// Reserves two free ports that are `distance` apart, and returns the lower one. `distance` must be
+/// a multiple of 100.
 pub fn free_pair(distance: u16) -> u16 {
     let take = |first: u16| Slot::try_take("ports", first.into()).filter(|_| is_free(first));
     let found = PORTS

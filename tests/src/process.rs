@@ -14,9 +14,10 @@ use crate::logs::LogLink;
 use crate::reaper;
 use crate::wait::eventually;
 
-/// How much of a log a failed test shows.
+/// The number of bytes from the end of a log that a failed test prints.
 const LOG_TAIL_BYTES: usize = 12_000;
 
+/// A handle to a child process. Dropping it kills the child's process group.
 pub struct Process {
     child: Child,
     group: u32,
@@ -35,6 +36,7 @@ impl Process {
             .open(log)
             .expect("open the log file");
         let stderr = stdout.try_clone().expect("share the log file");
+
         let child = command
             .stdin(Stdio::null())
             .stdout(Stdio::from(stdout))
@@ -44,6 +46,7 @@ impl Process {
             .unwrap_or_else(|error| panic!("start {:?}: {error}", command.get_program()));
         let group = child.id();
         reaper::add(group);
+
         Self {
             child,
             group,
@@ -58,12 +61,12 @@ impl Process {
         self.group
     }
 
-    /// Everything it has printed.
+    /// Returns everything that the process has printed.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         if self.exit_status.is_none() {
             self.exit_status = self
@@ -81,7 +84,7 @@ impl Process {
         self.exit_status().is_none()
     }
 
-    /// Waits for its end, at most `timeout`.
+    /// Waits up to `timeout` for the process to exit.
     pub async fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
         eventually(timeout, "the process ends", async || self.exit_status()).await
     }
@@ -91,7 +94,7 @@ impl Process {
         rustix::process::kill_process(pid(self.group), signal).expect("signal an own child");
     }
 
-    /// Stops it with SIGSTOP, and waits until all its threads stand. They run on for a moment after
+    /// Sends SIGSTOP and waits until all threads have stopped. They keep running for a moment after
     /// the signal is sent.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
@@ -100,16 +103,15 @@ impl Process {
             .expect("wait for an own child");
     }
 
-    /// Leaves it running: neither this handle nor the end of this program ends it.
+    /// Leaves the process running: neither this handle nor the end of this program ends it.
     pub fn detach(mut self) {
         reaper::remove(self.group);
         self.detached = true;
     }
 
-    /// Kills the whole group at once and collects the child: nothing of it is left when this
-    /// returns.
+    /// Kills the whole process group and reaps the child before it returns.
     pub fn kill(&mut self) {
-        // After the child is collected, the system may give its id to another process.
+        // After the child is reaped, the system may give its id to another process.
         if self.exit_status().is_none() {
             let _ = rustix::process::kill_process_group(pid(self.group), Signal::KILL);
             self.exit_status = self.child.wait().ok();
@@ -123,6 +125,7 @@ impl Drop for Process {
         if self.detached {
             return;
         }
+
         self.kill();
         if std::thread::panicking() {
             let log = self.log();
@@ -138,12 +141,12 @@ fn pid(id: u32) -> Pid {
     Pid::from_raw(id as i32).expect("ids of processes are positive")
 }
 
-/// Resident memory of a process, in bytes.
+/// Returns the resident memory of a process, in bytes.
 pub fn resident_memory(id: u32) -> u64 {
     read_status_bytes(id, "VmRSS:")
 }
 
-/// The most resident memory a process has had since [`reset_peak_memory`], in bytes.
+/// Returns the peak resident memory of a process since [`reset_peak_memory`], in bytes.
 pub fn peak_memory(id: u32) -> u64 {
     read_status_bytes(id, "VmHWM:")
 }
@@ -155,6 +158,7 @@ pub fn reset_peak_memory(id: u32) -> u64 {
     peak_memory(id)
 }
 
+/// Reads a size from `/proc/<id>/status` and converts it to bytes.
 fn read_status_bytes(id: u32, name: &str) -> u64 {
     let status =
         fs::read_to_string(format!("/proc/{id}/status")).expect("read the status of an own child");
@@ -162,6 +166,7 @@ fn read_status_bytes(id: u32, name: &str) -> u64 {
         .lines()
         .find_map(|line| line.strip_prefix(name))
         .expect("a live process has a size");
+
     let kib = line
         .trim()
         .trim_end_matches(" kB")
@@ -173,9 +178,9 @@ fn read_status_bytes(id: u32, name: &str) -> u64 {
 /// Open descriptors of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Descriptors {
-    /// Listening ones included.
+    /// The number of sockets, including listening ones.
     pub sockets: usize,
-    /// Of its store, its pipes and the like.
+    /// The number of other descriptors, such as store files and pipes.
     pub others: usize,
 }
 
@@ -192,7 +197,7 @@ pub fn descriptors(id: u32) -> Descriptors {
     }
 }
 
-/// Whether a process has a file below `directory` open. False if the process has ended.
+/// Whether a process has a file under `directory` open. False if the process has ended.
 pub fn has_open(id: u32, directory: &Path) -> bool {
     let open = fs::read_dir(format!("/proc/{id}/fd"))
         .into_iter()
@@ -202,7 +207,7 @@ pub fn has_open(id: u32, directory: &Path) -> bool {
         .any(|target| target.starts_with(directory))
 }
 
-/// Threads of a process.
+/// Returns the number of threads of a process.
 pub fn threads(id: u32) -> usize {
     fs::read_dir(format!("/proc/{id}/task"))
         .expect("list threads of an own child")

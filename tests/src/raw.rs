@@ -1,5 +1,5 @@
-//! Bytes on a socket, for requests that no client would send: the client of [`crate::http`] refuses
-//! malformed ones.
+//! HTTP over a plain TCP socket, for requests that no client would send: the client of
+//! [`crate::http`] refuses malformed ones.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,11 +11,11 @@ use tokio::net::TcpStream;
 /// How a connection ended after an unusual request.
 #[derive(Debug)]
 pub enum RawOutcome {
-    /// The peer answered; the status of its first response.
+    /// The peer responded. Holds the status of its first response and the bytes read.
     Responded(u16, Vec<u8>),
     /// The peer closed (or reset) the connection without a response.
     Closed,
-    /// Neither happened in time.
+    /// The peer neither responded nor closed the connection in time.
     TimedOut,
 }
 
@@ -40,7 +40,8 @@ impl RawConnection {
         let _ = self.0.shutdown().await;
     }
 
-    /// Reads until the first response's head is there, the connection ends, or `timeout` has passed.
+    /// Reads until the first response head has arrived, the connection ends, or `timeout` has
+    /// passed.
     pub async fn read_outcome(&mut self, timeout: Duration) -> RawOutcome {
         let mut bytes = Vec::new();
         let read = async {
@@ -57,6 +58,7 @@ impl RawConnection {
                 }
             }
         };
+
         let in_time = tokio::time::timeout(timeout, read).await.is_ok();
         match parse_status(&bytes) {
             Some(status) => RawOutcome::Responded(status, bytes),
@@ -65,7 +67,7 @@ impl RawConnection {
         }
     }
 
-    /// Sends a request, which must contain `Connection: close`, and parses its only answer
+    /// Sends a request, which must contain `Connection: close`, and parses its only response
     /// strictly.
     pub async fn exchange(
         mut self,
@@ -75,6 +77,7 @@ impl RawConnection {
         self.write(request)
             .await
             .map_err(|error| format!("write: {error}"))?;
+
         let mut bytes = Vec::new();
         let read = tokio::time::timeout(timeout, self.0.read_to_end(&mut bytes)).await;
         let excerpt = || {
@@ -83,6 +86,7 @@ impl RawConnection {
                 String::from_utf8_lossy(&bytes[..bytes.len().min(400)])
             )
         };
+
         match read {
             Err(_) => Err(format!("not closed within {timeout:?} after {}", excerpt())),
             Ok(Err(error)) => Err(format!("{error} after {}", excerpt())),
@@ -91,7 +95,7 @@ impl RawConnection {
         }
     }
 
-    /// Everything until the peer closes, at most `timeout`.
+    /// Reads until the peer closes the connection or `timeout` has passed.
     pub async fn read_to_end(&mut self, timeout: Duration) -> Vec<u8> {
         let mut bytes = Vec::new();
         // A reset after the response counts as a normal end.
@@ -100,11 +104,11 @@ impl RawConnection {
     }
 }
 
-/// One answer, with nothing after it.
+/// A strictly parsed HTTP/1.1 response that no further bytes followed.
 #[derive(Debug)]
 pub struct StrictResponse {
     pub status: u16,
-    /// Names in lower case.
+    /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
@@ -125,6 +129,7 @@ impl StrictResponse {
             .ok_or("no end of the head")?;
         let (head, rest) = (&bytes[..end], &bytes[end + 4..]);
         let head = std::str::from_utf8(head).map_err(|_| "a head that is no text")?;
+
         let mut lines = head.split("\r\n");
         let status_line = lines.next().unwrap_or_default();
         let status = status_line
@@ -134,6 +139,7 @@ impl StrictResponse {
         let status = status
             .and_then(|(code, _)| code.parse().ok())
             .ok_or("a bad status line")?;
+
         let mut headers = Vec::new();
         for line in lines {
             let (name, value) = line.split_once(':').ok_or("a header without a colon")?;
@@ -147,6 +153,7 @@ impl StrictResponse {
             }
             headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
         }
+
         let mut response = Self {
             status,
             headers,
@@ -156,6 +163,7 @@ impl StrictResponse {
         Ok(response)
     }
 
+    /// Extracts the body from the bytes after the head, and checks it against the framing headers.
     fn decode_body(&self, rest: &[u8], is_head_request: bool) -> Result<Vec<u8>, String> {
         let count = |name: &str| {
             self.headers
@@ -166,6 +174,7 @@ impl StrictResponse {
         if count("content-length") + count("transfer-encoding") > 1 {
             return Err("two framings".to_owned());
         }
+
         if is_head_request || self.status == 204 || self.status == 304 {
             return if rest.is_empty() {
                 Ok(Vec::new())
@@ -173,6 +182,7 @@ impl StrictResponse {
                 Err("a body where there is none".to_owned())
             };
         }
+
         match (
             self.header("content-length"),
             self.header("transfer-encoding"),
@@ -189,7 +199,8 @@ impl StrictResponse {
     }
 }
 
-/// The data of chunks without extensions and trailers, if they are all there and nothing else is.
+/// Decodes a chunked body without extensions or trailers. Returns `None` if it is malformed,
+/// incomplete or followed by more bytes.
 fn decode_chunked(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {
@@ -199,6 +210,7 @@ fn decode_chunked(mut rest: &[u8]) -> Option<Vec<u8>> {
         if data.get(size..size + 2)? != b"\r\n" {
             return None;
         }
+
         body.extend_from_slice(&data[..size]);
         rest = &data[size + 2..];
         if size == 0 {
@@ -218,17 +230,20 @@ fn parse_status(bytes: &[u8]) -> Option<u16> {
         .ok()
 }
 
-/// Reads a request's head and the body that it declares, for an app that speaks byte by byte.
+/// Reads a request's head and the body that it declares, for a test app that works on the raw
+/// socket.
 pub async fn read_request(stream: &mut TcpStream) -> io::Result<String> {
     let mut text = Vec::new();
     while !text.ends_with(b"\r\n\r\n") {
         text.push(stream.read_u8().await?);
     }
+
     let head = String::from_utf8_lossy(&text).to_lowercase();
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length: ")?.trim().parse().ok())
         .unwrap_or(0);
+
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
     text.extend_from_slice(&body);

@@ -41,7 +41,7 @@ fn shell() -> &'static Mutex<Child> {
 fn send_command(command: &str, group: u32) {
     let mut shell = shell().lock();
     let pipe = shell.stdin.as_mut().expect("the pipe was asked for");
-    // A reaper that is gone only costs the clean-up after a killed run.
+    // If the reaper has died, only the clean-up after a killed run is lost.
     let _ = writeln!(pipe, "{command} {group}");
 }
 

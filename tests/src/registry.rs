@@ -11,21 +11,24 @@ use crate::ports;
 use crate::slots::Slot;
 use crate::wait::{TIMEOUT, eventually};
 
+/// A cluster of storage nodes that serve the registry.
 pub struct RegistryCluster {
     nodes: Vec<Node>,
     ports: Vec<u16>,
-    /// `None` for a single node, which does not disturb a cluster.
+    /// The permit to run a cluster. A single node needs none, because it does not slow down other
+    /// clusters.
     _slot: Option<Slot>,
 }
 
 impl RegistryCluster {
-    /// Starts this many storage nodes, and waits until all of them serve the registry and its group
+    /// Starts `count` storage nodes, and waits until all of them serve the registry and its group
     /// is settled.
     pub async fn start(count: usize) -> Self {
         Self::start_with(count, |_, setup| setup).await
     }
 
-    /// As [`Self::start`]. `configure` gets the number and the settings of each node.
+    /// Starts a cluster like [`Self::start`], passing each node's index and setup through
+    /// `configure`.
     pub async fn start_with(count: usize, configure: impl Fn(usize, Setup) -> Setup) -> Self {
         let slot = if count > 1 {
             Some(Slot::for_cluster().await)
@@ -37,6 +40,7 @@ impl RegistryCluster {
             ports: Vec::new(),
             _slot: slot,
         };
+
         for index in 0..count {
             let port = ports::free();
             let join = cluster
@@ -53,6 +57,7 @@ impl RegistryCluster {
             );
             cluster.ports.push(port);
         }
+
         cluster.wait_settled().await;
         cluster
     }
@@ -65,12 +70,13 @@ impl RegistryCluster {
         self.nodes.is_empty()
     }
 
-    /// Starts all nodes again at the same moment, on their data, with changed settings.
+    /// Restarts all nodes at the same time, with their data and changed settings.
     pub async fn restart_with(&mut self, configure: impl Fn(Setup) -> Setup) {
         for node in &mut self.nodes {
             node.kill();
             node.reconfigure(&configure);
         }
+
         join_all(self.nodes.iter_mut().map(Node::restart_ready)).await;
         self.wait_settled().await;
     }
@@ -79,7 +85,7 @@ impl RegistryCluster {
         &mut self.nodes[index]
     }
 
-    /// The registry's own port of a node.
+    /// Returns the address of a node's dedicated registry port.
     pub fn address(&self, index: usize) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.ports[index]).into()
     }
@@ -107,6 +113,7 @@ impl RegistryCluster {
                     let has_planned_leader = Some(&group["leader"]["id"])
                         == replicas.first().map(|replica| &replica["id"]);
                     let is_settled = group["version"] == group["settled"] && has_planned_leader;
+
                     let health = request(self.address(index), "GET", "/health")
                         .try_send()
                         .await
@@ -120,7 +127,7 @@ impl RegistryCluster {
         }
     }
 
-    /// The node that leads the registry's group, as this node says.
+    /// Returns the index of the leader of the registry's group, as reported by the node `via`.
     pub async fn leader(&self, via: usize) -> usize {
         eventually(TIMEOUT, "the registry's group has a leader", async || {
             let group = self.fetch_group(via).await?;
@@ -139,7 +146,7 @@ impl RegistryCluster {
     }
 }
 
-/// A path of the registry API, in the default tenant.
+/// Returns a path of the registry API, in the default tenant.
 pub fn path(rest: &str) -> String {
     format!("/v4/default/registry/{rest}")
 }
@@ -158,27 +165,29 @@ pub async fn create_service(address: SocketAddr, name: &str) -> String {
         .to_owned()
 }
 
-/// The body that registers an instance under this id. It expires when it sends no heartbeat for
-/// four intervals.
+/// Builds the body that registers an instance under this id. The instance expires when it sends no
+/// heartbeat for four intervals.
 pub fn instance(id: &str, interval_seconds: u64) -> Value {
     let check = json!({"mode": "push", "interval": interval_seconds, "times": 3});
     json!({"instance": {"instanceId": id, "hostName": id, "endpoints": ["rest://10.0.0.1:8080"], "healthCheck": check}})
 }
 
-/// A service with an instance and a contract, which must stay when nodes leave or are lost.
+/// A service with an instance and a contract, which must survive when nodes leave or are lost.
 pub struct DurableService {
     id: String,
     contract: String,
-    /// Of the first find.
+    /// The revision that the first lookup returned.
     revision: String,
 }
 
 impl DurableService {
-    /// In a new cluster, the registry's group may begin a little later than the others.
+    /// Registers the service, its instance and its contract through `node`.
     pub async fn create(node: &Node) -> Self {
+        // In a new cluster, the registry's group may start a little later than the others.
         let latest = path("microservices?noCache=1");
         let has_leader = async || (node.get(&latest).send().await.status == 200).then_some(());
         eventually(TIMEOUT, "the registry has a leader", has_leader).await;
+
         let id = create_service(node.http(), "kept").await;
         let instances = path(&format!("microservices/{id}/instances"));
         node.post(&instances)
@@ -186,6 +195,7 @@ impl DurableService {
             .send()
             .await
             .expect(200);
+
         // Only replicas have the texts of contracts.
         let contract = "a contract ".repeat(1_000);
         let schema = path(&format!("microservices/{id}/schemas/prices"));
@@ -194,6 +204,7 @@ impl DurableService {
             .send()
             .await
             .expect(200);
+
         let response = Self::find(node, "").await.expect(200);
         let revision = response
             .header("x-resource-revision")
@@ -211,16 +222,18 @@ impl DurableService {
         node.get(&path(&format!("instances?{query}"))).send().await
     }
 
-    /// Expects the whole service at this node. Returns the status of a find by a client that knows
-    /// the first response.
+    /// Asserts that `node` serves the instance and the contract. Returns the status of a lookup
+    /// that sends the original revision.
     pub async fn expect_at(&self, node: &Node) -> u16 {
         let response = Self::find(node, "").await.expect(200).json();
         assert_eq!(response["instances"][0]["instanceId"], "one");
+
         let schema = path(&format!("microservices/{}/schemas/prices", self.id));
         assert_eq!(
             node.get(&schema).send().await.expect(200).json()["schema"],
             self.contract
         );
+
         Self::find(node, &self.revision).await.status
     }
 }

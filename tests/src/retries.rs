@@ -19,15 +19,16 @@ const INCREMENT_TIMEOUT: Duration = Duration::from_secs(180);
 #[derive(Default)]
 pub struct RetryingCallers {
     nodes: Vec<SocketAddr>,
-    /// The method that adds 1, and answers with the sum.
+    /// The path of the method that adds 1 and returns the sum.
     path: String,
     session: Session,
-    /// Each increment passes it, so that each round of faults has its share of them.
+    /// A gate that each increment must pass, so that the test can spread the increments over its
+    /// rounds of faults.
     pub pace: Gate,
     completed: AtomicU64,
-    /// The attempts that have failed.
+    /// The number of failed attempts.
     pub failed: AtomicU64,
-    /// The attempts that have got a stored answer.
+    /// The number of attempts that received a stored response.
     pub replayed: AtomicU64,
 }
 
@@ -40,13 +41,14 @@ impl RetryingCallers {
         }
     }
 
-    /// Makes the increments below `total`, and returns the sum in the response of each. Each sum must
-    /// come once.
+    /// Performs `total` increments and returns the sum from each response. Asserts that each sum
+    /// occurs exactly once.
     pub async fn run(&self, total: usize) -> Vec<usize> {
         let sums =
             join_all((0..CALLERS).map(|first| self.run_caller((first..total).step_by(CALLERS))))
                 .await
                 .concat();
+
         let mut sorted = sums.clone();
         sorted.sort_unstable();
         assert_eq!(
@@ -59,7 +61,7 @@ impl RetryingCallers {
         sums
     }
 
-    /// Waits until so many increments have their response.
+    /// Waits until `count` increments have completed.
     pub async fn wait_completed(&self, count: usize) {
         until_counted("answers", count as u64, async || {
             self.completed.load(Ordering::Relaxed)
@@ -92,6 +94,7 @@ impl RetryingCallers {
             response
         })
         .await;
+
         let is_replayed = response.header("callboard-idempotency-replayed").is_some();
         self.replayed
             .fetch_add(u64::from(is_replayed), Ordering::Relaxed);

@@ -7,8 +7,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Duration;
 
-/// A node of a cluster must answer its peers within their leases. More clusters than this would
-/// delay each other.
+/// The maximum number of concurrent clusters per CPU core. More would delay each other, and a node
+/// must respond to its peers within their leases.
 const CLUSTERS_PER_CORE: usize = 2;
 
 /// One of a limited number of slots. Dropping it frees it.
@@ -18,7 +18,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Takes the slot with this number. `None`: a test has it.
+    /// Takes the slot with this number. Returns `None` if it is already taken.
     pub fn try_take(kind: &str, number: usize) -> Option<Self> {
         let name = SocketAddr::from_abstract_name(format!("callboard-tests/{kind}/{number}"))
             .expect("a short name");

@@ -21,7 +21,7 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoClientAuth, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-/// A server that has signed its certificate itself.
+/// Returns a server configuration with a self-signed certificate.
 pub fn self_signed() -> ServerConfig {
     let generated =
         rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
@@ -52,7 +52,7 @@ fn server_config(
     config
 }
 
-/// Signs certificates of servers and clients.
+/// A certificate authority that signs server and client certificates.
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -62,6 +62,7 @@ impl Authority {
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, name);
+
         Self(
             CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
                 .expect("a root"),
@@ -72,24 +73,25 @@ impl Authority {
         self.0.pem()
     }
 
-    /// A certificate for this machine, and its key, both as PEM.
+    /// Issues a certificate for `localhost`. Returns it and its key, both as PEM.
     pub fn issue(&self) -> (String, String) {
         self.issue_for("localhost")
     }
 
-    /// The same for another host name, which may begin with `*.`.
+    /// Issues a PEM certificate and key for `host`, which may begin with `*.`.
     pub fn issue_for(&self, host: &str) -> (String, String) {
         let (certificate, key) = self.generate_certificate(host);
         (certificate.pem(), key.serialize_pem())
     }
 
-    /// A server that requires client certificates of the same issuer.
+    /// Returns a server configuration that requires client certificates from this authority.
     pub fn server_config(&self) -> ServerConfig {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("a root of our own");
         let provider = Arc::new(ring::default_provider());
         let client_verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+
         let (certificate, key) = self.generate_certificate("localhost");
         server_config(&certificate, &key, client_verifier.expect("a verifier"))
     }
@@ -113,6 +115,7 @@ impl Authority {
             .iter()
             .map(|name| name.as_bytes().to_vec())
             .collect();
+
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         let name = host.to_owned().try_into().expect("a name");
         TlsConnector::from(Arc::new(config))
@@ -120,17 +123,19 @@ impl Authority {
             .await
     }
 
-    /// The body of a local server's response.
+    /// Sends a GET to a local server over HTTP/1.1 and returns the response body.
     pub async fn get(&self, port: u16, host: &str, path: &str) -> String {
         let mut stream = self
             .connect(port, host, &[])
             .await
             .expect("a good certificate");
+
         let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
         stream
             .write_all(request.as_bytes())
             .await
             .expect("the server reads");
+
         let mut response = String::new();
         // A server may close the connection without the last TLS message.
         let _ = stream.read_to_string(&mut response).await;
@@ -141,7 +146,7 @@ impl Authority {
             .to_owned()
     }
 
-    /// The same over HTTP/2.
+    /// Sends a GET to a local server over HTTP/2 and returns the response body.
     pub async fn get_h2(&self, port: u16, host: &str, path: &str) -> String {
         let stream = self
             .connect(port, host, &["h2"])
@@ -152,9 +157,11 @@ impl Authority {
             Some(&b"h2"[..]),
             "the server speaks HTTP/2"
         );
+
         let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.expect("HTTP/2");
         tokio::spawn(connection);
+
         let request = Request::get(format!("https://{host}{path}"))
             .body(Empty::<Bytes>::new())
             .expect("a request");

@@ -1,5 +1,5 @@
-//! Nodes that start at the same moment: how soon they are ready, and whether a healthy node is
-//! reached by the others.
+//! Checks that nodes which start at the same time become ready quickly and can reach each other
+//! once healthy.
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,15 @@ use crate::wait::{TIMEOUT, eventually};
 /// All nodes must be ready within this time after their cluster's store is open. The promise is a
 /// third of it, for an optimised binary on an idle machine.
 const MAX_READY_TIME: Duration = Duration::from_millis(1_500);
-/// All warnings about apps in different clusters have these words. No other line has them, so the
+/// Text common to all warnings about apps in different clusters. No other line contains it, so the
 /// level is not checked.
 const SEPARATE_CLUSTERS_WARNING: &str = "reach each other";
 
-/// Checks nodes that were started a moment ago. The first log with the text `open_message` says that the
-/// store is open.
+/// Asserts that freshly started nodes become ready in time and reach each other.
 ///
-/// Each node has an app that answers `/hello` and hosts actors of a type with the name of the app.
-/// When all nodes are healthy, each calls every other app and an actor there. It does so only once,
-/// because healthy means reachable.
+/// The store counts as open once any log contains `open_message`. Each node has an app that serves
+/// `/hello` and hosts an actor type named after the app. When all nodes are healthy, each calls
+/// every other app and an actor there. Calls are not retried, because healthy must imply reachable.
 pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open_message: &str) {
     let opened_at = eventually(
         TIMEOUT,
@@ -57,12 +56,14 @@ pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open_message:
             ));
         }
     }
+
     let failures: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
     let completed_after = opened_at.elapsed();
     println!(
         "after the store was open: all nodes are ready after {ready_after:?}, all calls are answered \
          after {completed_after:?}"
     );
+
     assert!(failures.is_empty(), "all nodes were healthy: {failures:#?}");
     assert!(
         ready_after < MAX_READY_TIME,
@@ -80,7 +81,7 @@ pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open_message:
     }
 }
 
-/// Sends one request to a node. `None`: the response is 200.
+/// Sends one request to a node. Returns a description of the failure, or `None` for status 200.
 async fn call_once(from: &Node, method: &str, path: String) -> Option<String> {
     let response = match from.request(method, &path).try_send().await {
         Ok(response) if response.status == 200 => return None,

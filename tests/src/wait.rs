@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
-/// The bound where the specification gives none: long enough that no test fails because the machine
-/// is busy.
+/// The default timeout where the specification sets none. It is long enough that a busy machine
+/// fails no test.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Calls `probe` until it returns a value, and returns that. Panics with `description` after `timeout`.
+/// Polls `probe` until it returns a value, and returns that. Panics with `description` after
+/// `timeout`.
 pub async fn eventually<T>(
     timeout: Duration,
     description: &str,
@@ -31,8 +32,7 @@ pub async fn eventually<T>(
     }
 }
 
-/// Calls `probe` again and again for `duration`, and panics as soon as it returns another value than
-/// `expected`.
+/// Polls `probe` for `duration`, and panics as soon as it returns anything but `expected`.
 pub async fn stays<T: PartialEq + Debug>(
     duration: Duration,
     description: &str,
@@ -78,8 +78,7 @@ impl Gate {
         }
     }
 
-    /// Waits until the test lets this handler through; [`Gate::let_through`] says for how many
-    /// handlers.
+    /// Waits until the test admits this handler, for example with [`Gate::let_through`].
     pub async fn enter(&self) {
         self.entered.fetch_add(1, Ordering::SeqCst);
         self.permits
@@ -89,7 +88,7 @@ impl Gate {
             .forget();
     }
 
-    /// How many handlers have come to the gate.
+    /// The number of handlers that have reached the gate.
     pub fn entered(&self) -> usize {
         self.entered.load(Ordering::SeqCst)
     }

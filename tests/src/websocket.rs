@@ -1,5 +1,4 @@
-//! Websockets whose frames are not parsed: an app that returns the bytes, and a client that sends
-//! them.
+//! A WebSocket echo app and its client. Neither parses frames; they only exchange bytes.
 
 use std::net::SocketAddr;
 
@@ -13,7 +12,7 @@ use crate::wait::TIMEOUT;
 const UPGRADE_RESPONSE: &str =
     "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
 
-/// An app that returns what it gets on its websockets. It answers other requests with 200.
+/// Starts an app that echoes the bytes of its WebSockets and responds to other requests with 200.
 pub async fn echo_app() -> App {
     App::scripted(|mut stream| async move {
         while let Ok(head) = read_request(&mut stream).await {
@@ -26,6 +25,7 @@ pub async fn echo_app() -> App {
                 .await;
                 continue;
             }
+
             assert!(head.contains("sec-websocket-key: a"), "{head}");
             send(&mut stream, UPGRADE_RESPONSE).await;
             let (mut reader, mut writer) = stream.split();
@@ -37,7 +37,7 @@ pub async fn echo_app() -> App {
     .await
 }
 
-/// Asks for a websocket. Fails with the status of a refusal.
+/// Requests a WebSocket upgrade. Fails with the response status if it is refused.
 pub async fn open(server: SocketAddr, path: &str) -> Result<TcpStream, u16> {
     let mut stream = TcpStream::connect(server).await.expect("connect");
     let request = format!(
@@ -47,6 +47,7 @@ pub async fn open(server: SocketAddr, path: &str) -> Result<TcpStream, u16> {
         .write_all(request.as_bytes())
         .await
         .expect("the node reads");
+
     let read = tokio::time::timeout(TIMEOUT, read_request(&mut stream)).await;
     let head = read.expect("an answer in time").expect("a head");
     let status = head
@@ -61,8 +62,8 @@ pub async fn open(server: SocketAddr, path: &str) -> Result<TcpStream, u16> {
     }
 }
 
-/// Sends more than the buffers hold in each direction, and expects it back. Then each end notices
-/// that the other closes.
+/// Sends more than the buffers hold in each direction, and expects it back. Then checks that a
+/// close propagates in both directions.
 pub async fn expect_echo(server: SocketAddr, path: &str) {
     let mut stream = open(server, path)
         .await
@@ -78,9 +79,11 @@ pub async fn expect_echo(server: SocketAddr, path: &str) {
             received.expect("all bytes");
             assert!(echoed == bytes, "{path} returns other bytes");
         }
+
         stream.shutdown().await.expect("the node reads");
         assert_eq!(stream.read(&mut [0]).await.expect("an end"), 0);
     };
+
     tokio::time::timeout(TIMEOUT, exchange)
         .await
         .unwrap_or_else(|_| panic!("{path} does not answer in time"));

@@ -1,14 +1,12 @@
-//! Workflows of all kinds during faults, and the check of what becomes of them. The simulation and
-//! `make faults` share it.
+//! A workload that runs all kinds of workflows during faults and verifies their outcome. The
+//! simulation and `make faults` share it.
 //!
-//! ```text
-//!   kinds    the workflows, and the output that each must have
-//!   load     clients and workers, and the check at the end
-//!   ledger   what they have seen, and the rules that hold for it
-//! ```
+//! - `kinds`: the workflows and their expected outputs.
+//! - `load`: the clients, the workers and the final check.
+//! - `ledger`: their observations, and the invariants that those must satisfy.
 //!
-//! Everything runs on the caller's runtime and draws no random number, so a seed of the simulation
-//! decides all of it.
+//! Everything runs on the caller's runtime and draws no random number, so the simulation's seed
+//! determines all of it.
 
 mod kinds;
 mod ledger;

@@ -14,19 +14,19 @@ pub use replay::{Halt, Replay, Step, TaskId, Work};
 use serde_json::Value;
 pub use worker::{Sdk, WorkHandler, Worker};
 
-/// The text of a payload. `Null` stands for no payload.
+/// Encodes a payload as JSON text. `Null` stands for no payload.
 pub fn encode(payload: &Value) -> Option<String> {
     (!payload.is_null()).then(|| payload.to_string())
 }
 
-/// The value of a payload. A text that is no JSON becomes a string.
+/// Decodes a payload. Text that is not JSON becomes a string.
 pub fn decode(text: &Option<String>) -> Value {
     text.as_deref().map_or(Value::Null, |text| {
         serde_json::from_str(text).unwrap_or_else(|_| text.into())
     })
 }
 
-/// A history in short, such as `WS ES TS0 WS TC0 EC`. The numbers are the ids of tasks.
+/// Summarizes a history, as in `WS ES TS0 WS TC0 EC`. The numbers are task ids.
 pub fn outline(history: &[HistoryEvent]) -> String {
     let word = |event: &HistoryEvent| match event.event_type.as_ref().expect("an event has a type")
     {

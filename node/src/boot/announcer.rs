@@ -2,7 +2,7 @@
 //!
 //! Scripts wait for these lines: `You're up and running!` and `Exited App successfully` from
 //! `dapr run`, `dapr initialized. Status: Running.` from the sidecar itself. The first is printed
-//! when the APIs answer, the app has been reached and its actor types are hosted. An app without a
+//! when the APIs respond, the app has been reached and its actor types are hosted. An app without a
 //! port cannot be reached: it counts as started when it still runs after a moment.
 
 use std::io::Write;
@@ -30,13 +30,13 @@ pub enum AnnounceStyle {
     Dapr,
 }
 
-/// Clones share what has been printed.
+/// Prints the startup and exit messages of a node. Clones share what has been printed.
 #[derive(Debug, Clone)]
 pub struct StartupAnnouncer {
     style: AnnounceStyle,
     /// Whether this node starts an app.
     with_app: bool,
-    /// The line that the node is ready has been printed, or must not be printed any more.
+    /// Whether the ready line has been printed, or must not be printed any more.
     is_printed: Arc<Mutex<bool>>,
     app_ended: CancellationToken,
 }
@@ -86,7 +86,7 @@ impl StartupAnnouncer {
         }
     }
 
-    /// Waits until an app without a port has run for `PROOF` or has ended.
+    /// Waits until an app without a port has run for `MIN_APP_UPTIME` or has ended.
     pub async fn wait_for_app_start(&self) {
         if self.with_app {
             let _ = tokio::time::timeout(MIN_APP_UPTIME, self.app_ended.cancelled()).await;
@@ -99,6 +99,7 @@ impl StartupAnnouncer {
         if std::mem::replace(&mut *is_printed, true) {
             return;
         }
+
         let initialized = format!(
             "dapr initialized. Status: Running. Init Elapsed {}ms",
             elapsed.as_millis()
@@ -126,10 +127,11 @@ impl StartupAnnouncer {
         }
     }
 
-    /// Prints how the app has ended; `None`: the node has stopped it.
+    /// Prints how the app has ended. `code` is `None` if the node has stopped it.
     pub fn print_app_exit(&self, code: Option<u8>) {
         let mut is_printed = self.is_printed.lock();
         let was_printed = std::mem::replace(&mut *is_printed, true);
+
         match (self.style, code) {
             (AnnounceStyle::Dapr, Some(0) | None) => {
                 // A short program may end before the node is ready. Scripts wait for both lines.
@@ -151,10 +153,11 @@ impl StartupAnnouncer {
             }
             (AnnounceStyle::Log | AnnounceStyle::Callboard, None) => {}
         }
+
         self.app_ended.cancel();
     }
 
-    /// Prints that the node has ended in order.
+    /// Prints that the node has shut down gracefully.
     pub fn print_stopped(&self) {
         match self.style {
             AnnounceStyle::Dapr => print("✅  Exited Dapr successfully\n"),

@@ -28,6 +28,7 @@ pub async fn watch(app: AppChannel, port: u16, group: i32) {
             tokio::task::spawn_blocking(move || port_holder::listening_addresses(group))
                 .await
                 .unwrap_or_default();
+
         // The app may have been reached meanwhile.
         if !view.borrow().port_open
             && let Some(hint) = port_hint(port, &listening)
@@ -38,7 +39,7 @@ pub async fn watch(app: AppChannel, port: u16, group: i32) {
     }
 }
 
-/// What the log says of the ports in `listening`. `None`: the app does not listen yet.
+/// Describes where the app listens instead of `port`. Returns `None` if it does not listen yet.
 fn port_hint(port: u16, listening: &BTreeSet<SocketAddr>) -> Option<String> {
     if let Some(other) = listening.iter().find(|address| address.port() == port) {
         let ip = other.ip();
@@ -46,6 +47,7 @@ fn port_hint(port: u16, listening: &BTreeSet<SocketAddr>) -> Option<String> {
             "it listens there at {ip} alone: give --app-channel-address {ip}"
         ));
     }
+
     let ports: BTreeSet<_> = listening
         .iter()
         .map(|address| address.port().to_string())
@@ -93,7 +95,7 @@ pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the user has told an ephemeral node to join a cluster that may be the one of `other`.
+/// Whether an ephemeral node is configured to join a cluster that may be that of `other`.
 fn may_join_same_cluster(config: &Config, other: &RunningNode) -> bool {
     let joins_by_name = !config.needs_ephemeral_cluster && !config.standalone && !other.standalone;
     !config.join.is_empty() || (joins_by_name && config.cluster == other.cluster)

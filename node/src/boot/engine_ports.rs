@@ -1,4 +1,4 @@
-//! Opens and closes the ports of the registry's engines, as the rows say.
+//! Opens and closes the ports of the registry's engines, according to the registry's rows.
 //!
 //! Nodes on one host compete for each port. Any of them serves the engine, and the others try
 //! again, so one of them takes over when that node ends.
@@ -24,7 +24,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// How often the node tries a port that it could not open.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The ports of engines have the addresses, the certificate and the limits of `--registry-port`.
+/// The listeners of the engines. They use the addresses, the certificate and the limits of
+/// `--registry-port`.
 pub struct EngineListeners {
     pub node: Arc<NodeContext>,
     pub server: HttpServer,
@@ -39,6 +40,7 @@ impl EngineListeners {
         if self.node.ports.registry.is_none() {
             return;
         }
+
         self.node
             .tasks()
             .clone()
@@ -55,6 +57,7 @@ impl EngineListeners {
         let registry = &self.node.registry;
         let mut row_changes = registry.watch();
         let mut open = BTreeMap::new();
+
         loop {
             let revision = EnginePortPlan::revision(&registry.rows());
             let plan = EnginePortPlan::from_store(&registry.rows());
@@ -65,6 +68,7 @@ impl EngineListeners {
                     .handle_request(repair_request(clock::wall().as_secs()))
                     .await;
             }
+
             let is_complete = plan.unassigned.is_empty() && open.len() == plan.ports.len();
             let is_current = || EnginePortPlan::revision(&registry.rows()) == revision;
             let changed = async { while is_current() && row_changes.changed().await.is_ok() {} };
@@ -76,6 +80,7 @@ impl EngineListeners {
         }
     }
 
+    /// Opens and closes ports to match `plan`, and reports those that cannot be opened.
     fn apply(&self, plan: &EnginePortPlan, open: &mut BTreeMap<EnginePort, DropGuard>) {
         let registry = &self.node.registry;
         let has_neighbour = shares_host(&registry.rows(), &registry.own_instance_id());
@@ -85,6 +90,7 @@ impl EngineListeners {
             .map(|engine| missing_port_problem(engine))
             .collect();
         let mut closed = BTreeSet::new();
+
         open.retain(|port, _| plan.ports.contains(port));
         for port in &plan.ports {
             match open.remove(port).map_or_else(|| self.listen(port), Ok) {
@@ -98,6 +104,7 @@ impl EngineListeners {
                 }
             }
         }
+
         registry.change_settings(|settings| settings.closed_engine_ports = closed);
         self.node
             .tasks()
@@ -105,7 +112,7 @@ impl EngineListeners {
             .set(ProblemKind::EnginePortClosed, problems);
     }
 
-    /// The port is open until the result is dropped.
+    /// Opens a port, which stays open until the returned guard is dropped.
     fn listen(&self, port: &EnginePort) -> io::Result<DropGuard> {
         let bound = self
             .addresses
@@ -123,6 +130,7 @@ impl EngineListeners {
                 }
             });
         }
+
         tracing::info!(
             engine = port.engine,
             port = port.number,

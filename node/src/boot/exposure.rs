@@ -1,5 +1,5 @@
-//! Which ports other machines can reach, and what guards each: one line at the start, and the
-//! checklist of `--check`.
+//! Reports which ports other machines can reach and what protects each: in a log line at startup,
+//! and in the checklist of `--check`.
 //!
 //! `deploy/docs/security.md` has the same checklist for users.
 
@@ -25,12 +25,13 @@ impl LinkProtection {
     }
 }
 
-/// Logs the line. It is a warning if a stranger can do harm at one of the ports.
+/// Logs the reachable ports, as a warning if an unauthenticated client can do harm at one of them.
 pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
     let reachable: Vec<_> = PortPurpose::ALL
         .into_iter()
         .filter(|purpose| config.is_reachable(*purpose))
         .collect();
+
     let describe = |purpose: &PortPurpose| {
         let (name, numbers) = ports_for(*purpose, config, ports);
         let guard = protection(*purpose, config, links);
@@ -55,6 +56,7 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
             .collect::<Vec<_>>()
             .join(", ")
     );
+
     if reachable.is_empty() {
         tracing::info!("other machines can reach no port of this node");
     } else if reachable
@@ -67,6 +69,7 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
     }
 }
 
+/// Returns the display name and the port numbers for a purpose.
 fn ports_for(
     purpose: PortPurpose,
     config: &Config,
@@ -98,7 +101,7 @@ fn ports_for(
     }
 }
 
-/// What keeps a stranger out, or what he may do.
+/// Describes what protects a port (`Ok`), or which protection is missing (`Err`).
 fn protection(
     purpose: PortPurpose,
     config: &Config,
@@ -125,7 +128,8 @@ fn protection(
     }
 }
 
-/// One line for each item of the checklist that concerns this node: `ok`, or `open` and what to do.
+/// Returns one line for each item of the checklist that concerns this node: `ok`, or `open` and
+/// what to do.
 pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
     let has_app = config.app.is_some();
     let has_access_list = callboard_resources::has_access_list(&config.configurations, |name| {
@@ -140,6 +144,7 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
         .allowed_origins
         .iter()
         .any(|origin| origin == "*");
+
     // Whether the item concerns the node, whether it is met, what it says, and how to meet it.
     let items = [
         (
@@ -226,6 +231,7 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
             "give --api-tls-cert",
         ),
     ];
+
     let lines =
         items
             .into_iter()

@@ -15,10 +15,10 @@ use callboard_invoke::ServiceInvoker;
 use callboard_os::own_files::OwnFiles;
 use callboard_telemetry::metrics::Metrics;
 
-/// Browsers send long cookies.
+/// The lowest limit for the size of a request head at the ingress. Browsers send long cookies.
 const MIN_HEAD_LIMIT: usize = 64 << 10;
 /// How long a client may read nothing while its response waits. Otherwise clients that are gone, or
-/// that only wait, could use up all places for requests.
+/// that only wait, could use up all request slots.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the ingress on its ports, if it has any.
@@ -43,6 +43,7 @@ pub fn start(
         limits,
         group,
     );
+
     let ingress = Ingress::start(IngressContext {
         config: config.ingress.clone(),
         invoker: invoker.for_ingress(),
@@ -66,6 +67,7 @@ pub fn start(
     let ingress = ingress.context("the HTTP ingress")?;
     // The node does this once, when it starts.
     let _ = node.ingress.set(ingress.clone());
+
     let server = IngressServer::new(ingress.clone(), config.limits.requests, limits.connections);
     for listener in plain {
         http.serve("ingress", listener, server.clone())?;

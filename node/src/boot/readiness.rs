@@ -44,6 +44,7 @@ async fn follow(node: Arc<NodeContext>) {
         .await;
 }
 
+/// Gossips the app's readiness, if it has changed.
 fn announce(node: &NodeContext, is_ready: bool) {
     node.cluster.gossip.publish(|me| {
         let Some(app) = me.app.as_mut().filter(|app| app.ready != is_ready) else {

@@ -9,14 +9,15 @@ use callboard_util::Instant;
 
 use super::announcer::StartupAnnouncer;
 
-/// Longer than a step of the start takes on a slow disk.
+/// The time after which a startup step counts as late. It is longer than a step takes on a slow
+/// disk.
 pub const SLOW_START_THRESHOLD: Duration = Duration::from_secs(10);
 /// A node waits this long for all partitions, which is longer than an election. Then it serves
 /// those that have an owner.
 const ALL_PARTITIONS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Logs again and again what the start waits for, so that an operator can see why a node does not
-/// become ready.
+/// Awaits `waiting`, and periodically logs what the start waits for, so that an operator can see
+/// why a node does not become ready.
 pub async fn warn_when_late<T>(dependency: &str, waiting: impl Future<Output = T>) -> T {
     tokio::pin!(waiting);
     loop {
@@ -44,6 +45,7 @@ pub async fn announce_when_ready(
         () = node.tasks().stopping() => return,
         () = node.cluster.operator_tokens.wait_for_files() => {}
     }
+
     if node.config.app.is_some() {
         let mut app = node.app().watch();
         tokio::select! {
@@ -52,6 +54,7 @@ pub async fn announce_when_ready(
             reached = app.wait_for(|view| view.config_read) => if reached.is_err() { return },
         }
     }
+
     // An event that is published from here on reaches the subscriptions of this app.
     node.subscriber.wait_until_started().await;
     let became_ready = node.phase.send_if_modified(|phase| {
@@ -65,6 +68,7 @@ pub async fn announce_when_ready(
     if !became_ready {
         return;
     }
+
     if node.config.app.is_none() {
         announcer.wait_for_app_start().await;
     }

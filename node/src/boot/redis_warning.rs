@@ -10,12 +10,12 @@ use callboard_base::tasks::TaskKind;
 use callboard_cluster::import_mark;
 use callboard_os::data_dir::DataDirChoice;
 
-/// The partition with the marks may have no owner yet. It is asked this often, with this pause.
+/// How often the import marks are requested, because their partition may have no owner yet.
 const MAX_ATTEMPTS: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Asks the cluster once for each such store, also if a reload adds it. Notes the responses in the
-/// node's data directory.
+/// Starts a task that queries the cluster once for each such store, including those that a reload
+/// adds. It records the results in the node's data directory.
 pub fn start(node: &Arc<NodeContext>, directory: &Path) {
     node.tasks().spawn(
         TaskKind::Work,
@@ -24,7 +24,7 @@ pub fn start(node: &Arc<NodeContext>, directory: &Path) {
     );
 }
 
-/// For `--check`, which asks no cluster: it reads the notes.
+/// Warns from the recorded results alone. This is for `--check`, which contacts no cluster.
 pub fn check(stores: &[String], namespace: &str, data: &DataDirChoice) {
     let imported: Vec<String> = data
         .candidates()
@@ -48,6 +48,7 @@ async fn follow(node: Arc<NodeContext>, directory: PathBuf) {
             .collect();
         checked_stores = stores;
         check_imports(&node, &added, &directory).await;
+
         tokio::select! {
             biased;
             () = node.tasks().stopping() => return,
@@ -64,6 +65,7 @@ async fn check_imports(node: &NodeContext, stores: &[String], directory: &Path) 
             () = node.tasks().stopping() => return,
             response = is_imported(node, store) => response,
         };
+
         if let Some(is_imported) = response {
             import_mark::record_redis_import(directory, store, is_imported);
         }
@@ -77,10 +79,11 @@ async fn check_imports(node: &NodeContext, stores: &[String], directory: &Path) 
     }
 }
 
-/// `None`: the cluster does not answer.
+/// Returns whether the store has an import mark, or `None` if the cluster does not respond.
 async fn is_imported(node: &NodeContext, store: &str) -> Option<bool> {
     let bucket = import_mark::bucket(node.actors.namespace()).storage_key();
     let prefix = import_mark::key(store, import_mark::REDIS_PREFIX);
+
     for _ in 0..MAX_ATTEMPTS {
         node.actors.wait_for_owners(RETRY_DELAY).await;
         if let Ok((rows, _)) =

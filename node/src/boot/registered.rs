@@ -1,5 +1,5 @@
-//! What the registry shows of this node: its app as a service, its own port, and the cluster as an
-//! engine.
+//! Registers this node in the service registry: its app as a service, its own port, and the cluster
+//! as an engine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use callboard_registry_server::DescribedApp;
 use callboard_registry_server::presence::{OwnInstance, OwnInstanceKind};
 use callboard_types::{GroupId, NodeId, PartitionId};
 
-/// Registers what clients reach at this node, as long as it runs. `app_endpoint`: where they reach
-/// its app.
+/// Registers this node's endpoints for as long as it runs. `app_endpoint` has the listeners at
+/// which clients reach its app.
 ///
 /// # Errors
 ///
@@ -43,6 +43,7 @@ pub fn start(
              --registry-scope"
         );
     }
+
     let registry_addresses = node.config.listen_addresses(PortPurpose::Registry);
     let url_host = url_host(
         node,
@@ -52,6 +53,7 @@ pub fn start(
             &registry_addresses
         },
     );
+
     let addresses: Vec<_> = app_endpoint
         .iter()
         .filter_map(|listener| listener.local_addr().ok())
@@ -63,6 +65,7 @@ pub fn start(
         );
         format!("rest://{host}:{}", first.port())
     });
+
     if let Some(channel) = &node.config.app {
         let contract = node
             .config
@@ -78,6 +81,7 @@ pub fn start(
                  --registry-app-port opens a port for them, which asks for no token"
             );
         }
+
         let scope = node.config.registry.scope.clone();
         node.registry.connect_app(DescribedApp {
             service: [
@@ -94,6 +98,7 @@ pub fn start(
         });
         register_app(node, app_url, contract);
     }
+
     if let Some(port) = node.ports.registry {
         let query = if node.config.registry.tls.is_some() {
             "?sslEnabled=true"
@@ -102,6 +107,7 @@ pub fn start(
         };
         register_port(node, format!("rest://{url_host}:{port}/{query}"));
     }
+
     node.tasks().spawn(
         TaskKind::Service,
         "registry-engine",
@@ -110,7 +116,8 @@ pub fn start(
     Ok(())
 }
 
-/// Where the app tells its methods. Only its management port is called by URL, and without TLS.
+/// Returns where the app publishes the description of its methods. Only its management port is
+/// called by URL, and without TLS.
 fn document_locations(app: &AppConfig, registry: &RegistryConfig) -> Option<DocumentLocations> {
     let url = match app.address.parse() {
         Ok(ip) => format!("http://{}", SocketAddr::new(ip, app.port)),
@@ -119,7 +126,7 @@ fn document_locations(app: &AppConfig, registry: &RegistryConfig) -> Option<Docu
     DocumentLocations::from_url(&url, &registry.app_metadata)
 }
 
-/// The host of a URL by which clients reach a port that listens on these addresses.
+/// Returns the host of a URL by which clients reach a port that listens on these addresses.
 fn url_host(node: &NodeContext, addresses: &[IpAddr]) -> String {
     match AdvertisedAddress::host_for(&node.config, addresses) {
         IpAddr::V4(host) => host.to_string(),
@@ -143,6 +150,7 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
         endpoint,
         properties: config.registry.app_metadata.clone(),
     };
+
     let tenant = app.tenant.clone();
     let instance_id = app.instance_id.clone();
     let contract = contract.map(|text| SidecarContract::new(&app.name, text));
@@ -156,6 +164,7 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
         contract,
         kind: OwnInstanceKind::App,
     };
+
     let task = node
         .registry
         .clone()
@@ -184,6 +193,7 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
         contract: None,
         kind,
     };
+
     let task = node
         .registry
         .clone()
@@ -191,7 +201,7 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
     node.tasks().spawn(TaskKind::Service, "registry-port", task);
 }
 
-/// Keeps up to date what the registry knows of the cluster.
+/// Keeps the registry's description of the cluster up to date.
 async fn follow_cluster(node: Arc<NodeContext>, host: String) {
     let mut view = node.cluster.gossip.view();
     let mut meta = node.cluster.joined.meta.watch();
@@ -199,6 +209,7 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
     let registry = GroupId::Partition(PartitionId::REGISTRY);
     let mut group_changes = groups.changes();
     let [registry_url, kie_url] = urls(&host, &node.ports, node.config.registry.tls.is_some());
+
     loop {
         group_changes.mark_unchanged();
         // Shortly after a start, the table may be older than the group.
@@ -218,6 +229,7 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
         };
         node.registry
             .change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
+
         let is_closed = tokio::select! {
             biased;
             () = node.tasks().stopping() => return,
@@ -231,8 +243,8 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
     }
 }
 
-/// Where clients reach the registry, and its configuration API. Only the registry's own ports speak
-/// TLS.
+/// Returns the URLs of the registry and of its configuration API. Only the registry's own ports
+/// speak TLS.
 fn urls(host: &str, ports: &BoundPorts, has_certificate: bool) -> [String; 2] {
     let scheme = if has_certificate && ports.registry.is_some() {
         "https"
@@ -240,6 +252,7 @@ fn urls(host: &str, ports: &BoundPorts, has_certificate: bool) -> [String; 2] {
         "http"
     };
     let registry = ports.registry.unwrap_or(ports.http);
+
     // Without a port, the registry has only a Unix socket.
     let url = |port: u16| {
         if port == 0 {

@@ -26,7 +26,7 @@ use hyper::body::Incoming;
 use super::engine_ports::EngineListeners;
 use super::{registered, wiring};
 
-/// Everything that accepts connections of callers.
+/// All servers that accept connections from clients.
 pub struct RunningServers {
     pub servers: Vec<HttpServer>,
     /// The requests that came in through the servers of the API.
@@ -37,8 +37,8 @@ pub struct RunningServers {
 
 /// Dapr's server accepts headers that are this much larger than `--read-buffer-size`.
 const HEAD_SLACK_BYTES: usize = 4 << 10;
-/// A browser sends the console the cookies of all apps on its host, and an address may have a long
-/// actor id.
+/// The maximum size of a request head at the console. A browser sends the console the cookies of
+/// all apps on its host, and an address may have a long actor id.
 const MAX_CONSOLE_HEAD_BYTES: usize = 64 << 10;
 
 impl RunningServers {
@@ -69,6 +69,7 @@ impl RunningServers {
             node.shutdown(),
             bindings,
         );
+
         // Each kind of port has a server with connections of its own, so that a flood on one leaves
         // the others usable.
         let budget = descriptors::budget();
@@ -84,6 +85,7 @@ impl RunningServers {
         } else {
             ServerProtocols::Http1
         };
+
         registered::start(node, &listeners.app_endpoint, &invoker)?;
         let app_address = listeners
             .app_endpoint
@@ -120,6 +122,7 @@ impl RunningServers {
         let grpc_api = api.grpc();
         let admission = api.admission();
         let registry = api.registry();
+
         let group = PortGroup::default();
         let server = |protocols, limits| {
             HttpServer::in_group(node.tasks().clone(), protocols, limits, &group)
@@ -128,6 +131,7 @@ impl RunningServers {
         // nothing to lend.
         let optional_limits =
             |listeners: usize, share| limits(if listeners == 0 { 0 } else { share });
+
         let http = server(protocols, limits(budget.api));
         let public = server(protocols, limits(budget.monitoring));
         let nacos_limits = optional_limits(listeners.nacos_grpc.len(), budget.registry / 2);
@@ -143,6 +147,7 @@ impl RunningServers {
             protocols,
             optional_limits(listeners.app_endpoint.len(), budget.app_endpoint),
         );
+
         for listener in listeners.http {
             http.serve_optional_tls("http", listener, api_tls, api.clone())?;
         }
@@ -175,6 +180,7 @@ impl RunningServers {
             .map(|certificate| tls::acceptor(certificate, node.tasks()))
             .transpose();
         let tls = tls.context("--registry-tls-cert, --registry-tls-key")?;
+
         let engines = EngineListeners {
             node: node.clone(),
             server: registry_server.clone(),
@@ -187,6 +193,7 @@ impl RunningServers {
                 .collect(),
         };
         engines.start();
+
         for listener in listeners.registry {
             match &tls {
                 Some(tls) => registry_server.serve_tls(
@@ -206,6 +213,7 @@ impl RunningServers {
                 None => nacos.serve("nacos", listener, registry.for_nacos())?,
             }
         }
+
         let ports = (listeners.ingress, listeners.ingress_tls);
         let ingress_limits = optional_limits(ports.0.len() + ports.1.len(), budget.ingress);
         let ingress = super::ingress::start(
@@ -217,6 +225,7 @@ impl RunningServers {
             &group,
             ports,
         )?;
+
         for listener in listeners.app_endpoint {
             endpoint_server.serve("app-endpoint", listener, endpoint.clone())?;
         }
@@ -234,11 +243,13 @@ impl RunningServers {
             };
             console_server.serve_optional_tls("console", listener, api_tls, handler)?;
         }
+
         let mut sockets = Vec::new();
         if let Some(socket) = listeners.http_unix {
             http.serve_unix("http-unix", socket.listener.try_clone()?, api)?;
             sockets.push(socket);
         }
+
         let grpc_limits = ServerLimits {
             head: config.http.max_metadata_bytes(),
             ..limits(budget.grpc)
@@ -251,6 +262,7 @@ impl RunningServers {
             grpc.serve_unix("grpc-unix", socket.listener.try_clone()?, grpc_api)?;
             sockets.push(socket);
         }
+
         let metrics_server = server(ServerProtocols::Http1, limits(budget.monitoring));
         for listener in listeners.metrics {
             let handler = MonitoringPort {
@@ -260,6 +272,7 @@ impl RunningServers {
             };
             metrics_server.serve("metrics", listener, handler)?;
         }
+
         let servers = vec![
             ingress,
             endpoint_server,
@@ -279,7 +292,7 @@ impl RunningServers {
     }
 }
 
-/// Clients of gRPC insist that the handshake names HTTP/2 (RFC 7301).
+/// Returns an acceptor that offers HTTP/2 by ALPN (RFC 7301), which gRPC clients require.
 fn for_http2(tls: &TlsAcceptor) -> TlsAcceptor {
     let mut config = tls.config().clone();
     Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
@@ -298,6 +311,7 @@ impl RequestHandler for ConsolePort {
         if self.transport != ConnectionTransport::Exposed {
             return self.console.handle(request).await;
         }
+
         let message =
             "other machines must use this console over TLS: write https:// in its address";
         let mut response = text(StatusCode::FORBIDDEN, message);
@@ -328,7 +342,7 @@ fn https_address(request: &Request<Incoming>) -> Option<HeaderValue> {
 
 /// The metrics port, or the public port. Pages of other sites cannot read them either.
 ///
-/// Monitoring may ask for the node by any name, also through a proxy on this machine, so only
+/// Monitoring may address the node by any name, also through a proxy on this machine, so only
 /// browsers are checked. All of them send `Accept-Language`, and a page cannot leave that out.
 #[derive(Clone)]
 struct MonitoringPort<H> {

@@ -7,7 +7,7 @@ use callboard_resources::reload::ResourceSource;
 use callboard_telemetry::traces::settings;
 use callboard_telemetry::traces::settings::ExportSettings;
 
-/// Where the node's resources are.
+/// Returns the source from which the node loads its resources.
 pub(crate) fn resource_source(config: &Config) -> ResourceSource {
     ResourceSource {
         directories: config.resources.clone(),
@@ -30,7 +30,7 @@ pub(crate) fn resource_source(config: &Config) -> ResourceSource {
     }
 }
 
-/// Where traces go. Nowhere: the node exports none.
+/// Reads the destinations of traces. The list is empty if the node exports none.
 pub(crate) fn read_trace_settings(config: &Config) -> anyhow::Result<Vec<ExportSettings>> {
     let env = |name: &str| std::env::var(name).ok();
     let spec = callboard_resources::tracing(&config.configurations, env)?;

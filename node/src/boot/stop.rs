@@ -1,21 +1,22 @@
 //! Stops the node and the app beside it.
 //!
-//! An app may save state when it is told to end, so the node answers the app until the app has
-//! ended:
+//! An app may save state during its shutdown, so the node serves the app until it has exited:
 //!
-//! 1. the node tells the other nodes that it drains, and hands over what it owns;
-//! 2. events at work, activities, running turns and invocations end, and active actors get their
-//!    `DELETE`;
-//! 3. the node tells the app to end, if it has started the app, and waits for its end in any case;
-//! 4. the node closes its servers, brings the last writes into the backup, and closes its links to
+//! 1. The node notifies the other nodes that it is draining, and hands over what it owns.
+//! 2. In-flight events, activities, turns and invocations finish, and active actors get their
+//!    `DELETE`.
+//! 3. The node signals the app to stop, if it has started the app, and waits for it in any case.
+//! 4. The node closes its servers, flushes the last writes to the backup, and closes its links to
 //!    other nodes.
 //!
-//! The first two steps share the grace time: a partition moves when its running turns have ended,
-//! which may take most of it. An app that the node has started gets the whole grace time again when
-//! it is told to end. The user stops any other app, at the same time as the node or not at all.
-//! Such an app gets what is left of the node's grace time. The node does not see its end, and a
-//! closed port does not prove it: many apps close their port first and save last. So the node waits
-//! until no request has come for a while.
+//! The first two steps share the grace period: a partition moves when its running turns have ended,
+//! which may take most of it. An app that the node has started gets the whole grace period again
+//! when it is signalled.
+//!
+//! The user stops any other app, at the same time as the node or not at all. Such an app gets what
+//! is left of the node's grace period. The node does not see it exit, and a closed port does not
+//! prove that: many apps close their port first and save last. So the node waits until no request
+//! has arrived for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,29 +41,29 @@ use super::servers::RunningServers;
 const APP_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the node checks the count of requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The last output of an app that has ended is printed within this time, before the line that the
-/// app has ended.
+/// How long the node waits for the last output of an exited app, before it reports the exit.
 const OUTPUT_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time for the last answers and for the removal from the registry, even if the grace time is over.
+/// The minimum time for the last responses and for the removal from the registry, even if the grace
+/// period is over.
 const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest wait for the last segment of a backup.
 const BACKUP_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The node's own tasks end within this time.
+/// How long the node waits for its own tasks to end.
 const TASK_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How the app and the requests have ended.
 #[derive(Debug, Clone, Copy)]
 pub struct StopResult {
-    /// All ended by itself within its grace time.
+    /// Whether everything ended by itself within its grace period.
     pub is_graceful: bool,
     /// The exit code of an app that this node has started and that has ended by itself.
     pub app_exit_code: Option<u8>,
 }
 
 impl StopResult {
-    /// The exit code of the node: that of the app, if it has one. `code`: 1 after a failure of the
-    /// node, else 0.
+    /// Returns the exit code of the node, which is that of the app if it has one. `code` is 1 after
+    /// a failure of the node, and 0 otherwise.
     pub fn exit_code(self, code: u8) -> u8 {
         let node_code = if self.is_graceful { code } else { code.max(1) };
         self.app_exit_code.unwrap_or(node_code)
@@ -124,6 +125,7 @@ impl SupervisedApp {
                 }
             });
         }
+
         let stop_requested = CancellationToken::new();
         let (exit_tx, exit_rx) = oneshot::channel();
         let drained = stop_requested.clone();
@@ -146,7 +148,7 @@ impl SupervisedApp {
         })
     }
 
-    /// Tells the app to end and waits for that; it is killed when its grace time is over.
+    /// Signals the app to stop, and waits for it. The app is killed when its grace period is over.
     async fn stop(self) -> StopResult {
         self.stop_requested.cancel();
         match self.exit_rx.await {
@@ -174,8 +176,8 @@ fn is_port_in_use(port: u16) -> bool {
     callboard_config::loopback().into_iter().any(accepts)
 }
 
-/// Finishes what runs, ends the app, and closes the servers. What takes longer than its grace time
-/// is cut off.
+/// Finishes running work, ends the app, and closes the servers. What takes longer than its grace
+/// time is cut off.
 pub async fn drain(
     node: &NodeContext,
     servers: &RunningServers,
@@ -184,9 +186,11 @@ pub async fn drain(
     let grace = node.config.shutdown.grace;
     let grace_ends = clock::monotonic().saturating_add(grace);
     let has_external_app = child.is_none() && node.app().may_host();
+
     node.phase.send_replace(NodePhase::Draining);
     node.app().drain();
     node.subscriber.drain();
+
     let turn_deadline = actors::turn_deadline(grace);
     let offers = node.subscriber.offers().borrow().clone();
     // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a
@@ -202,6 +206,7 @@ pub async fn drain(
             .workers()
             .drain(turn_deadline.saturating_since(clock::monotonic())),
     );
+
     // If turns have taken nearly all of the time, actors still get their `DELETE`.
     let deadline = grace_ends.max(clock::monotonic().saturating_add(MIN_STEP_TIMEOUT));
     let remaining = || deadline.saturating_since(clock::monotonic());
@@ -211,12 +216,14 @@ pub async fn drain(
         .drain(&node.cluster.queries, remaining(), turn_deadline)
         .await;
     tracing::debug!(left = ?remaining(), in_order, "its actors have ended");
+
     // Otherwise the next line would wait for open streams.
     node.app().end_streams();
     let _ = tokio::time::timeout(remaining(), node.app().wait_until_idle()).await;
     // In partitions that no other node has taken, the acknowledgements of the last events are still
     // to be committed.
     let _ = tokio::time::timeout(remaining(), node.actors.wait_for_jobs()).await;
+
     let mut exit = None;
     if let Some(child) = child {
         let app = child.stop().await;
@@ -224,6 +231,7 @@ pub async fn drain(
     } else if has_external_app {
         let _ = tokio::time::timeout(remaining(), wait_until_idle(&servers.admission)).await;
     }
+
     let at_least = |remaining: Duration| remaining.max(MIN_STEP_TIMEOUT);
     node.subscriptions.close();
     node.workflows.workers().close();
@@ -233,15 +241,17 @@ pub async fn drain(
     // A server no longer counts a connection that has become a websocket. It is no error if one is
     // still open at the end, because many never end.
     let _ = tokio::time::timeout(remaining(), tunnel::all_ended()).await;
+
     flush_backup(node, BACKUP_FLUSH_TIMEOUT).await;
     node.cluster.unregister(at_least(remaining())).await;
-    // Last, because other nodes still wait for answers.
+    // Last, because other nodes still wait for responses.
     node.cluster
         .joined
         .local
         .peers
         .close(at_least(remaining()))
         .await;
+
     if !in_order {
         tracing::warn!(
             ?grace,

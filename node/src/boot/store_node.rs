@@ -19,11 +19,11 @@ use tokio::sync::watch;
 
 use super::wiring::{self, WiredNode};
 
-/// Starts that node each time the process takes the store.
+/// Starts the store's node each time the process takes the store.
 #[derive(Default)]
 pub struct StoreStarter {
-    /// Those of the latest start, for the metrics of the process. A strong reference would keep the
-    /// store open.
+    /// The building blocks of the latest start, for the metrics of the process. A strong reference
+    /// would keep the store open.
     pub blocks: watch::Sender<Weak<BuildingBlocks>>,
 }
 

@@ -1,4 +1,4 @@
-//! What the node tells operators about itself: its metrics, and the export of traces.
+//! Starts the node's metrics and the export of its traces.
 
 use std::sync::Arc;
 

@@ -42,13 +42,13 @@ use callboard_workflow_server::{InstanceTelemetry, access};
 pub struct WiredNode {
     pub member: ClusterMember,
     pub blocks: BuildingBlocks,
-    /// Any node may count for the quotas of the ingress.
+    /// The quota counters of the ingress, which any node may hold.
     pub counts: QuotaCounts,
 }
 
 /// Opens the store, finds the cluster, and starts the parts. After an error the store is closed.
 ///
-/// `handover`: the state of the partitions, from the process that has just closed this store.
+/// `handover` is the state of the partitions, from the process that has just closed this store.
 pub async fn start(
     setup: LocalSetup,
     mode: JoinMode<'_>,
@@ -69,6 +69,7 @@ pub async fn start(
     .await
 }
 
+/// Starts the building blocks in dependency order, and makes the node serve its peers.
 fn start_parts(
     starting: StartingMember,
     owners: &PartitionOwners,
@@ -109,7 +110,7 @@ fn start_parts(
         &config.metrics,
     );
 
-    // 2. The requests and questions that they answer.
+    // 2. The handlers for the requests and queries of other nodes.
     let handlers = counts.handlers();
     let handlers = peer_requests::serve(
         handlers,
@@ -121,6 +122,7 @@ fn start_parts(
     let handlers = capture::serve(handlers, joined.groups());
     let handlers = broker.register_handlers(handlers);
     let handlers = workers.register_peer_handlers(handlers);
+
     let queries = subscriber_sync::register_handler(NodeQueryHandlers::default(), &offers);
     let queries = alias_cache.register_handler(queries, config.namespace.clone());
     let queries = configuration_stores::register_handlers(
@@ -177,6 +179,7 @@ fn start_parts(
         backup,
         backup_source,
     };
+
     started_subscriber.get_or_init(|| blocks.subscriber.clone());
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);
     start_block_tasks(&member, &blocks)?;
@@ -256,6 +259,7 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
         node.resources.clone(),
         node.tasks(),
     );
+
     let machine = CallerMachine::new(
         joined.advertised_ip(),
         &rustix::system::uname().nodename().to_string_lossy(),
@@ -268,6 +272,7 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
         peers,
         node.tasks(),
     ));
+
     let directory_for = |caller: &str| {
         ServiceDirectory::new(
             node.registry.clone(),
@@ -276,6 +281,7 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
         )
     };
     invoker.connect_services([&*config.app_id, INGRESS_APP].map(directory_for));
+
     peers.serve_requests(Arc::new(AppService {
         invoker: invoker.clone(),
         limit: config.http.max_body,

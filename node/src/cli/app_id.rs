@@ -1,9 +1,9 @@
 //! `--app-id`, and the id of an app that the user has not named.
 //!
 //! Dapr's launcher invents a name at each start, so the app does not find its values again. Here
-//! the id is made from the directory in which the node starts, and from the app's command. If the user
-//! starts the app separately, it is made from the app's port instead. So the same program has the
-//! same id at each start, and two programs have different ones. The same command in the same
+//! the id is made from the directory in which the node starts, and from the app's command. If the
+//! user starts the app separately, it is made from the app's port instead. So the same program has
+//! the same id at each start, and two programs have different ones. The same command in the same
 //! directory, started twice, is one app with two instances.
 //!
 //! A node without an app has a fixed id.
@@ -18,18 +18,19 @@ use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::{FlagReader, MAX_NAME_BYTES, path_safe};
 
-/// Most characters of the directory's name in an id.
+/// The maximum number of characters that an id takes from the directory's name.
 const MAX_DIRECTORY_CHARS: usize = 40;
-/// With one of these flags a node may have a store of its own.
+/// The flags with which a node may have a store of its own.
 const OWN_STORE_FLAGS: [&str; 4] = ["join", "bootstrap-expect", "advertise", "standalone"];
 
-/// `command` is the app's command line, if the node starts the app.
+/// Reads and validates the app id. `command` is the app's command line, if the node starts the app.
 pub fn read(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> String {
     let id = match (reader.flags.text("app-id"), reader.program) {
         (Some(id), _) => id.to_owned(),
         (None, ProgramName::Callboard | ProgramName::Dapr) => default_app_id(reader, command),
         (None, ProgramName::Daprd) => String::new(),
     };
+
     if reader.flags.is_blank("app-id") {
         reader.reject_blank("app-id");
     } else if id.is_empty() {
@@ -67,6 +68,7 @@ fn default_app_id(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> 
         (None, Some(port)) => (vec![OsStr::new("--app-port"), OsStr::new(port)], "port"),
         (None, None) => return WITHOUT_APP.to_owned(),
     };
+
     let id = derive_id(Path::new(reader.env.get("PWD").unwrap_or_default()), &words);
     reader.remarks.push(format!(
         "there is no --app-id: this folder and the app's {source} make it {id}"
@@ -74,7 +76,7 @@ fn default_app_id(reader: &mut FlagReader<'_>, command: Option<&AppCommand>) -> 
     id
 }
 
-/// The default name of the node, and so of its data directory.
+/// Returns the default name of the node, and so of its data directory.
 pub fn default_node_name(reader: &FlagReader<'_>, app_id: &str) -> String {
     // A node must find its own store again, also from another directory and with another command.
     let may_have_store = OWN_STORE_FLAGS.iter().any(|flag| reader.flags.has(flag))
@@ -86,7 +88,7 @@ pub fn default_node_name(reader: &FlagReader<'_>, app_id: &str) -> String {
     }
 }
 
-/// An id that only depends on this directory and these words. It is also a valid id for Dapr:
+/// Derives an id from this directory and these arguments alone. It is also a valid id for Dapr:
 /// lower-case letters, digits and `-`.
 fn derive_id(directory: &Path, args: &[&OsStr]) -> String {
     let parts: Vec<&[u8]> = std::iter::once(directory.as_os_str())
@@ -94,6 +96,7 @@ fn derive_id(directory: &Path, args: &[&OsStr]) -> String {
         .map(OsStr::as_bytes)
         .collect();
     let checksum = crc32c::crc32c(&parts.join(&0_u8));
+
     let name = directory
         .file_name()
         .unwrap_or_default()
@@ -107,6 +110,7 @@ fn derive_id(directory: &Path, args: &[&OsStr]) -> String {
     let name = Some(name.trim_matches('-'))
         .filter(|name| !name.is_empty())
         .unwrap_or(WITHOUT_APP);
+
     format!("{name}-{checksum:08x}")
 }
 

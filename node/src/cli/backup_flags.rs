@@ -12,16 +12,18 @@ use super::flag_reader::FlagReader;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// `None`: the node makes no backups. A wrong URL or key is an error, so this reads the key's
-/// file.
+/// Reads the backup flags. Returns `None` if the node makes no backups.
+///
+/// A wrong URL or key is an error, so this reads the key's file.
 pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
-    // Most often a script has failed to fill a variable. The user would get no backups, or open
-    // ones.
+    // Most often a script has failed to fill a variable. The user would get no backups, or
+    // unencrypted ones.
     for flag in ["backup-to", "backup-key-file"] {
         if reader.flags.is_blank(flag) {
             reader.reject_blank(flag);
         }
     }
+
     let Some(url) = reader.flags.text("backup-to").map(str::to_owned) else {
         for flag in ["backup-every", "backup-keep"] {
             if reader.flags.has(flag) {
@@ -37,6 +39,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
                 .add(name, "empty: give a value, or remove the variable");
         }
     }
+
     let location = BackupUrl::parse(&url).ok();
     let variables = reader.env.names().filter(|name| {
         location
@@ -54,13 +57,15 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
         key_file: reader.flags.text("backup-key-file").map(PathBuf::from),
         key: reader.env.get(KEY_VARIABLE).map(str::to_owned),
     };
+
     if let Err(error) = ContinuousBackup::open(&config) {
-        // Not with its value: the URL may have a secret.
+        // The message leaves out the value, because the URL may contain a secret.
         reader.errors.add("--backup-to", error.to_string());
     }
     Some(config)
 }
 
+/// Reads a duration of at least one second.
 fn read_period(reader: &mut FlagReader<'_>, flag: &str, default: Duration) -> Duration {
     let period = reader.duration(flag, default);
     if period < Duration::from_secs(1) {

@@ -20,16 +20,17 @@ use super::resolve::NodeLaunch;
 use super::usage_errors::UsageErrors;
 use crate::boot::exposure;
 
-/// Prints `ok` and returns exit code 0 if no mistake is found.
+/// Runs all checks. Prints `ok` and returns exit code 0 if they find no error.
 ///
 /// # Errors
 ///
-/// `errors` of the command line, and all that this check finds.
+/// The `errors` of the command line, and all that this check finds.
 pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErrors> {
     match logging::init(&launch.log) {
         Ok(()) => super::log_notices(launch),
         Err(error) => add_error(&mut errors, &error),
     }
+
     // With a wrong flag this could check the wrong directory.
     if errors.is_empty()
         && let Err(error) = data_dir::check(&launch.data, &launch.config.cluster)
@@ -39,6 +40,7 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
         errors.add(child.program.to_string_lossy(), "there is no such program");
     }
+
     for (flags, certificate) in [
         ("--api-tls-cert, --api-tls-key", &launch.config.api_tls),
         (
@@ -53,6 +55,7 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
             errors.add(flags, error.to_string());
         }
     }
+
     let ignored = check_resources(launch, &mut errors);
     follow::problems(&launch.config.ingress)
         .iter()
@@ -62,9 +65,11 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
     {
         add_error(&mut errors, &error.to_string());
     }
+
     if !errors.is_empty() {
         return Err(errors);
     }
+
     print_checklist(launch);
     // If stdout is closed, the exit code still gives the result.
     let _ = match ignored {
@@ -79,8 +84,8 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
     Ok(0)
 }
 
-/// The checklist goes to stderr, and changes no exit code. It is not for a laptop, where no token
-/// is needed.
+/// Prints the security checklist to stderr, without effect on the exit code. It is skipped where no
+/// token is needed, as on a laptop.
 fn print_checklist(launch: &NodeLaunch) {
     if launch.config.wants_operator_token() {
         let items = exposure::checklist(&launch.config, &launch.data).join("\n  ");
@@ -110,6 +115,7 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
         }
         Err(first_error) => first_error,
     };
+
     let load_error = |resources: &[PathBuf], configurations: &[PathBuf]| {
         let config = Config {
             resources: resources.to_vec(),
@@ -122,6 +128,7 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
             .filter(|error| !matches!(error, ResourceError::WithoutEffect(_)))
             .map(|error| error.to_string())
     };
+
     let directories = config
         .resources
         .chunks(1)
@@ -135,6 +142,7 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
         // Only reading them together shows a conflict between two directories.
         errors.push(first_error.to_string());
     }
+
     errors
         .iter()
         .for_each(|error| add_error(usage_errors, error));

@@ -15,14 +15,14 @@ use callboard_os::env::ProcessEnv;
 use super::flag_reader::FlagReader;
 use super::flags::FlagValues;
 
-/// Most nodes that form a cluster together.
+/// The maximum number of nodes that bootstrap a cluster together.
 const MAX_BOOTSTRAP_EXPECT: u32 = 63;
 /// The longest host name that a resolver accepts.
 const MAX_HOST_LEN: usize = 253;
 /// Where the kubelet puts the token of the pod's service account.
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// `--kubernetes-credentials`, or its default.
+/// Returns `--kubernetes-credentials`, or its default.
 pub fn kubernetes_credentials(flags: &FlagValues) -> &Path {
     Path::new(
         flags
@@ -31,12 +31,13 @@ pub fn kubernetes_credentials(flags: &FlagValues) -> &Path {
     )
 }
 
-/// The way to the API server. `None` outside a pod.
+/// Returns how to reach the API server, or `None` outside a pod.
 pub fn kubernetes_access(flags: &FlagValues, env: &ProcessEnv) -> Option<KubernetesAccess> {
     kubernetes_access_with(kubernetes_credentials(flags), env)
 }
 
-/// The way to the API server, with the credentials in this directory. `None` outside a pod.
+/// Returns how to reach the API server with the credentials in this directory, or `None` outside a
+/// pod.
 pub fn kubernetes_access_with(credentials: &Path, env: &ProcessEnv) -> Option<KubernetesAccess> {
     Some(KubernetesAccess {
         host: env.get("KUBERNETES_SERVICE_HOST")?.to_owned(),
@@ -45,7 +46,7 @@ pub fn kubernetes_access_with(credentials: &Path, env: &ProcessEnv) -> Option<Ku
     })
 }
 
-/// `--join`: adds the default port to addresses without one.
+/// Reads `--join`, and adds the default port to addresses without one.
 pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
     let port = PortConfig::default().peer.number;
     let mut join = Vec::new();
@@ -61,6 +62,7 @@ pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
                 None => (value.clone(), format!("{value}:{port}")),
             },
         };
+
         if is_host(&host) {
             join.push(with_port);
         } else {
@@ -73,7 +75,7 @@ pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {
     join
 }
 
-/// `--advertise`, else `DAPR_HOST_IP`: an address or a name, without a port.
+/// Reads `--advertise`, or else `DAPR_HOST_IP`: an address or a name, without a port.
 pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
     let (source, host) = match (
         reader.flags.text("advertise"),
@@ -83,6 +85,7 @@ pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
         (None, Some(value)) => ("DAPR_HOST_IP", value),
         (None, None) => return None,
     };
+
     let bare = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
@@ -97,7 +100,7 @@ pub fn advertise(reader: &mut FlagReader<'_>) -> Option<String> {
     Some(bare.to_owned())
 }
 
-/// `--bootstrap-expect`.
+/// Reads `--bootstrap-expect`.
 pub fn bootstrap_expect(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> u32 {
     let expect = reader.number("bootstrap-expect", 1);
     if !(1..=MAX_BOOTSTRAP_EXPECT).contains(&expect) {
@@ -115,12 +118,13 @@ pub fn bootstrap_expect(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> 
     expect
 }
 
-/// The flags for encrypted links. Error messages never contain the token.
+/// Reads the flags for encrypted links. Error messages never contain the token.
 pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
     let token = reader.flags.text("join-token").map(token::decode);
     if let Some(Err(error)) = &token {
         reader.errors.add("--join-token", error.to_string());
     }
+
     let [certificate, key, authority] =
         ["tls-cert", "tls-key", "tls-ca"].map(|flag| reader.flags.text(flag).map(PathBuf::from));
     let has_tls_flag = certificate.is_some() || key.is_some() || authority.is_some();
@@ -132,6 +136,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
         }),
         _ => None,
     };
+
     if has_tls_flag && files.is_none() {
         reader.errors.add(
             "--tls-cert, --tls-key, --tls-ca",
@@ -144,6 +149,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
             "excludes certificates from files: leave out one of the two",
         );
     }
+
     let is_decided = has_tls_flag || token.is_some() || reader.flags.text("enable-mtls").is_some();
     for flag in ["enable-mtls", "join-token", "tls-cert", "tls-key", "tls-ca"] {
         // The links would not be encrypted.
@@ -151,6 +157,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
             reader.reject_blank(flag);
         }
     }
+
     let permissive = reader.switch("mtls-permissive", false);
     if permissive && !has_tls_flag && token.is_none() {
         reader.errors.add(
@@ -158,6 +165,7 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
             "needs CALLBOARD_JOIN_TOKEN, the same on all nodes, or --tls-cert",
         );
     }
+
     MtlsConfig {
         enabled: reader.switch("enable-mtls", false),
         token: token.and_then(Result::ok),
@@ -178,6 +186,7 @@ pub fn apply_configured_mtls(config: &mut Config) -> Option<String> {
     if !is_wanted || config.mtls != MtlsConfig::default() {
         return None;
     }
+
     config.mtls.enabled = config.is_reachable(PortPurpose::Peer);
     let effect = match config.mtls.enabled {
         true => {
@@ -189,7 +198,7 @@ pub fn apply_configured_mtls(config: &mut Config) -> Option<String> {
     Some(format!("spec.mtls.enabled of the Configuration {effect}"))
 }
 
-/// The addresses on which other nodes can connect.
+/// Returns the addresses on which other nodes can connect.
 pub fn peer_listen(
     reader: &mut FlagReader<'_>,
     apis: &[IpAddr],

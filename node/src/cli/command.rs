@@ -23,7 +23,7 @@ use super::kubernetes::provisioner::ProvisionerArgs;
 use super::usage_errors::UsageErrors;
 use super::{command_groups, help, run_file};
 
-/// Most unknown flags that are reported.
+/// The maximum number of unknown flags that are reported.
 const MAX_UNKNOWN_FLAGS: usize = 32;
 const DAPRD: &str = "daprd";
 
@@ -72,6 +72,7 @@ pub enum CliAction {
     Injector(InjectorArgs),
     /// Generate the Secrets of the Helm chart.
     Provisioner(ProvisionerArgs),
+    /// Run `callboard-bench` with these arguments.
     Bench(Vec<OsString>),
     /// Print this text to stdout.
     Print(String),
@@ -79,6 +80,7 @@ pub enum CliAction {
     Page(&'static str),
 }
 
+/// The parsed command line that starts a node.
 #[derive(Debug)]
 pub struct RunCommand {
     pub flags: FlagValues,
@@ -86,7 +88,7 @@ pub struct RunCommand {
     pub app: Vec<OsString>,
     /// Unknown flags.
     pub errors: UsageErrors,
-    /// Words that are no flags. Only `daprd` ignores them.
+    /// Arguments that are not flags. Only `daprd` ignores them.
     pub ignored: Vec<String>,
 }
 
@@ -113,6 +115,7 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
             })
             .collect(),
     };
+
     if program != ProgramName::Daprd
         && let Some((word, reason)) = UNSUPPORTED_COMMANDS
             .iter()
@@ -122,6 +125,7 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
         errors.add(*word, *reason);
         return Err(ParseStop::Usage(errors));
     }
+
     // The bench is a separate program, which parses its own flags.
     if program == ProgramName::Callboard
         && argv
@@ -138,6 +142,7 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
     {
         return page.map(CliAction::Page).map_err(ParseStop::Usage);
     }
+
     let MatchedArgs {
         matches,
         errors,
@@ -194,8 +199,8 @@ pub fn version_text() -> String {
     format!("callboard {}\n", env!("CARGO_PKG_VERSION"))
 }
 
-/// The output of `version`. The names `dapr` and `daprd` print Dapr's version, because editors,
-/// scripts and Dapr's launcher parse it and refuse old versions.
+/// Returns the output of `version`. The names `dapr` and `daprd` print Dapr's version, because
+/// editors, scripts and Dapr's launcher parse it and refuse old versions.
 fn version(program: ProgramName, is_json: bool) -> String {
     let version = if program == ProgramName::Callboard {
         env!("CARGO_PKG_VERSION")
@@ -212,7 +217,7 @@ fn version(program: ProgramName, is_json: bool) -> String {
     }
 }
 
-/// A script that completes this command line in a shell.
+/// Generates a script that completes this command line in a shell.
 fn completion(program: ProgramName, shell: Shell) -> String {
     let mut grammar = grammar(program);
     let (name, mut script) = (grammar.get_name().to_owned(), Vec::new());
@@ -237,7 +242,7 @@ fn run_action(matches: &ArgMatches, errors: UsageErrors, ignored: Vec<String>) -
 struct MatchedArgs {
     matches: ArgMatches,
     errors: UsageErrors,
-    /// See [`RunCommand::ignored`].
+    /// The arguments that `daprd` ignores. See [`RunCommand::ignored`].
     ignored: Vec<String>,
 }
 
@@ -259,6 +264,7 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, P
             (ErrorKind::UnknownArgument, Some(ContextValue::String(unknown))) => unknown.clone(),
             _ => return Err(last_error(errors, error)),
         };
+
         if !unknown.starts_with('-') && grammar.get_name() == DAPRD {
             let Some(index) = find_stray_arg(&grammar, &argv, &unknown) else {
                 return Err(last_error(errors, error));
@@ -275,6 +281,7 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, P
             errors.add(unknown, problem);
             return Err(ParseStop::Usage(errors));
         }
+
         if let Some(line) = with_run(&grammar, &argv) {
             errors.add(
                 unknown,
@@ -282,6 +289,7 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, P
             );
             return Err(ParseStop::Usage(errors));
         }
+
         let Some(index) = argv.iter().position(|word| is_flag(word, &unknown)) else {
             return Err(ParseStop::Clap(error));
         };
@@ -290,6 +298,8 @@ fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, P
             _ => "unknown; --help lists the flags".to_owned(),
         };
         errors.add(unknown, problem);
+
+        // Remove the flag and its value, so that the next round finds the next unknown flag.
         let with_value = !argv[index].to_string_lossy().contains('=')
             && argv
                 .get(index + 1)
@@ -304,6 +314,7 @@ fn last_error(mut errors: UsageErrors, error: clap::Error) -> ParseStop {
     if errors.is_empty() {
         return ParseStop::Clap(error);
     }
+
     let missing = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing))) => {
             missing.as_slice()
@@ -326,8 +337,8 @@ fn last_error(mut errors: UsageErrors, error: clap::Error) -> ParseStop {
     ParseStop::Usage(errors)
 }
 
-/// Where a word stands that is neither a flag nor the value of one. The same word may also be a
-/// value before it.
+/// Finds the position at which `stray` is neither a flag nor the value of one. The same text may
+/// also occur earlier as a value.
 fn find_stray_arg(grammar: &Command, argv: &[OsString], stray: &str) -> Option<usize> {
     let mut occurrences = argv
         .iter()
@@ -343,7 +354,7 @@ fn find_stray_arg(grammar: &Command, argv: &[OsString], stray: &str) -> Option<u
         .map(|(index, _)| index)
 }
 
-/// The command line with `--` before the first `stray` word, if that makes it valid.
+/// Returns the command line with `--` before the first `stray` word, if that makes it valid.
 fn with_separator(grammar: &Command, argv: &[OsString], stray: &str) -> Option<String> {
     let occurrences = argv
         .iter()
@@ -366,8 +377,8 @@ fn with_separator(grammar: &Command, argv: &[OsString], stray: &str) -> Option<S
     })
 }
 
-/// The command line with `run` before its first flag, if it has no command and `run` makes it
-/// valid.
+/// Returns the command line with `run` before its first flag, if it has no command and `run` makes
+/// it valid.
 fn with_run(grammar: &Command, argv: &[OsString]) -> Option<String> {
     let mut line = argv.to_vec();
     argv.get(1)
@@ -395,6 +406,7 @@ fn double_dash(word: &OsString, past_separator: &mut bool) -> OsString {
             && !rest.starts_with('-')
             && rest.starts_with(|first: char| first.is_ascii_alphabetic())
     });
+
     if long && !*past_separator {
         OsString::from(format!("-{text}"))
     } else {
@@ -402,7 +414,7 @@ fn double_dash(word: &OsString, past_separator: &mut bool) -> OsString {
     }
 }
 
-/// The grammar for one name of the program.
+/// Builds the grammar for one name of the program.
 pub fn grammar(program: ProgramName) -> Command {
     match program {
         ProgramName::Daprd => flags::augment(

@@ -61,6 +61,7 @@ pub fn with_grouped_help(program: Command) -> Command {
         .map(|command| command.get_name().len())
         .max()
         .unwrap_or_default();
+
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
@@ -70,16 +71,19 @@ pub fn with_grouped_help(program: Command) -> Command {
             }
         }
     }
+
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
     program.help_template(template)
 }
 
-/// What a command does. `None` if the program lacks it, as `dapr` lacks `bench`.
+/// Returns the summary of a command, or `None` if the program does not have it, like `bench` in
+/// `dapr`.
 fn about(program: &Command, name: &str) -> Option<String> {
     // Clap adds this command only when it parses.
     if name == "help" {
         return Some("Print this text, or the help of a command".to_owned());
     }
+
     let command = program.find_subcommand(name)?;
     let about = command.get_about()?.to_string();
     Some(

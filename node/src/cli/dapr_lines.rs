@@ -41,7 +41,7 @@ impl DaprLines {
         }
     }
 
-    /// The line for the error that ends the program. Events have no such level.
+    /// Formats the line for the error that ends the program. Events have no such level.
     pub fn fatal(&self, text: &str) -> String {
         self.line(
             Map::from_iter([("msg".to_owned(), text.into())]),
@@ -50,7 +50,7 @@ impl DaprLines {
         )
     }
 
-    /// Adds the fields that every line has.
+    /// Adds the fields that every line has, and formats the line.
     fn line(&self, mut line: Map<String, Value>, level: &str, scope: &str) -> String {
         let time = DateTime::from_timestamp_micros(clock::wall().as_micros()).unwrap_or_default();
         // These come last: a field of the event must not replace them.
@@ -65,6 +65,7 @@ impl DaprLines {
         ] {
             line.insert(name.to_owned(), text.into());
         }
+
         match self.format {
             DaprLineFormat::Json => Value::Object(line).to_string(),
             DaprLineFormat::Logfmt => logfmt(line),
@@ -92,6 +93,7 @@ where
             Level::DEBUG => "debug",
             Level::TRACE => "trace",
         };
+
         writeln!(
             writer,
             "{}",
@@ -104,11 +106,12 @@ where
     }
 }
 
-/// Time, level and text come first, then the others by name.
+/// Formats the fields as logfmt: time, level and message first, then the others by name.
 fn logfmt(mut line: Map<String, Value>) -> String {
     let first = ["time", "level", "msg"]
         .map(|name| (name.to_owned(), line.remove(name).unwrap_or_default()));
     line.sort_keys();
+
     let pairs = first
         .into_iter()
         .chain(line)

@@ -1,7 +1,7 @@
 //! Reads single flags: turns text into typed values, or records an error.
 //!
 //! If a value is wrong, the reader returns the default and continues, so that all errors are
-//! found. The caller must check `mistakes` before it uses the result.
+//! found. The caller must check `errors` before it uses the result.
 //!
 //! The reader knows kinds of values, not what a flag means. That is in `resolve` and the `*_flags`
 //! modules.
@@ -19,7 +19,7 @@ use callboard_util::parse::{duration, quantity};
 use super::flags::FlagValues;
 use super::usage_errors::UsageErrors;
 
-/// Longest name in bytes. Names are part of paths and records.
+/// The maximum length of a name in bytes. Names are part of paths and records.
 pub const MAX_NAME_BYTES: usize = 128;
 
 /// Reads the values of one command line.
@@ -28,9 +28,9 @@ pub struct FlagReader<'a> {
     pub env: &'a ProcessEnv,
     pub program: ProgramName,
     pub errors: UsageErrors,
-    /// Logged after logging has started.
+    /// Warnings to log once logging has started.
     pub notices: Vec<String>,
-    /// Also logged then, as information.
+    /// Informational messages to log once logging has started.
     pub remarks: Vec<String>,
 }
 
@@ -51,6 +51,7 @@ impl<'a> FlagReader<'a> {
         if self.flags.is_blank(flag) {
             self.reject_blank(flag);
         }
+
         let name = self.flags.text(flag).unwrap_or(default).to_owned();
         if !name.is_empty() && path_safe(&name) != name {
             let problem = format!(
@@ -70,7 +71,7 @@ impl<'a> FlagReader<'a> {
             .collect()
     }
 
-    /// `None` when the flag is absent. `-1` and `0` ask for any free port.
+    /// Reads a port, or returns `None` if the flag is absent. `-1` and `0` mean any free port.
     pub fn port(&mut self, flag: &str) -> Option<PortChoice> {
         match self.flags.text(flag)?.parse::<i64>() {
             Ok(-1 | 0) => Some(PortChoice::preferred(0)),
@@ -87,7 +88,7 @@ impl<'a> FlagReader<'a> {
         }
     }
 
-    /// `None` when the flag is absent.
+    /// Reads a list of IP addresses, or returns `None` if the flag is absent.
     pub fn addresses(&mut self, flag: &str) -> Option<Vec<IpAddr>> {
         let values = self.flags.list(flag);
         let mut addresses = Vec::new();
@@ -109,6 +110,7 @@ impl<'a> FlagReader<'a> {
                 }
             }
         }
+
         let mut seen = BTreeSet::new();
         addresses.retain(|ip| seen.insert(*ip));
         // A wildcard address includes all others of its family, and these could then not be bound.
@@ -117,6 +119,7 @@ impl<'a> FlagReader<'a> {
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
         addresses.retain(|ip| *ip == wildcard(*ip) || !seen.contains(&wildcard(*ip)));
+
         (!values.is_empty()).then_some(addresses)
     }
 
@@ -136,7 +139,7 @@ impl<'a> FlagReader<'a> {
         )
     }
 
-    /// The same, or the value of the `legacy` flag in units of `unit` bytes.
+    /// Reads a size, or else the value of the `legacy` flag in units of `unit` bytes.
     pub fn size_or_legacy(&mut self, flag: &str, legacy: &str, unit: u64, default: u64) -> u64 {
         match self.flags.text(flag) {
             // The default, as in Dapr.
@@ -144,6 +147,7 @@ impl<'a> FlagReader<'a> {
             Some(_) => return self.size(flag, default),
             None => {}
         }
+
         let number: i64 = self.number(legacy, -1);
         u64::try_from(number)
             .ok()
@@ -173,7 +177,7 @@ impl<'a> FlagReader<'a> {
         self.parse_with(flag, default, "not a number this flag can take", str::parse)
     }
 
-    /// The value of a flag. If it cannot be parsed, `problem` is an error of the user.
+    /// Parses the value of a flag. If that fails, records `problem` and returns the default.
     fn parse_with<T, E>(
         &mut self,
         flag: &str,
@@ -211,7 +215,7 @@ impl<'a> FlagReader<'a> {
         );
     }
 
-    /// The files of a server's certificate. Each of the two flags needs the other.
+    /// Reads the paths of a server's certificate. Each of the two flags needs the other.
     pub fn certificate(&mut self, chain_flag: &str, key_flag: &str) -> Option<ServerCertificate> {
         match [chain_flag, key_flag].map(|flag| self.flags.text(flag).map(PathBuf::from)) {
             [Some(chain), Some(key)] => return Some(ServerCertificate { chain, key }),
@@ -228,13 +232,14 @@ impl<'a> FlagReader<'a> {
         None
     }
 
+    /// Records that the value of a flag is invalid.
     pub fn reject(&mut self, flag: &str, problem: &str) {
         let value = self.flags.text(flag).unwrap_or_default();
         self.errors.add(format!("--{flag} {value}"), problem);
     }
 }
 
-/// Go's `strconv.ParseBool`.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),

@@ -20,7 +20,7 @@ pub enum FlagKind {
     Value,
     /// Can be repeated, and one use can have several values with commas.
     Values,
-    /// As [`FlagKind::Values`]. `--flag` alone has this value.
+    /// A list like [`FlagKind::Values`], with the value that `--flag` alone stands for.
     ValuesOr(&'static str),
     /// `--flag`, or `--flag=false`.
     Switch,
@@ -61,7 +61,7 @@ impl FlagGroup {
     }
 }
 
-/// One flag.
+/// The definition of one flag.
 #[derive(Debug)]
 pub struct FlagSpec {
     pub name: &'static str,
@@ -123,6 +123,7 @@ impl FlagSpec {
             Some(variable) => format!("{} [env: {variable}]", self.help),
             None => self.help.to_owned(),
         };
+
         let mut arg = Arg::new(self.name)
             .long(self.name)
             .help(help)
@@ -137,6 +138,7 @@ impl FlagSpec {
             Some(heading) => arg.help_heading(heading),
             None => arg.hide(true),
         };
+
         match self.kind {
             FlagKind::Value => arg
                 .value_name(self.value_name)
@@ -159,7 +161,7 @@ impl FlagSpec {
     }
 }
 
-/// The values of a command line, by flag name. Has only names of the table.
+/// The values of a command line, by flag name. It contains only flags from the table.
 #[derive(Debug, Clone, Default)]
 pub struct FlagValues {
     values: BTreeMap<&'static str, Vec<String>>,
@@ -168,12 +170,13 @@ pub struct FlagValues {
 }
 
 impl FlagValues {
-    /// The last value of `name`. An empty value counts as absent, as in `daprd`.
+    /// Returns the last value of `name`. An empty value counts as absent, as in `daprd`.
     pub fn text(&self, name: &str) -> Option<&str> {
         debug_assert!(
             FLAGS.iter().any(|flag| flag.name == name),
             "{name} is not in the table"
         );
+
         self.values
             .get(name)?
             .last()
@@ -188,12 +191,13 @@ impl FlagValues {
         self.has(name) && self.text(name).is_none()
     }
 
-    /// All values of `name`, split at commas, without empty ones.
+    /// Returns all values of `name`, split at commas, without empty ones.
     pub fn list(&self, name: &str) -> Vec<String> {
         debug_assert!(
             FLAGS.iter().any(|flag| flag.name == name),
             "{name} is not in the table"
         );
+
         let values = self.values.get(name).map(Vec::as_slice).unwrap_or_default();
         values
             .iter()
@@ -264,11 +268,12 @@ pub fn augment(command: Command) -> Command {
         .after_long_help(ENV_HELP)
 }
 
-/// The end of `-h`. Clap would print each flag under the heading of its group, and that needs more
-/// than one screen.
+/// Renders the end of `-h`. Clap would print each flag under the heading of its group, and that
+/// needs more than one screen.
 fn common_flags_help(styles: &Styles) -> String {
     let header = styles.get_header();
     let literal = styles.get_literal();
+
     let mut text = format!("{header}Common flags:{header:#}\n");
     for (name, about) in COMMON_FLAGS {
         let flag = FLAGS
@@ -286,6 +291,7 @@ fn common_flags_help(styles: &Styles) -> String {
         };
         text += &format!("  {literal}{short:<3} {long:<23}{literal:#}  {about}\n");
     }
+
     text + "\n--help lists all flags, with their defaults and environment variables."
 }
 

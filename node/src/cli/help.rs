@@ -1,7 +1,7 @@
 //! `callboard help TOPIC`: the reference, compiled into the binary.
 //!
 //! The pages are in `deploy/docs`, where they can also be read on the web. So they are Markdown,
-//! which `markdown` renders. `callboard help COMMAND` is answered by clap, unless a topic has that
+//! which `markdown` renders. `callboard help COMMAND` is handled by clap, unless a topic has that
 //! name.
 
 use std::ffi::OsStr;
@@ -25,7 +25,7 @@ macro_rules! topics {
     };
 }
 
-/// In the order in which a new user needs them.
+/// The topics, in the order in which a new user needs them.
 const TOPICS: &[Topic] = topics! {
     "apps": "Connect an app: with an SDK or without, in containers, with `dapr` command lines",
     "web-console": "See what the cluster does in a browser, and who gets in",
@@ -60,7 +60,7 @@ const TOPICS: &[Topic] = topics! {
     "performance": "Throughput and latency, and how to measure yours",
 };
 
-/// The list of topics for the help text.
+/// Renders the list of topics for the help text.
 pub fn topic_list() -> String {
     let mut list = "Topics (`callboard help TOPIC` prints one):\n".to_owned();
     for Topic { name, about, .. } in TOPICS {
@@ -70,8 +70,8 @@ pub fn topic_list() -> String {
     list
 }
 
-/// The Markdown for `help WORD`. `None` if the word is a flag, or a command without a topic, for
-/// which clap answers.
+/// Looks up the Markdown for `help WORD`. Returns `None` if clap handles the word, because it is a
+/// flag or a command without a topic.
 pub fn find_page(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, UsageErrors>> {
     let word = word
         .to_str()
@@ -81,10 +81,12 @@ pub fn find_page(word: &OsStr, grammar: &Command) -> Option<Result<&'static str,
         .filter(|command| !command.is_hide_set())
         .map(Command::get_name)
         .collect();
+
     let found = TOPICS.iter().find(|topic| topic.name == word);
     if found.is_none() && commands.contains(&word) {
         return None;
     }
+
     Some(found.map(|topic| topic.text).ok_or_else(|| {
         let topics: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
         let mut errors = UsageErrors::default();

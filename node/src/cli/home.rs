@@ -7,7 +7,8 @@
 //! effect here, such as secret stores of a cloud.
 //!
 //! Files that protect something are the exception: a Configuration with rules, and a default store
-//! with encryption. They count as if the user had named them, so an error in them opens nothing.
+//! with encryption. They count as if the user had named them, so an error in them cannot remove the
+//! protection.
 
 use std::path::PathBuf;
 
@@ -66,6 +67,7 @@ pub fn add_default_files(launch: &mut NodeLaunch, env: &ProcessEnv, program: Pro
             config.resources = candidate.resources;
             return;
         }
+
         match source.usable_files() {
             Ok(UsableFiles {
                 files,

@@ -28,6 +28,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
             Err(error) => reader.errors.add(format!("--ingress-route {value}"), error),
         }
     }
+
     let mut existing_path = |flag: &str| {
         let path = reader.flags.text(flag).map(PathBuf::from);
         if let Some(missing) = path.as_ref().filter(|path| !path.exists()) {
@@ -42,6 +43,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
         existing_path("proxies-path"),
         existing_path("ingress-environment"),
     );
+
     // If the user gives something to serve, the ingress is on, even without a port.
     let has_content = !routes.is_empty() || proxies.is_some() || environment.is_some();
     let listen = reader
@@ -49,6 +51,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
         .unwrap_or_default();
     let [port, tls_port] = ingress_ports(reader);
     let port = port.or_else(|| has_content.then(|| PortChoice::preferred(DEFAULT_PORT)));
+
     IngressConfig {
         port,
         tls_port,
@@ -77,7 +80,7 @@ fn trusted_proxies(reader: &mut FlagReader<'_>) -> Vec<IpNet> {
     networks
 }
 
-/// The port for HTTP, and that for TLS.
+/// Reads the port for plain HTTP and the port for TLS.
 fn ingress_ports(reader: &mut FlagReader<'_>) -> [Option<PortChoice>; 2] {
     let mut ports = [None; 2];
     let values = reader.flags.list("ingress-port");
@@ -87,6 +90,7 @@ fn ingress_ports(reader: &mut FlagReader<'_>) -> [Option<PortChoice>; 2] {
             "give one port, or two: the second one is for TLS",
         );
     }
+
     for (slot, port) in ports.iter_mut().zip(values) {
         match port.parse::<u16>() {
             Ok(0) => *slot = Some(PortChoice::preferred(0)),

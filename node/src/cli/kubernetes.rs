@@ -1,4 +1,4 @@
-//! What the Helm chart in `deploy/helm` needs of the binary.
+//! Kubernetes support: the parts of the binary that the Helm chart in `deploy/helm` uses.
 //!
 //! [`injector`] is the webhook that adds a node to the pods of apps; `sidecar` decides what it
 //! adds, and `annotations` reads what the pod asks for. [`zone`] finds the zone of a storage node.

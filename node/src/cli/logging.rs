@@ -21,11 +21,11 @@ pub struct LogSettings {
     pub level: LogLevel,
     pub format: LogFormat,
     pub output: LogOutput,
-    /// `CALLBOARD_LOG`.
+    /// The filter from `CALLBOARD_LOG`, which replaces `level`.
     pub filter: Option<String>,
-    /// In lines with Dapr's fields.
+    /// The app id, for lines with Dapr's fields.
     pub app_id: String,
-    /// Set if other nodes write to the same console.
+    /// The node's label, if other nodes write to the same console.
     pub shared: Option<LogLabel>,
 }
 
@@ -50,11 +50,11 @@ pub enum LogLevel {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// With Dapr's fields. A terminal gets [`LogFormat::Text`].
+    /// Logfmt with Dapr's fields. A terminal gets [`LogFormat::Text`].
     Logfmt,
-    /// With Dapr's fields.
+    /// JSON with Dapr's fields.
     Json,
 }
 
@@ -77,6 +77,7 @@ impl LogSettings {
             (None, LogLevel::Warn) => "warn",
             (None, LogLevel::Error) => "error",
         };
+
         let parsed = EnvFilter::try_new(format!("{QUIET},{directives}"));
         parsed.map_err(|error| format!("CALLBOARD_LOG={directives}: {error}"))
     }
@@ -98,7 +99,7 @@ impl LogSettings {
                 let writer = self
                     .writer()
                     .unwrap_or_else(|_| BoxMakeWriter::new(std::io::stderr));
-                // In one piece, as `PrefixedWriter` needs it.
+                // `PrefixedWriter` needs the whole line in one write.
                 writer
                     .make_writer()
                     .write_all(format!("{line}\n").as_bytes())
@@ -121,6 +122,7 @@ pub fn init(settings: &LogSettings) -> Result<(), String> {
         .with_env_filter(settings.filter()?)
         .with_writer(writer)
         .log_internal_errors(false);
+
     let on_terminal = settings.shared.is_none() && is_terminal(settings.output);
     let lines = |form| DaprLines::new(&settings.app_id, form);
     let result = match settings.format {
@@ -146,6 +148,7 @@ impl LogLabel {
         };
         let prefix: Arc<str> = self.prefix.as_str().into();
         let console = (move || PrefixedWriter(prefix.clone())).with_max_level(level);
+
         let Some(path) = &self.file else {
             return Ok(BoxMakeWriter::new(console));
         };

@@ -1,9 +1,9 @@
 //! The log files of the apps that `run -f` starts, and of their nodes.
 //!
-//! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's directory, with new files
-//! for each start. The console shows the output of the apps, with the app's name before each line.
-//! From the nodes it shows only warnings and errors, because other lines of several nodes would
-//! hide the output of the apps.
+//! They are where Dapr's launcher puts them, in `.dapr/logs` of each app's directory, with new
+//! files for each start. The console shows the output of the apps, with the app's name before each
+//! line. From the nodes it shows only warnings and errors, because other lines of several nodes
+//! would hide the output of the apps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,6 +47,7 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
     let Some(plan) = launch.log_plan.clone() else {
         return;
     };
+
     let app_id = launch.config.app_id.clone();
     let created = fs::create_dir_all(&plan.directory);
     if let Err(error) = &created {
@@ -55,10 +56,12 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
             plan.directory.display()
         ));
     }
+
     let file = |destination: LogDestination, kind: &str| {
         let has_file = destination != LogDestination::Console && created.is_ok();
         has_file.then(|| log_file_path(&plan.directory, &app_id, kind, now))
     };
+
     if let Some(child) = &mut launch.child {
         let file = file(plan.app, "app");
         let is_shown = plan.app != LogDestination::File || file.is_none();
@@ -67,6 +70,7 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
             file,
         });
     }
+
     let file = file(plan.node, "daprd");
     let is_shown = plan.node != LogDestination::File || file.is_none();
     launch.log.shared = Some(LogLabel {
@@ -76,7 +80,8 @@ pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {
     });
 }
 
-/// A name such as `shop_app_20261224183000.log`, as Dapr's launcher uses.
+/// Returns the path of a log file, with a name such as `shop_app_20261224183000.log`, as Dapr's
+/// launcher uses.
 fn log_file_path(directory: &Path, app_id: &str, kind: &str, now: u64) -> PathBuf {
     let time = i64::try_from(now)
         .ok()

@@ -7,7 +7,7 @@
 use callboard_commands::terminal::TerminalScreen;
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
-/// Longer lines are hard to read. It is also the width in a pipe.
+/// The maximum line width, which is also the width in a pipe. Longer lines are hard to read.
 const MAX_WIDTH: usize = 100;
 /// The space between two columns of a table.
 const GAP: &str = "  ";
@@ -32,7 +32,7 @@ impl TextStyle {
     }
 }
 
-/// Each character takes one column.
+/// Text with a style for each character. Each character takes one column.
 type StyledText = Vec<(char, TextStyle)>;
 
 /// Renders a page for a terminal, or for a pipe if there is none.
@@ -46,6 +46,7 @@ pub fn render(page: &str, screen: Option<TerminalScreen>) -> String {
     writer.out.trim_end().to_owned() + "\n"
 }
 
+/// Consumes the events of the Markdown parser, and builds the output.
 #[derive(Default)]
 struct MarkdownWriter {
     width: usize,
@@ -54,11 +55,11 @@ struct MarkdownWriter {
     /// The text of the open block or cell.
     text: StyledText,
     styles: Vec<TextStyle>,
-    /// For each open list, the number of its next item. `None`: it has bullets.
+    /// The number of the next item of each open list, or `None` for a list with bullets.
     lists: Vec<Option<u64>>,
-    /// For each open item, the width of its mark.
+    /// The width of the marker of each open item.
     indents: Vec<usize>,
-    /// The mark of an item that has no line yet.
+    /// The bullet or number of an item whose first line is not written yet.
     marker: String,
     /// The target of the open link, and where its text begins.
     link: Option<(String, usize)>,
@@ -158,6 +159,7 @@ impl MarkdownWriter {
         let Some((target, start)) = self.link.take() else {
             return;
         };
+
         let file = target.split('#').next().unwrap_or_default();
         if target.contains("://") {
             self.text
@@ -218,6 +220,7 @@ impl MarkdownWriter {
         let Some((titles, body)) = rows.split_first() else {
             return;
         };
+
         match column_widths(&rows, self.available_width()) {
             Some(widths) => {
                 self.write_row(titles, &widths);
@@ -241,6 +244,7 @@ impl MarkdownWriter {
             .zip(widths)
             .map(|(cell, width)| wrap(cell, *width))
             .collect();
+
         for line_index in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
             let mut line = StyledText::new();
             for (cell, width) in cells.iter().zip(widths) {
@@ -252,11 +256,12 @@ impl MarkdownWriter {
         }
     }
 
-    /// A row of a table that is too wide: its first cell, and below it each other cell with its
-    /// title.
+    /// Writes a row of a table that is too wide: its first cell, and below it each other cell with
+    /// its title.
     fn write_stacked_row(&mut self, titles: &[StyledText], cells: &[StyledText]) {
         self.text = cells.first().cloned().unwrap_or_default();
         self.flush_paragraph();
+
         self.indents.push(GAP.len());
         for (title, cell) in titles
             .iter()
@@ -271,7 +276,7 @@ impl MarkdownWriter {
         self.indents.pop();
     }
 
-    /// The columns that the open lists leave.
+    /// The width that remains after the indentation of the open lists.
     fn available_width(&self) -> usize {
         self.width.saturating_sub(self.indents.iter().sum())
     }
@@ -296,6 +301,7 @@ impl MarkdownWriter {
         if current != TextStyle::Plain {
             line.push_str(TextStyle::Plain.escape());
         }
+
         self.out.extend([line.trim_end(), "\n"]);
     }
 
@@ -310,7 +316,7 @@ fn styled(text: &str, style: TextStyle) -> StyledText {
     text.chars().map(|letter| (letter, style)).collect()
 }
 
-/// The parts between which a line may end.
+/// Splits text at the places where a line may break.
 fn words(text: &[(char, TextStyle)]) -> impl Iterator<Item = &[(char, TextStyle)]> {
     text.split(|(letter, style)| letter.is_whitespace() && *style != TextStyle::Code)
         .filter(|word| !word.is_empty())
@@ -322,6 +328,7 @@ fn wrap(text: &[(char, TextStyle)], width: usize) -> Vec<StyledText> {
     for word in words(text) {
         match lines.last_mut() {
             Some(line) if line.len() + word.len() < width => {
+                // The space has the style of its neighbours, if they agree.
                 let before = line.last().map(|(_, style)| *style);
                 let shared = word
                     .first()
@@ -336,8 +343,8 @@ fn wrap(text: &[(char, TextStyle)], width: usize) -> Vec<StyledText> {
     lines
 }
 
-/// Narrows the widest columns until the table fits. `None`: not even the longest words fit side by
-/// side.
+/// Narrows the widest columns until the table fits. Returns `None` if not even the longest words
+/// fit side by side.
 fn column_widths(rows: &[Vec<StyledText>], available_width: usize) -> Option<Vec<usize>> {
     let columns = 0..rows.first()?.len();
     let cells = |column: usize| rows.iter().filter_map(move |row| row.get(column));
@@ -349,6 +356,7 @@ fn column_widths(rows: &[Vec<StyledText>], available_width: usize) -> Option<Vec
             .unwrap_or(0)
     };
     let least: Vec<usize> = columns.clone().map(longest_word).collect();
+
     let mut widths: Vec<usize> = columns
         .map(|column| cells(column).map(Vec::len).max().unwrap_or(0))
         .collect();

@@ -30,7 +30,7 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
     };
     let metrics_port = reader.port("metrics-port").or(metrics);
     let console = match reader.program {
-        // The rights of their files guard Unix sockets. A port would open the cluster API to all
+        // File permissions protect Unix sockets. A port would open the cluster API to all
         // users of the machine.
         _ if http_config.unix_dir.is_some() => None,
         ProgramName::Callboard => default.console,
@@ -38,6 +38,7 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         ProgramName::Dapr | ProgramName::Daprd => Some(PortChoice::preferred(0)),
     };
     let console = reader.port("console-port").or(console);
+
     PortConfig {
         http: reader.port("dapr-http-port").unwrap_or(http),
         grpc: reader.port("dapr-grpc-port").unwrap_or(grpc),
@@ -84,6 +85,7 @@ pub fn check_conflicts(
         ("ingress-port", ingress.port),
         ("ingress-port", ingress.tls_port),
     ];
+
     for (flag, port) in configured {
         let Some(PortChoice {
             number,
@@ -92,6 +94,7 @@ pub fn check_conflicts(
         else {
             continue;
         };
+
         if app.is_some_and(|app| app.port == number) {
             reader.errors.add(
                 format!("--app-port {number}"),
@@ -108,8 +111,8 @@ pub fn check_conflicts(
     }
 }
 
-/// A port that only depends on the app id and not on other processes. The hash is FNV-1a with 32
-/// bits.
+/// Returns a port that only depends on the app id and not on other processes. The hash is FNV-1a
+/// with 32 bits.
 fn daprd_peer_port(app_id: &str) -> u16 {
     let hash = app_id.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)

@@ -35,11 +35,13 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
             "give one port, or two: the second one is for configuration",
         );
     }
+
     let nacos_ports = nacos_ports(reader);
     let has_ports = !ports.is_empty() || nacos_ports.is_some();
     let app_port = reader.port("registry-app-port");
     let tls = reader.certificate("registry-tls-cert", "registry-tls-key");
     let contract = reader.flags.text("app-contract").map(PathBuf::from);
+
     if tls.is_some() && !has_ports {
         reader.errors.add(
             "--registry-tls-cert",
@@ -54,6 +56,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
             "there is no such file",
         );
     }
+
     RegistryConfig {
         ports,
         nacos_ports,
@@ -105,6 +108,7 @@ fn nacos_ports(reader: &mut FlagReader<'_>) -> Option<[PortChoice; 2]> {
         .filter(|port| *port > 0 && values.len() == 1);
     let ports = http
         .and_then(|http| Some([http, http.checked_add(NACOS_GRPC_OFFSET)?].map(PortChoice::fixed)));
+
     if ports.is_none() {
         reader.reject(
             "nacos-port",
@@ -137,6 +141,7 @@ fn quotas(reader: &mut FlagReader<'_>) -> RegistryQuotas {
                 continue;
             }
         };
+
         match limit.parse() {
             Ok(limit) => *quota = limit,
             Err(_) => reader.errors.add(
@@ -169,6 +174,7 @@ fn scope(reader: &mut FlagReader<'_>) -> RegistryScope {
     let Some(text) = reader.flags.text("registry-scope") else {
         return RegistryScope::default();
     };
+
     let parts: Vec<String> = text.split('/').map(str::to_owned).collect();
     match <[String; 4]>::try_from(parts) {
         Ok([domain, project, application, environment])
@@ -207,6 +213,7 @@ fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
     if !reader.switch("registry-accounts", true) {
         return AccountsConfig::Off;
     }
+
     match reader.flags.text("registry-root-password") {
         Some(password) => {
             if check_new(ROOT, password).is_err() {
@@ -229,7 +236,8 @@ fn accounts(reader: &mut FlagReader<'_>) -> AccountsConfig {
     }
 }
 
-/// A node with the registry's port holds data, unless its user says otherwise.
+/// Returns the default role: a node that serves the registry's ports holds data, unless it is
+/// ephemeral.
 pub fn default_role(reader: &mut FlagReader<'_>, registry: &RegistryConfig) -> Option<NodeRole> {
     let holds_data = registry.has_own_ports() && !reader.switch("ephemeral", false);
     holds_data.then_some(NodeRole::Storage)

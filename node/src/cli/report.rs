@@ -1,4 +1,4 @@
-//! The error that ends the program: the last line that it prints.
+//! Prints the error that ends the program.
 
 use std::io::Write;
 
@@ -10,8 +10,8 @@ use super::usage_errors::UsageErrors;
 /// Exit code for a wrong command line.
 pub const EXIT_USAGE: u8 = 2;
 
-/// Prints an error and returns the exit code. `log`: the error ends a node, whose log may have
-/// lines for programs.
+/// Prints an error and returns the exit code. `log` is set if the error ends a node, whose log may
+/// have a machine-readable format.
 pub fn report(error: &anyhow::Error, log: Option<&LogSettings>) -> u8 {
     let text = describe_error(error);
     // If the output is closed, the exit code still shows the failure.

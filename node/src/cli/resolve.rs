@@ -4,7 +4,7 @@
 //! has priority over the environment, and the environment over the default. The three names of the
 //! binary have different defaults. `daprd` uses fixed ports on all interfaces and requires an app
 //! id, as the original does. `dapr` uses free ports on the loopback address. `callboard` uses its
-//! usual ports on the loopback address, or free ones if they are taken.
+//! default ports on the loopback address, or free ones if they are taken.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ use super::{
     secret_flags,
 };
 
-/// Most replicas of a partition.
+/// The maximum number of replicas of a partition.
 const MAX_REPLICAS: u32 = 7;
 /// The allowed values for the largest header block of a request.
 const READ_BUFFER_RANGE: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
@@ -50,22 +50,24 @@ fn is_on_this_machine(addresses: &str) -> bool {
 /// Everything that is needed to start a node.
 #[derive(Debug)]
 pub struct NodeLaunch {
-    /// `node_name` and `data` may still change when the data directory is locked.
+    /// The node's configuration. Its `node_name` and `data` may still change when the data
+    /// directory is locked.
     pub config: Config,
     pub data: data_dir::DataDirChoice,
     pub child: Option<app_process::AppCommand>,
     pub log: logging::LogSettings,
-    /// Set for an app of a run file.
+    /// The log files and destinations, if the app belongs to a run file.
     pub log_plan: Option<logs::LogPlan>,
-    /// That file.
+    /// The run file that the app belongs to.
     pub template: Option<RunTemplate>,
-    /// `--check`: only check the settings and start nothing.
+    /// Whether to only check the settings and start nothing (`--check`).
     pub check_only: bool,
-    /// `--enable-mtls` is given, with either value. It counts more than a Configuration.
+    /// Whether `--enable-mtls` is given, with either value. It takes precedence over a
+    /// Configuration.
     pub has_mtls_flag: bool,
-    /// Logged once, after logging has started.
+    /// Warnings to log once logging has started.
     pub notices: Vec<String>,
-    /// Logged as information.
+    /// Informational messages to log once logging has started.
     pub remarks: Vec<String>,
     /// Files that are read although the user has not named them.
     pub implicit_files: Vec<PathBuf>,
@@ -75,7 +77,7 @@ pub struct NodeLaunch {
 ///
 /// # Errors
 ///
-/// All errors.
+/// All errors in the flags and the environment.
 pub fn resolve(
     flags: FlagValues,
     env: &ProcessEnv,
@@ -90,8 +92,8 @@ pub fn resolve(
     }
 }
 
-/// As [`resolve`], but returns a result with defaults in place of wrong values. Use it to find
-/// further errors and never to start a node.
+/// Resolves like [`resolve`], but also returns a result after errors, with defaults in place of
+/// wrong values. Use it to find further errors and never to start a node.
 pub fn resolve_lenient(
     mut flags: FlagValues,
     env: &ProcessEnv,
@@ -104,12 +106,15 @@ pub fn resolve_lenient(
     (launch, reader.errors)
 }
 
+/// Reads all flags. Errors are reported in the order in which the flags are read.
 fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -> NodeLaunch {
     report_ignored_flags(reader);
     warn_blank_variables(reader);
+
     let app_id = app_id::read(reader, child.as_ref());
     let cluster = reader.name("cluster", callboard_config::DEFAULT_CLUSTER);
     let node_name = reader.name("node-name", &app_id::default_node_name(reader, &app_id));
+
     let app = app(reader);
     let http = http(reader);
     let ports = port_flags::read(reader, &app_id, &http);
@@ -129,9 +134,11 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
             ProgramName::Daprd => callboard_config::all_interfaces(),
             ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
         });
+
     let data = choose_data_dir(reader, &cluster, &node_name, &join, advertise.as_deref());
     // A project may export the name of its cluster for all commands, also for its tests.
     let names_cluster = !join.is_empty() || reader.flags.is_explicit("cluster");
+
     let base = Config::new(&app_id);
     let config = Config {
         namespace: reader
@@ -227,6 +234,7 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
                 .to_owned(),
         });
     let check_only = reader.switch("check", false);
+
     NodeLaunch {
         config,
         data,
@@ -242,7 +250,8 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     }
 }
 
-/// An empty flag is an error: the node would take the operator's token in clear text.
+/// Reads the certificate of the APIs. An empty flag is an error: the node would take the operator's
+/// token in clear text.
 fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
     for flag in ["api-tls-cert", "api-tls-key"] {
         if reader.flags.is_blank(flag) {
@@ -252,7 +261,8 @@ fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
     reader.certificate("api-tls-cert", "api-tls-key")
 }
 
-/// As in Dapr, an empty variable counts as absent. But most often a script has failed to fill it.
+/// Warns about empty variables that would protect something. As in Dapr, an empty variable counts
+/// as absent. But most often a script has failed to fill it.
 fn warn_blank_variables(reader: &mut FlagReader<'_>) {
     for name in [
         "DAPR_API_TOKEN",
@@ -280,6 +290,7 @@ fn report_ignored_flags(reader: &mut FlagReader<'_>) {
             names.join(" ")
         ));
     }
+
     let placement = reader
         .flags
         .text("placement-host-address")
@@ -315,6 +326,7 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
             None
         }
     };
+
     let protocol = app_protocol(reader);
     let health = health(reader);
     let readiness = readiness(reader);
@@ -327,6 +339,7 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
         .text("app-channel-address")
         .unwrap_or("127.0.0.1")
         .to_owned();
+
     port.map(|port| AppConfig {
         port,
         address,
@@ -339,7 +352,8 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
     })
 }
 
-/// The status of a pod includes all its probes, so it takes precedence.
+/// Reads the source of the app's readiness. The status of a pod includes all its probes, so it
+/// takes precedence.
 fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
     if let Some(pod) = reader.flags.text("app-readiness-of-pod") {
         return Some(AppReadiness::Pod(pod.to_owned()));
@@ -374,6 +388,7 @@ fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
             AppProtocol::Http
         }
     };
+
     match (tls, protocol) {
         (true, AppProtocol::Http | AppProtocol::Https) => AppProtocol::Https,
         (true, AppProtocol::Grpc | AppProtocol::Grpcs) => AppProtocol::Grpcs,
@@ -402,6 +417,7 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     } else {
         format!("/{path}")
     };
+
     let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
     let health = HealthCheck {
         path,
@@ -410,6 +426,7 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
         threshold: positive(threshold)
             .map_or(default.threshold, |n| u32::try_from(n).unwrap_or(u32::MAX)),
     };
+
     if !reader.switch("enable-app-health-check", false) {
         return None;
     }
@@ -463,6 +480,7 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
         }
         Some(_) | None => Vec::new(),
     };
+
     let read_buffer = reader.size_or_legacy(
         "read-buffer-size",
         "dapr-http-read-buffer-size",
@@ -481,6 +499,7 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
         1 << 20,
         4 << 20,
     );
+
     HttpConfig {
         listen,
         public,
@@ -507,6 +526,7 @@ fn choose_data_dir(
     if reader.flags.is_blank("data-dir") {
         reader.reject_blank("data-dir");
     }
+
     let explicit = reader.flags.text("data-dir").map(PathBuf::from);
     if reader.switch("ephemeral", false) {
         if let Some(path) = explicit {
@@ -525,6 +545,7 @@ fn choose_data_dir(
     if let Some(path) = explicit {
         return data_dir::DataDirChoice::Explicit(path);
     }
+
     let directory = data_dir::user_data_root(reader.env).join(cluster);
     let name = node_name.to_owned();
     if reader.flags.text("node-name").is_some() {
@@ -549,6 +570,7 @@ fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapCo
             &format!("give a number from 1 to {MAX_PARTITIONS}"),
         );
     }
+
     let replicas = reader.number("replicas", default.replicas);
     if replicas.is_multiple_of(2) || replicas > MAX_REPLICAS {
         reader.reject(
@@ -556,6 +578,7 @@ fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapCo
             &format!("give an odd number from 1 to {MAX_REPLICAS}, so that a majority is clear"),
         );
     }
+
     let auto_split = reader.switch("auto-split", default.auto_split);
     BootstrapConfig {
         partitions,
@@ -597,10 +620,8 @@ fn missed_firings(reader: &mut FlagReader<'_>) -> String {
     rules
 }
 
-/// At a lower rate, a receiver could wait so long for a large row that it gives a transfer up. A
-/// lower size of partitions would split them for good, and is likely an error of the unit.
 fn store_memory(reader: &mut FlagReader<'_>) -> u64 {
-    /// With less, RocksDB flushes after every few writes.
+    /// The smallest allowed size. With less, RocksDB flushes after every few writes.
     const MIN_BYTES: u64 = 8 << 20;
     let bytes = reader.size("store-memory", MIN_BYTES);
     if bytes < MIN_BYTES {
@@ -617,6 +638,10 @@ fn store_jobs(reader: &mut FlagReader<'_>) -> u8 {
     jobs
 }
 
+/// Reads a transfer rate or a split size, which must be at least 1 MiB.
+///
+/// At a lower rate, a receiver could wait so long for a large row that it gives up the transfer. A
+/// lower split size would split the partitions irreversibly, and is likely a wrong unit.
 fn at_least_a_mebibyte(reader: &mut FlagReader<'_>, flag: &str, default: u64) -> u64 {
     let bytes = reader.size(flag, default);
     if bytes < 1 << 20 {
@@ -652,6 +677,7 @@ fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettin
             logging::LogLevel::Info
         }
     };
+
     let json = match reader.flags.text("log-format") {
         None => reader.switch("log-as-json", false),
         Some("json") => true,
@@ -661,6 +687,7 @@ fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettin
             false
         }
     };
+
     logging::LogSettings {
         level,
         format: match reader.program {
@@ -688,6 +715,7 @@ fn log_plan(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
                 default_destination
             }
         };
+
     let app = destination("app-log-destination", LogDestination::Both);
     let node = destination("daprd-log-destination", LogDestination::File);
     let directory = reader.flags.text("log-folder").map(PathBuf::from)?;

@@ -4,7 +4,7 @@
 //! flags of its entry, so all flags have their usual meaning. This module only translates the
 //! entries, starts the processes and waits for them. Fields without a flag are logged once. Apps
 //! are listed in the order in which they need each other, so each app is started when the one
-//! before it answers. All apps end with this process, and this process ends when the last app has
+//! before it responds. All apps end with this process, and this process ends when the last app has
 //! ended.
 
 use std::collections::BTreeMap;
@@ -27,9 +27,9 @@ use tokio::task::JoinSet;
 use super::flags::{self, FlagGroup, FlagSpec};
 use super::usage_errors::UsageErrors;
 
-/// Most apps in one file.
+/// The maximum number of apps in one file.
 pub const MAX_APPS: usize = 256;
-/// Most bytes of a file that comes from a pipe.
+/// The maximum size of a file that comes from a pipe.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 /// How long each node may drain. The node's own limit is shorter.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -101,6 +101,7 @@ mod variables;
 
 use start::AppStart;
 
+/// The arguments of `run -f`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunFileArgs {
     file: PathBuf,
@@ -108,9 +109,10 @@ pub struct RunFileArgs {
     check: Option<String>,
     /// The given flags of [`FORWARDED`] with their values. Passed to each `run`.
     forwarded: Vec<String>,
-    /// Other flags have no effect, since the file has the flags of each app. These protect nothing.
+    /// Other given flags that protect nothing. They have no effect, since the file has the flags of
+    /// each app.
     ignored: Vec<String>,
-    /// These may protect something, so they stop the start.
+    /// Errors for other given flags that may protect something. They prevent the start.
     refused: UsageErrors,
 }
 
@@ -134,7 +136,7 @@ pub fn augment(command: Command) -> Command {
 }
 
 impl RunFileArgs {
-    /// `None` without `--run-file`.
+    /// Reads the arguments, or returns `None` without `--run-file`.
     pub fn from_matches(matches: &ArgMatches) -> Option<Self> {
         let file = PathBuf::from(matches.get_one::<String>("run-file")?);
         let values = flags::read_values(matches);
@@ -165,6 +167,7 @@ impl RunFileArgs {
                 format!("has no effect beside --run-file: use {instead}"),
             );
         }
+
         Some(Self {
             file,
             check,
@@ -178,7 +181,7 @@ impl RunFileArgs {
 /// One app of the file as a command line for `run`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunFileApp {
-    /// From the field `appID`, or else the name of the app's directory.
+    /// The value of the field `appID`, or else the name of the app's directory.
     pub app_id: String,
     /// The flags of `run`, each as one word that begins with `--`.
     pub flags: Vec<String>,
@@ -189,7 +192,7 @@ pub struct RunFileApp {
     unknown_fields: Vec<String>,
 }
 
-/// The app ids in a file.
+/// Returns the app ids in a file.
 ///
 /// # Errors
 ///
@@ -218,11 +221,13 @@ pub async fn run(
             "⚠️  Ignored beside --run-file: {ignored}. Use fields of the file, or variables"
         ));
     }
+
     let mut nodes = JoinSet::new();
     for mut app in read(&args.file)? {
         if shutdown.graceful.is_cancelled() {
             break;
         }
+
         if !is_check {
             print_line(&format!(
                 "ℹ️  Validating config and starting app \"{}\"",
@@ -236,6 +241,7 @@ pub async fn run(
                 app.unknown_fields.join(" ")
             );
         }
+
         if program == ProgramName::Dapr {
             app.use_free_ports();
         }
@@ -256,6 +262,7 @@ pub async fn run(
                 app_process::AppEnd::Killed => 1,
             };
             ended.cancel();
+
             match code {
                 // The node has printed its errors.
                 _ if is_check => {}
@@ -266,10 +273,12 @@ pub async fn run(
             }
             code
         });
+
         if !is_check {
             start.wait(&shutdown).await;
         }
     }
+
     let mut exit = 0;
     while let Some(code) = nodes.join_next().await {
         let code = code.unwrap_or(1);
@@ -285,6 +294,7 @@ fn print_line(line: &str) {
 }
 
 impl RunFileApp {
+    /// Requests a free port for each port that the entry does not set.
     fn use_free_ports(&mut self) {
         let is_unset = |port: &&&str| {
             !self
@@ -329,8 +339,9 @@ impl RunFileApp {
         }
         let command =
             app_process::AppCommand::from_args(argv, AppOutput::Inherited).context("no command")?;
-        // The node gets them, too: some may be its own settings, and resource files may refer to
-        // others.
+
+        // The node gets the app's variables, too: some may be its own settings, and resource files
+        // may refer to others.
         let app_variables = (
             app_process::APP_VARIABLES.to_owned(),
             serde_json::to_string(&self.env)?,
@@ -348,6 +359,7 @@ impl RunFileApp {
     }
 }
 
+/// Reads the apps of a run file, or of stdin for `-`.
 fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     if file == Path::new("-") {
         let mut text = String::new();
@@ -358,6 +370,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
             .context("--run-file -")?;
         return parse_apps(&text, &std::env::current_dir()?).context("--run-file -");
     }
+
     let file = resolve_file(file);
     let text = callboard_resources::read_text(&file)
         .with_context(|| format!("--run-file {}", file.display()))?;
@@ -390,6 +403,7 @@ pub fn parse_apps(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     let mut merged = serde_yaml_ng::to_value(file)?;
     callboard_resources::merge_keys(&mut merged)?;
     let file: Map<String, Value> = serde_yaml_ng::from_value(merged)?;
+
     let is_misspelled = |field: &&String| {
         callboard_resources::resembles(field, "common") && !text.contains(&format!("{field}: &"))
     };
@@ -400,6 +414,7 @@ pub fn parse_apps(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     {
         bail!("{field} has no effect: write common");
     }
+
     let common = to_object(file.get("common"));
     let apps = file
         .get("apps")
@@ -408,6 +423,7 @@ pub fn parse_apps(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     if apps.is_empty() || apps.len() > MAX_APPS {
         bail!("{} apps in it; 1 to {MAX_APPS} can be started", apps.len());
     }
+
     let name = file
         .get("name")
         .and_then(Value::as_str)
@@ -421,6 +437,7 @@ pub fn parse_apps(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
         .collect()
 }
 
+/// Translates one entry of `apps`. Its fields override those of `common`.
 fn parse_app(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Result<RunFileApp> {
     let app = to_object(Some(app));
     let dir = resolve_path(
@@ -436,10 +453,12 @@ fn parse_app(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::R
             .map(|name| name.to_string_lossy().into_owned())
             .context("appID: missing")?,
     };
+
     let mut env: BTreeMap<String, String> = BTreeMap::new();
     for source in [common, &app] {
         env.extend(variables(source.get("env")).with_context(|| format!("env of {app_id}"))?);
     }
+
     let mut flags = path_flags(common, &app, base, &dir);
     let mut fields = common.clone();
     fields.extend(app);
@@ -460,6 +479,7 @@ fn parse_app(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::R
             unknown.push(field.clone());
         }
     }
+
     let command = fields.get("command").map(to_list).unwrap_or_default();
     Ok(RunFileApp {
         app_id,
@@ -485,6 +505,7 @@ fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
         Some(Value::Array(items)) => items,
         Some(other) => bail!("{other} is neither a map nor a list"),
     };
+
     let pair = |item: &Value| {
         let pair = match item {
             Value::String(line) => line
@@ -511,7 +532,7 @@ fn variables(env: Option<&Value>) -> anyhow::Result<Vec<(String, String)>> {
 }
 
 /// Finds the paths for an app. Its own paths are relative to its directory `dir`. Without them, the
-/// usual files in that directory are used. Without those, the common paths are used, which are
+/// default files in that directory are used. Without those, the common paths are used, which are
 /// relative to the file's directory `base`.
 fn path_flags(
     common: &Map<String, Value>,
@@ -528,6 +549,7 @@ fn path_flags(
                 .map(|path| resolve_path(directory, &path))
                 .collect()
         };
+
     let mut flags = Vec::new();
     for (flag, fields, default_path) in PATHS {
         let mut resolved = paths_in(app, dir, fields);
@@ -546,7 +568,8 @@ fn path_flags(
     flags
 }
 
-/// A path of the file. `~/` is the user's home directory, and other relative paths are below `directory`.
+/// Resolves a path from the file. `~/` is the user's home directory, and other relative paths start
+/// at `directory`.
 fn resolve_path(directory: &Path, path: &str) -> PathBuf {
     match (path.strip_prefix("~/"), std::env::var_os("HOME")) {
         (Some(rest), Some(home)) => Path::new(&home).join(rest),

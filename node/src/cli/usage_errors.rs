@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// One mistake.
+/// One error in a command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsageError {
     /// The flag with dashes and its value, for example `--app-port 70000`.

@@ -1,4 +1,5 @@
-//! `--wait`: waits until the node on this machine answers, as `daprd --wait` does in start scripts.
+//! `--wait`: waits until the node on this machine responds, as `daprd --wait` does in start
+//! scripts.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns exit code 0 when `healthz/outbound` answers with success.
+/// Returns exit code 0 when `healthz/outbound` responds with success.
 ///
 /// # Errors
 ///
@@ -37,6 +38,7 @@ pub async fn wait_for_outbound(endpoint: &ApiEndpoint, limit: Duration) -> anyho
         {
             return Ok(0);
         }
+
         if started.elapsed() >= limit {
             bail!(
                 "http://{} was not ready within {} s",

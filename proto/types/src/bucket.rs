@@ -25,7 +25,7 @@ pub const MAPS_STORE: &str = "@keyValueMaps";
 /// The store of what flows of the ingress put into caches, such as logins. No component can have
 /// this name.
 pub const CACHES_STORE: &str = "@caches";
-/// How the names of the node's own stores begin.
+/// The first character of the names of the node's own stores.
 pub const RESERVED_STORE_PREFIX: char = '@';
 
 /// The partition key of the histories of a configuration store.
@@ -45,8 +45,8 @@ pub fn is_reserved(partition_key: &str) -> bool {
 pub const BY_KEY_MARK: &str = "||partitionBy";
 /// The value of that row, as JSON.
 pub const BY_KEY_VALUE: &[u8] = b"\"key\"";
-/// So many bytes of a key choose its bucket. The id of a bucket has a limit, and also contains the
-/// prefix.
+/// How many leading bytes of a key choose its bucket. The id of a bucket has a limit, and also
+/// contains the prefix.
 const MAX_PARTITION_KEY_BYTES: usize = 2_048;
 
 /// Where a state store puts the keys of requests that name no partition key.
@@ -80,7 +80,7 @@ pub struct StateBucket {
     pub store: String,
     /// The prefix of its keys in the store, without a NUL; empty: they have none.
     pub prefix: String,
-    /// Separates buckets of one store and prefix when a caller asks for it; mostly empty.
+    /// Separates buckets of one store and prefix when a caller asks for it; usually empty.
     pub partition_key: String,
 }
 
@@ -100,7 +100,7 @@ impl StateBucket {
         )
     }
 
-    /// The inverse of [`StateBucket::storage_key`]; `None`: the key is of an actor, or of pub/sub.
+    /// Parses a bucket from its storage key. Returns `None` for the key of an actor, or of pub/sub.
     pub fn from_storage_key(key: &ActorKey) -> Option<Self> {
         let namespace = key
             .namespace
@@ -122,7 +122,7 @@ impl StateBucket {
         format!("{}{key}", self.full_key_prefix())
     }
 
-    /// How the full names of all its keys begin.
+    /// The prefix with which the full names of all its keys begin.
     pub fn full_key_prefix(&self) -> String {
         if self.prefix.is_empty() {
             String::new()
@@ -138,8 +138,8 @@ pub fn bucket_namespace(namespace: &str) -> String {
 }
 
 /// The namespace of the apps to which the namespace of a key belongs: the inverse of
-/// [`bucket_namespace`] for buckets, and the same text for actors. For the rows of pub/sub it is the
-/// text before the first NUL, too.
+/// [`bucket_namespace`] for buckets, and the same text for actors. For the rows of pub/sub it is
+/// the text before the first NUL, too.
 pub fn app_namespace(namespace: &str) -> &str {
     namespace
         .split_once(END)

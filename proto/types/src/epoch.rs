@@ -46,7 +46,8 @@ pub struct WriteNumber(pub u64);
 pub struct FencingToken {
     /// The cluster that minted the token. It is not part of the [`rank`](Self::rank).
     pub cluster: ClusterId,
-    /// Rises when the cluster is recovered. Nodes refuse a token of a lower generation.
+    /// A number that rises when the cluster is recovered. Nodes refuse a token of a lower
+    /// generation.
     pub recovery_generation: u64,
     /// The partition of the actor at that time. After a split, both halves continue the epochs of
     /// their parent.
@@ -58,7 +59,8 @@ pub struct FencingToken {
 }
 
 impl FencingToken {
-    /// Two tokens of one actor are compared by this: the higher one supersedes the lower one.
+    /// The value by which two tokens of one actor are compared: the higher one supersedes the lower
+    /// one.
     pub const fn rank(&self) -> (u64, Epoch, Activation) {
         (self.recovery_generation, self.epoch, self.activation)
     }
@@ -72,12 +74,13 @@ pub struct AncestorEpoch {
     pub partition: PartitionId,
     /// The recovery generation at the time of the split.
     pub recovery_generation: u64,
-    /// Later epochs of `partition` have only the other half of its actors.
+    /// The last epoch before the split. Later epochs of `partition` have only the other half of its
+    /// actors.
     pub epoch: Epoch,
 }
 
 impl AncestorEpoch {
-    /// Whether the ancestor has given out this token before the split.
+    /// Whether the ancestor has issued this token before the split.
     pub fn has_issued(&self, token: &FencingToken) -> bool {
         let issued = (token.recovery_generation, token.epoch);
         token.partition == self.partition && issued <= (self.recovery_generation, self.epoch)

@@ -11,8 +11,8 @@ pub enum ErrorClass {
     Redirected,
     /// Full, draining or without quorum: nothing happened; back off and try again.
     Busy,
-    /// Sent or proposed, but there is no response: it may have happened. Only a repeat with the same
-    /// request id is safe.
+    /// Sent or proposed, but there is no response: it may have happened. Only a repeat with the
+    /// same request id is safe.
     Unknown,
     /// The epoch or token is superseded: the sender stops acting under it.
     Fenced,

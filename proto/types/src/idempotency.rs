@@ -1,4 +1,4 @@
-//! The place of the idempotency keys that an actor or a shard has used.
+//! The storage location of the idempotency keys that an actor or a shard has used.
 //!
 //! They are state rows, so snapshots and backups carry them. Like those of pub/sub, their namespace
 //! ends with two NULs, so no request for actors or state reaches them. The suffix is part of the
@@ -18,8 +18,8 @@ pub fn idempotency_storage_key(target: &ActorKey) -> ActorKey {
     }
 }
 
-/// The namespace of the actor or shard, if `namespace` is that of its [`idempotency_storage_key`]. Otherwise
-/// `namespace` itself.
+/// The namespace of the actor or shard, if `namespace` is that of its [`idempotency_storage_key`].
+/// Otherwise `namespace` itself.
 pub fn target_namespace(namespace: &str) -> &str {
     namespace.strip_suffix(KEYS_SUFFIX).unwrap_or(namespace)
 }

@@ -14,7 +14,7 @@ impl PartitionId {
     /// it.
     pub const REGISTRY: PartitionId = PartitionId(u32::MAX - 2);
 
-    /// False only for [`PartitionId::REGISTRY`].
+    /// Whether the partition holds actors, as all but [`PartitionId::REGISTRY`] do.
     pub const fn holds_actors(self) -> bool {
         self.0 != Self::REGISTRY.0
     }
@@ -105,12 +105,12 @@ pub struct ActorKey {
     pub namespace: Arc<str>,
     /// The name under which apps register the type, such as `Cat`.
     pub actor_type: Arc<str>,
-    /// Chosen by the caller; unique within the type.
+    /// The id that the caller has chosen, unique within the type.
     pub actor_id: Arc<str>,
 }
 
 impl ActorKey {
-    /// Takes the parts as they are: the API checks the names before.
+    /// Creates a key without validating its parts: the API has checked the names before.
     pub fn new(
         namespace: impl Into<Arc<str>>,
         actor_type: impl Into<Arc<str>>,
@@ -125,7 +125,8 @@ impl ActorKey {
 }
 
 impl fmt::Display for ActorKey {
-    /// `type/id`, for logs and error texts. Not usable as a key: parts may contain the separator.
+    /// Formats as `type/id`, for logs and error texts. Not usable as a key: parts may contain the
+    /// separator.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.actor_type, self.actor_id)
     }

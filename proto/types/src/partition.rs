@@ -23,12 +23,12 @@ use crate::{ActorKey, PartitionId, marked_namespace, shard_number, target_namesp
 
 /// The version of [`key_hash`], stored in the cluster's settings.
 pub const HASH_VERSION: u32 = 1;
-/// The most partitions of a cluster.
+/// The maximum number of partitions of a cluster.
 pub const MAX_PARTITIONS: u32 = 128;
 
 const SEED: u64 = 0x6361_6c6c_626f_6172; // "callboar"
 
-/// xxh3-64 over each part's length (u32, little endian) and bytes.
+/// Computes xxh3-64 over each part's length (u32, little endian) and bytes.
 pub fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64 {
     let mut hasher = Xxh3::with_seed(SEED);
     for part in [namespace, actor_type, actor_id] {
@@ -58,9 +58,9 @@ fn placement_hash(key: &ActorKey) -> u64 {
 /// the modulus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashRange {
-    /// Below the modulus.
+    /// The partition, whose number is less than the modulus.
     pub partition: PartitionId,
-    /// It doubles with each split of the partition.
+    /// The divisor of the hash. It doubles with each split of the partition.
     pub modulus: u32,
 }
 
@@ -113,8 +113,8 @@ pub struct PartitionMap {
 }
 
 impl PartitionMap {
-    /// The map of a cluster that was made with `initial_count` partitions, and has not split any. 0 counts
-    /// as 1.
+    /// Creates the map of a cluster that began with `initial_count` partitions, and has not split
+    /// any. 0 counts as 1.
     pub fn new(initial_count: u32) -> Self {
         let initial_count = initial_count.clamp(1, MAX_PARTITIONS);
         Self {
@@ -138,13 +138,13 @@ impl PartitionMap {
         self.count
     }
 
-    /// The most partitions that the cluster can reach by doubling.
+    /// The maximum number of partitions that the cluster can reach by doubling.
     pub fn max_count(self) -> u32 {
         self.initial_count << (MAX_PARTITIONS / self.initial_count).ilog2()
     }
 
-    /// The lowest number of equal partitions that is at least `min_count`, as far as the cluster can
-    /// reach it.
+    /// The lowest number of equal partitions that is at least `min_count`, as far as the cluster
+    /// can reach it.
     pub fn doubled_to(self, min_count: u32) -> u32 {
         self.initial_count
             * min_count
@@ -183,7 +183,7 @@ impl PartitionMap {
         }))
     }
 
-    /// The partition of [`PartitionMap::range_for`].
+    /// The partition that has the rows of an actor, a bucket or a shard.
     pub fn partition_for(self, key: &ActorKey) -> PartitionId {
         self.range_for(key).partition
     }
@@ -205,8 +205,8 @@ impl PartitionMap {
             .then(|| self.with_count(child.0).next_to_split())
     }
 
-    /// The range of a replica by the modulus in its rows. `None`: the partition has never split, so
-    /// it has its first range.
+    /// The range of a replica, given the modulus in its rows. Without a modulus, the partition has
+    /// never split, so it has its initial range.
     pub fn range_with_modulus(self, partition: PartitionId, modulus: Option<u32>) -> HashRange {
         let initial_modulus = || {
             self.parent_range(partition)

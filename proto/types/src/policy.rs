@@ -5,11 +5,11 @@
 /// What the owner does when the app fails to handle an occurrence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailurePolicy {
-    /// One attempt.
+    /// Drop the occurrence after one attempt.
     Drop,
-    /// `interval_micros` between attempts; `max_retries: None` retries without end.
+    /// Retry at a constant interval.
     Constant {
-        /// The pause after a failed attempt, in microseconds.
+        /// The delay after a failed attempt, in microseconds.
         interval_micros: u64,
         /// Attempts after the first one; `None`: no limit.
         max_retries: Option<u32>,

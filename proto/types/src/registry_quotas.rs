@@ -4,23 +4,23 @@
 /// How much the service registry stores. It refuses a request that would add more.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryQuotas {
-    /// Services of one tenant.
+    /// The maximum number of services per tenant.
     pub services: usize,
-    /// Instances of one tenant, of all its services together.
+    /// The maximum number of instances per tenant, across all its services.
     pub instances: usize,
-    /// Contracts of one service.
+    /// The maximum number of contracts per service.
     pub schemas: usize,
-    /// Tags of one service.
+    /// The maximum number of tags per service.
     pub tags: usize,
-    /// Access rules of one service.
+    /// The maximum number of access rules per service.
     pub rules: usize,
-    /// Accounts of the whole registry.
+    /// The maximum number of accounts in the whole registry.
     pub accounts: usize,
-    /// Roles of the whole registry.
+    /// The maximum number of roles in the whole registry.
     pub roles: usize,
-    /// Engines (named domains) of the whole registry.
+    /// The maximum number of engines (named domains) in the whole registry.
     pub engines: usize,
-    /// Configuration values of one domain.
+    /// The maximum number of configuration values per domain.
     pub key_values: usize,
     /// How many versions of a service always stay. Older ones are removed after a day without an
     /// instance. 0: all stay.

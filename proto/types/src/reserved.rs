@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use crate::ids::ActorKey;
 
-/// How the actor types begin that no app may host or call.
+/// The prefix of the actor types that no app may host or call.
 pub const RESERVED_TYPE_PREFIX: &str = "dapr.internal.";
-/// How the types of jobs begin. The id of the app follows.
+/// The prefix of the types of jobs. The id of the app follows it.
 pub const JOB_TYPE_PREFIX: &str = "dapr.internal.job.";
 /// The namespace of all companions. No app has a namespace with a NUL. It sorts last, so a copy of
 /// all rows brings each primary before its companions.
@@ -42,7 +42,8 @@ impl ActorKey {
         &*self.namespace == COMPANIONS_NAMESPACE
     }
 
-    /// Namespace, type and id of the primary. Any key but a companion is its own primary.
+    /// Returns the namespace, type and id of the primary. Any key but a companion is its own
+    /// primary.
     pub fn primary(&self) -> [&str; 3] {
         let named = || {
             let mut parts = self.actor_id.splitn(4, '\0').skip(1);

@@ -15,12 +15,12 @@ impl Timestamp {
     /// Later than any reading of a clock.
     pub const MAX: Timestamp = Timestamp(i64::MAX);
 
-    /// From microseconds since the Unix epoch.
+    /// Creates a timestamp from microseconds since the Unix epoch.
     pub const fn from_micros(micros: i64) -> Self {
         Self(micros)
     }
 
-    /// From seconds since the Unix epoch; saturates.
+    /// Creates a timestamp from seconds since the Unix epoch; saturates.
     pub const fn from_secs(secs: i64) -> Self {
         Self(secs.saturating_mul(1_000_000))
     }
@@ -30,12 +30,12 @@ impl Timestamp {
         self.0
     }
 
-    /// Whole seconds, rounded down.
+    /// Whole seconds since the Unix epoch, rounded down.
     pub const fn as_secs(self) -> i64 {
         self.0.div_euclid(1_000_000)
     }
 
-    /// Later by `span`, rounded up to a whole microsecond so that an instant is never early;
+    /// Adds `span`, rounded up to a whole microsecond so that an instant is never early;
     /// saturates.
     pub fn saturating_add(self, span: Duration) -> Self {
         let micros = span.as_nanos().div_ceil(1_000);

@@ -14,7 +14,8 @@ use crate::wildcards::filter_covers;
 
 /// The namespace of the rows of all shards.
 pub const SHARDS_NAMESPACE: &str = "@topics\0\0";
-/// Follows the namespace of an actor, in the key of the marks of the events that it has seen.
+/// The suffix that follows the namespace of an actor, in the key of the marks of the events that it
+/// has seen.
 const MARKS_SUFFIX: &str = "\0@seen\0\0";
 
 /// A topic of one pub/sub component.
@@ -33,12 +34,12 @@ pub struct TopicKey {
 pub struct ShardKey {
     /// The topic that it is a part of.
     pub topic: TopicKey,
-    /// Any number. A shard exists from its first event on.
+    /// The shard's number, which may have any value. A shard exists from its first event on.
     pub number: u32,
 }
 
 impl TopicKey {
-    /// The key of these parts. Nothing is checked.
+    /// Creates a key without validating its parts.
     pub fn new(
         namespace: impl Into<Arc<str>>,
         pubsub: impl Into<Arc<str>>,
@@ -51,7 +52,7 @@ impl TopicKey {
         }
     }
 
-    /// Its shard with this number.
+    /// Returns the topic's shard with this number.
     pub fn shard(&self, number: u32) -> ShardKey {
         ShardKey {
             topic: self.clone(),
@@ -83,7 +84,7 @@ impl ShardKey {
         )
     }
 
-    /// The inverse of [`ShardKey::storage_key`]. `None`: the key is not that of a shard.
+    /// Parses a shard from its storage key. Returns `None` if the key is not that of a shard.
     pub fn from_storage_key(key: &ActorKey) -> Option<Self> {
         let number = shard_number(&key.namespace, &key.actor_id)?;
         let (pubsub, name) = key.actor_id.rsplit_once('\0')?.0.split_once('\0')?;
@@ -106,8 +107,8 @@ impl fmt::Display for ShardKey {
     }
 }
 
-/// The number of the shard whose place has this namespace and id. `None`: they are not those of a
-/// shard.
+/// The number of the shard whose storage key has this namespace and id. `None`: they are not those
+/// of a shard.
 pub fn shard_number(namespace: &str, id: &str) -> Option<u32> {
     if namespace != SHARDS_NAMESPACE {
         return None;

@@ -10,12 +10,12 @@
 /// How a broker writes a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WildcardSyntax {
-    /// Begins a stored pattern.
+    /// The text that begins a stored pattern.
     opening: &'static str,
     separator: char,
-    /// Stands for one level.
+    /// The wildcard for one level.
     single_level: &'static str,
-    /// Stands for any number of levels. With NATS, that is at least one.
+    /// The wildcard for any number of levels. With NATS, that is at least one.
     multi_level: &'static str,
 }
 
@@ -42,8 +42,9 @@ impl WildcardSyntax {
         multi_level: "#",
     };
 
-    /// The pattern for `covers`. A filter without a wildcard stays as it is. `None`: a wildcard is
-    /// in a place where the broker allows none.
+    /// Converts a filter into a pattern for `covers`. A filter without a wildcard stays as it is.
+    ///
+    /// Returns `None` if a wildcard is at a position where the broker allows none.
     pub fn pattern(self, filter: &str) -> Option<String> {
         let is_wildcard = |level: &str| level == self.single_level || level == self.multi_level;
         let is_mixed = |level: &str| {
@@ -59,6 +60,7 @@ impl WildcardSyntax {
         {
             return None;
         }
+
         Some(if levels().any(is_wildcard) {
             format!("{}{filter})", self.opening)
         } else {
@@ -71,6 +73,7 @@ impl WildcardSyntax {
         if self == Self::MQTT && name.starts_with('$') && !filter.starts_with('$') {
             return false;
         }
+
         // An empty text has no level.
         let mut filter_levels = filter
             .split(self.separator)
@@ -78,6 +81,7 @@ impl WildcardSyntax {
         let mut name_levels = name
             .split(self.separator)
             .skip(usize::from(name.is_empty()));
+
         // Where to try again, when the last wildcard for many levels must take one more.
         let mut backtrack = None;
         loop {
@@ -89,6 +93,7 @@ impl WildcardSyntax {
                 backtrack = Some((filter_levels.clone(), name_levels.clone()));
                 continue;
             }
+
             match (next, name_levels.next()) {
                 (None, None) => return true,
                 (Some(next), Some(level)) if next == self.single_level || next == level => {}
@@ -112,6 +117,7 @@ pub(crate) fn filter_covers(pattern: &str, topic: &str) -> bool {
     let Some(pattern) = pattern.strip_suffix(')') else {
         return false;
     };
+
     [WildcardSyntax::MQTT, WildcardSyntax::NATS]
         .into_iter()
         .any(|syntax| {

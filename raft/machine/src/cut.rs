@@ -1,11 +1,12 @@
 //! A consistent cut of several logs: if one write was acknowledged before another was sent, a cut
 //! with the second has the first.
 //!
-//! A coordinator takes three steps. It begins each when all leaders have answered the one before.
+//! A coordinator takes three steps. It begins each when all leaders have responded to the one
+//! before.
 //!
 //! 1. Each leader has a quorum confirm it, and names its term.
 //! 2. Each leader holds back new proposals ([`ProposalHolds::begin`]).
-//! 3. Each leader notes its last applied entry, ends the hold, and has a quorum confirm the same
+//! 3. Each leader records its last applied entry, ends the hold, and has a quorum confirm the same
 //!    term again.
 //!
 //! Between steps 2 and 3 there is a moment at which all holds last. Every write in the cut was sent
@@ -29,7 +30,7 @@ const MAX_HOLDS: usize = 8;
 /// The last entry that the leader of a log has applied. It is of the leader's own term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeaderMark {
-    /// A term has one leader, so equal terms mean the same leadership.
+    /// The leader's term. A term has one leader, so equal terms mean the same leadership.
     pub term: u64,
     /// The log index of the entry.
     pub index: u64,
@@ -54,7 +55,8 @@ impl<T> Default for ProposalHolds<T> {
 }
 
 impl<T: Copy + Ord> ProposalHolds<T> {
-    /// Holds proposals back for a cut, at most `until` then. False: there are too many holds.
+    /// Holds proposals back for a cut, no longer than `until`. Returns false if there are too many
+    /// holds.
     pub fn begin(&mut self, cut: u64, now: T, until: T) -> bool {
         self.held_until(now);
         let has_capacity = self.deadlines.len() < MAX_HOLDS;
@@ -64,7 +66,8 @@ impl<T: Copy + Ord> ProposalHolds<T> {
         has_capacity
     }
 
-    /// Until when a proposal waits before it asks again. `None`: it may pass.
+    /// Removes expired holds, and returns when a held proposal should check again, or `None` if it
+    /// may pass.
     pub fn held_until(&mut self, now: T) -> Option<T> {
         self.deadlines.retain(|_, until| now < *until);
         self.deadlines.values().min().copied()
@@ -76,8 +79,8 @@ impl<T: Copy + Ord> ProposalHolds<T> {
     }
 }
 
-/// The last entry of each log in the cut. `confirmed` has the marks of step 1, and `released` those
-/// of step 3 from the nodes whose holds have lasted. `None`: the cut is void.
+/// Returns the last entry of each log in the cut. `confirmed` has the marks of step 1, and
+/// `released` those of step 3 from the nodes whose holds have lasted. `None`: the cut is void.
 pub fn cut_ends(
     confirmed: &BTreeMap<PartitionId, LeaderMark>,
     released: &[(PartitionId, LeaderMark)],

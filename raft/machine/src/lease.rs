@@ -1,7 +1,7 @@
 //! The rule that decides whether an owner may still act, without a clock or a log.
 //!
 //! An ownership ends for good when the term of its claim ends, when a later claim is applied, or
-//! when the owner resigns or gives up the leadership. It lapses while no quorum has answered
+//! when the owner resigns or gives up the leadership. It lapses while no quorum has responded
 //! lately, because the other replicas may have elected another leader. A replica that is the only
 //! voter is its own quorum, so its ownership does not lapse.
 //!
@@ -38,17 +38,18 @@ pub struct LeaseInputs {
     pub resigned: Epoch,
 }
 
-/// When a quorum last answered.
+/// When a quorum last responded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QuorumContact {
     /// The replica is the only voter.
     Itself,
-    /// A quorum has answered a message that was sent `ago` before now.
+    /// A quorum has responded to a message that was sent `ago` before now.
     Acknowledged {
-        /// Counted from the sending, so that the delay of the network shortens the lease.
+        /// The age of the message. It counts from the sending, so that the delay of the network
+        /// shortens the lease.
         ago: Duration,
     },
-    /// No quorum has answered, or its response is from before the machine was suspended.
+    /// No quorum has responded, or its response is from before the machine was suspended.
     Unresponsive,
 }
 
@@ -62,7 +63,7 @@ impl LeaseTerms {
     }
 }
 
-/// Whether no other replica can have been elected. A voter that has answered votes for no other
+/// Whether no other replica can have been elected. A voter that has responded votes for no other
 /// replica during `lease`.
 pub fn has_recent_quorum(quorum: QuorumContact, lease: Duration) -> bool {
     match quorum {

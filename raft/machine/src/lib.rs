@@ -43,14 +43,14 @@
 //!   (`partition/topic_draft/delay.rs`).
 //! - A trim stays behind the slowest group; a backlog keeps its limit; no group needs a retained
 //!   event (`partition/topic_draft.rs`; `node/blocks/pubsub/core/src/shard/retention.rs`).
-//! - An actor commits at most one turn for an event (`partition/topic_draft.rs`, asked first in
+//! - An actor commits at most one turn for an event (`partition/topic_draft.rs`, checked first in
 //!   `node/blocks/actors/server/src/owner/turn_events.rs`).
-//! - A request with an idempotency key takes effect once; only its caller gets its response; no limit
-//!   forgets a key (`partition/idempotency.rs`;
+//! - A request with an idempotency key takes effect once; only its caller gets its response; no
+//!   limit forgets a key (`partition/idempotency.rs`;
 //!   `node/interfaces/api/src/operations/idempotency.rs`; across shards
 //!   `node/blocks/pubsub/server/src/broker/keyed.rs`).
 //! - A registry request changes only rows that are as it has read them; repeated, it gets its first
-//!   answer (`registry/apply.rs`).
+//!   response (`registry/apply.rs`).
 //! - A backup with a write has all that were acknowledged before it was sent; it gets a manifest
 //!   only when it has all rows (`cut.rs`; `node/blocks/backup/src/driver/open_backup.rs`).
 //! - No ETag, token of a lock or stamp of an event is given out again, also after a log has lost

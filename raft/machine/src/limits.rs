@@ -6,69 +6,73 @@
 //! committed command of any size: if it refused one by a limit that a later version changes,
 //! replicas of two versions would differ.
 
-/// Operations in one command, and the same number of conditions.
+/// The maximum number of operations in one command, and also of its conditions.
 pub const MAX_OPS: usize = 10_000;
-/// Everything that a command contains, keys and values together.
+/// The maximum size of a command, keys and values together.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
-/// The namespace of an actor, in UTF-8 like all texts here.
+/// The maximum size of an actor's namespace, in UTF-8 like all texts here.
 pub(crate) const MAX_NAMESPACE_BYTES: usize = 256;
-/// The name of an actor type.
+/// The maximum size of an actor type's name.
 pub(crate) const MAX_ACTOR_TYPE_BYTES: usize = 1_024;
-/// The id of an actor.
+/// The maximum size of an actor's id.
 pub(crate) const MAX_ACTOR_ID_BYTES: usize = 4_096;
-/// One key of an actor's state.
+/// The maximum size of one key of an actor's state.
 pub(crate) const MAX_STATE_KEY_BYTES: usize = 4_096;
-/// One value of an actor's state.
+/// The maximum size of one value of an actor's state.
 pub(crate) const MAX_STATE_VALUE_BYTES: usize = 16 << 20;
-/// The name of a reminder.
+/// The maximum size of a reminder's name.
 pub(crate) const MAX_REMINDER_NAME_BYTES: usize = 1_024;
-/// The data of a reminder, as JSON text.
+/// The maximum size of a reminder's data, as JSON text.
 pub(crate) const MAX_REMINDER_DATA_BYTES: usize = 1 << 20;
-/// A reminder's due time, period or TTL, as text.
+/// The maximum size of a reminder's due time, period or TTL, as text.
 pub(crate) const MAX_TIME_TEXT_BYTES: usize = 256;
 
-/// The name of a pub/sub component.
+/// The maximum size of a pub/sub component's name.
 pub(crate) const MAX_PUBSUB_BYTES: usize = 256;
-/// The name of a topic.
+/// The maximum size of a topic's name.
 pub(crate) const MAX_TOPIC_BYTES: usize = 2_048;
-/// The name of a consumer group.
+/// The maximum size of a consumer group's name.
 pub(crate) const MAX_GROUP_BYTES: usize = 512;
-/// One event with its metadata. Its row must fit into a command of a restore, also when it is
-/// parked.
+/// The maximum size of one event with its metadata. Its row must fit into a command of a restore,
+/// also when it is parked.
 pub const MAX_EVENT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
-/// Consumer groups of all topics of one component, and of one shard. The machine enforces it.
+/// The maximum number of consumer groups of all topics of one component, and of one shard. The
+/// machine enforces it.
 pub const MAX_GROUPS: usize = 4_096;
 
-/// Idempotency keys that one actor or shard keeps.
+/// The maximum number of idempotency keys that one actor or shard keeps.
 pub const MAX_IDEMPOTENCY_KEYS: u64 = 1_000_000;
-/// A response that is kept with its idempotency key: status, headers and body.
+/// The maximum size of a response that is kept with its idempotency key: status, headers and body.
 pub const MAX_RESPONSE_BYTES: usize = 1 << 20;
-/// All such answers of one actor.
+/// The maximum size of all responses that one actor keeps with its idempotency keys.
 pub const MAX_KEPT_RESPONSE_BYTES: u64 = 256 << 20;
 
-/// Dropped firings that are kept per partition; after that the oldest is removed.
+/// The maximum number of dropped firings that are kept per partition; after that the oldest is
+/// removed.
 pub const MAX_DROPPED: u64 = 1_024;
-/// The reason kept with a dropped firing or a parked event; a longer one is cut.
+/// The maximum size of the reason kept with a dropped firing or a parked event; a longer one is
+/// truncated.
 pub(crate) const MAX_DROP_REASON_BYTES: usize = 1_024;
-/// The data kept with a dropped firing; larger data is not kept.
+/// The maximum size of the data kept with a dropped firing; larger data is not kept.
 pub const MAX_DROP_DATA_BYTES: usize = 4_096;
 
-/// Entries of the registry's log after which the outcome of a command may be forgotten.
+/// The number of entries of the registry's log after which the outcome of a command may be
+/// forgotten.
 pub const MAX_OUTCOMES: u64 = 32_768;
 
-/// Replicas wanted per partition.
+/// The maximum replication factor of a partition.
 pub const MAX_REPLICAS: u32 = 7;
-/// Replicas placed for one partition, including those being added or removed.
+/// The maximum number of replicas placed for one partition, including those being added or removed.
 pub(crate) const MAX_PLACEMENTS: usize = 2 * MAX_REPLICAS as usize;
-/// Registered nodes of a cluster, gateways included.
+/// The maximum number of registered nodes of a cluster, gateways included.
 pub const MAX_NODES: usize = 4_096;
 /// How many replica ids a lost majority may have given out that the remaining nodes do not know.
 pub const REPLICAS_FORGOTTEN: u64 = 1 << 20;
-/// Actor types registered in the whole cluster.
+/// The maximum number of actor types registered in the whole cluster.
 pub const MAX_TYPES: usize = 65_536;
-/// Names of clusters, nodes, zones and apps.
+/// The maximum size of the names of clusters, nodes, zones and apps.
 pub(crate) const MAX_META_NAME_BYTES: usize = 256;
-/// Lease of a host session and offset of clocks, in milliseconds.
+/// The maximum host lease and the maximum clock offset, in milliseconds.
 pub(crate) const MAX_SETTING_MS: u64 = 3_600_000;
 
 /// A command exceeds a limit.
@@ -77,7 +81,7 @@ pub(crate) const MAX_SETTING_MS: u64 = 3_600_000;
 pub struct LimitExceeded {
     /// What is too large, in words for the user.
     pub what: &'static str,
-    /// In bytes, or a count of operations.
+    /// The actual size, in bytes or as a count of operations.
     pub size: usize,
     /// The highest size that is allowed, in the same unit.
     pub limit: usize,
@@ -94,7 +98,7 @@ pub(crate) fn check_limit(
     Ok(())
 }
 
-/// The longest beginning of `text` that fits `limit` bytes and ends between two characters.
+/// Returns the longest prefix of `text` that fits `limit` bytes and ends between two characters.
 pub(crate) fn truncate(text: &str, limit: usize) -> &str {
     &text[..text.floor_char_boundary(limit)]
 }

@@ -1,4 +1,4 @@
-//! One partition: actor state, reminders, events and ownership, in one log.
+//! The state machine of a partition: actor state, reminders, events and ownership, in one log.
 //!
 //! [`apply()`] is the machine. [`PartitionRows`] is what it reads and writes, [`PartitionCommand`]
 //! its input, [`ApplyOutcome`] its output. All state is in the tables: a replica with the same rows

@@ -22,8 +22,7 @@ mod memory;
 #[cfg(test)]
 mod apply_test;
 
-/// Rows whose keys begin with this byte or a higher one are large: replicas have them, followers do
-/// not.
+/// The lowest first key byte of a large row. Replicas store large rows; followers do not.
 pub const LARGE_ROWS: u8 = 128;
 
 /// Whether only replicas have the row with this key: see [`LARGE_ROWS`].

@@ -1,4 +1,6 @@
-//! The rule "numbers never go back". ETags, the fencing tokens of locks and the stamps of events
+//! Keeps revisions monotonic, even when a log loses entries.
+//!
+//!  ETags, the fencing tokens of locks and the stamps of events
 //! are revisions. The revisions of kie follow the same rule, and each new leader of the registry
 //! counts as a claim.
 //!
@@ -6,22 +8,24 @@
 //! restore, or an older copy of a data directory. Clients and other partitions then know revisions
 //! that the log does not. A node cannot always tell that this has happened. So each claim of a
 //! partition, each restore and each import skips all revisions that may have been given out: no log
-//! takes more than one entry in a microsecond.
+//! appends more than one entry per microsecond.
 //!
 //! Source: Kulkarni and others, "Logical Physical Clocks", 2014. TCP chooses its first sequence
 //! number for the same reason from a clock (RFC 793, section 3.3).
 
 use callboard_types::Timestamp;
 
-/// Revisions stay below 2^53, because clients in JavaScript read them as numbers. This leaves room
-/// for 2^48 writes, and the clock reaches it in the year 2246.
+/// The highest revision floor.
+///
+/// Revisions stay below 2^53, because clients in JavaScript read them as numbers. This allows
+/// another 2^48 writes, and the clock reaches it in the year 2246.
 pub const MAX_FLOOR: u64 = (1 << 53) - (1 << 48);
-/// The most revisions that are skipped beyond the clock: those of 12 days. A clock that jumps must
-/// not use them up.
+/// The maximum number of revisions that are skipped beyond the clock: those of 12 days. A clock
+/// that jumps must not use them up.
 const MAX_SKIPPED: u64 = 1 << 40;
 
-/// No revision above the result can have been given out by `now`, if `last` was the highest one at
-/// `last_at`.
+/// Returns an upper bound on the revisions that can have been issued by `now`, if `last` was the
+/// highest one at `last_at`.
 ///
 /// That is the clock in microseconds. If a wrong clock has left the revisions ahead of it, they
 /// rise by the distance of the two times instead.
@@ -34,14 +38,15 @@ pub fn revision_floor(last: u64, last_at: Timestamp, now: Timestamp) -> u64 {
         .as_micros()
         .abs_diff(last_at.as_micros())
         .min(MAX_SKIPPED);
+
     clock
         .max(last.saturating_add(skipped))
         .min(MAX_FLOOR)
         .max(last)
 }
 
-/// As [`revision_floor`], for a revision whose time is not known. The revision itself is then read
-/// as that time.
+/// Returns the [`revision_floor`] for a revision whose time is not known. The revision itself is
+/// then read as that time.
 pub fn floor_after(last: u64, now: Timestamp) -> u64 {
     revision_floor(
         last,

@@ -1,4 +1,5 @@
-//! A partition's commands, and the parts of them that are stored as rows too.
+//! Protobuf conversions for a partition's commands, and for the parts of them that are also stored
+//! as rows.
 
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
 use callboard_machine::partition::topic::TopicRejection;
@@ -43,6 +44,7 @@ pub fn actor_from_disk(actor: disk::ActorKey) -> ActorKey {
 impl ToDisk<disk::PartitionCommand> for PartitionCommand {
     fn to_disk(&self) -> disk::PartitionCommand {
         use disk::partition_command::Command as Stored;
+
         let command = match self {
             PartitionCommand::Claim(claim) => Stored::Claim(disk::Claim {
                 node: claim.node.0,
@@ -70,6 +72,7 @@ impl ToDisk<disk::PartitionCommand> for PartitionCommand {
             }),
             PartitionCommand::Noop { epoch } => Stored::Noop(disk::Noop { epoch: epoch.0 }),
         };
+
         disk::PartitionCommand {
             command: Some(command),
         }
@@ -79,6 +82,7 @@ impl ToDisk<disk::PartitionCommand> for PartitionCommand {
 impl FromDisk<disk::PartitionCommand> for PartitionCommand {
     fn from_disk(command: disk::PartitionCommand) -> Result<Self, Invalid> {
         use disk::partition_command::Command as Stored;
+
         Ok(match required("partition command", command.command)? {
             Stored::Claim(claim) => PartitionCommand::Claim(ClaimCommand {
                 node: NodeId(claim.node),
@@ -134,6 +138,7 @@ impl ToDisk<disk::Lineage> for PartitionLineage {
             generation: ancestor.recovery_generation,
             epoch: ancestor.epoch.0,
         };
+
         disk::Lineage {
             modulus: self.modulus,
             ended_epoch: self.ended_epoch.0,
@@ -150,6 +155,7 @@ impl FromDisk<disk::Lineage> for PartitionLineage {
             recovery_generation: ancestor.generation,
             epoch: Epoch(ancestor.epoch),
         };
+
         Ok(Self {
             modulus: lineage.modulus.map(validate_modulus).transpose()?,
             ended_epoch: Epoch(lineage.ended_epoch),
@@ -165,6 +171,7 @@ impl ToDisk<disk::RestoreHold> for RestoreHold {
             run: self.run,
             ..disk::RestoreHold::default()
         };
+
         match self.scope.clone() {
             HoldScope::Released => released,
             HoldScope::Whole => disk::RestoreHold {
@@ -194,6 +201,7 @@ impl FromDisk<disk::RestoreHold> for RestoreHold {
             types,
             ids,
         } = hold;
+
         let scope = if is_whole {
             HoldScope::Whole
         } else if types.is_empty() {
@@ -245,6 +253,7 @@ impl FromDisk<disk::ActorCommand> for ActorCommand {
 impl ToDisk<disk::ActorOp> for ActorOp {
     fn to_disk(&self) -> disk::ActorOp {
         use disk::actor_op::Op;
+
         let op = match self {
             ActorOp::Upsert {
                 key,
@@ -329,6 +338,7 @@ impl ToDisk<disk::ActorOp> for ActorOp {
             ActorOp::Key(KeyOp::ForgetAll) => Op::ForgetKeys(disk::ForgetKeys {}),
             ActorOp::Topic { shard, op } => Op::Topic(topic::change_to_disk(shard, op)),
         };
+
         disk::ActorOp { op: Some(op) }
     }
 }
@@ -336,6 +346,7 @@ impl ToDisk<disk::ActorOp> for ActorOp {
 impl FromDisk<disk::ActorOp> for ActorOp {
     fn from_disk(op: disk::ActorOp) -> Result<Self, Invalid> {
         use disk::actor_op::Op;
+
         Ok(match required("operation", op.op)? {
             Op::Upsert(upsert) => ActorOp::Upsert {
                 key: upsert.key,
@@ -415,6 +426,7 @@ impl FromDisk<disk::ActorOp> for ActorOp {
 impl ToDisk<disk::ReminderSpec> for ReminderSpec {
     fn to_disk(&self) -> disk::ReminderSpec {
         use disk::failure_policy::Policy;
+
         let policy = match self.policy {
             FailurePolicy::Drop => Policy::Drop(disk::DropPolicy {}),
             FailurePolicy::Constant {
@@ -425,6 +437,7 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
                 max_retries,
             }),
         };
+
         disk::ReminderSpec {
             data: self.data.clone(),
             due_time: self.due_time.clone(),
@@ -452,6 +465,7 @@ impl FromDisk<disk::ReminderSpec> for ReminderSpec {
                 max_retries: constant.max_retries,
             },
         };
+
         Ok(Self {
             data: spec.data,
             due_time: spec.due_time,
@@ -467,6 +481,7 @@ impl FromDisk<disk::ReminderSpec> for ReminderSpec {
 impl ToDisk<disk::Response> for PartitionResponse {
     fn to_disk(&self) -> disk::Response {
         use disk::response::Response as Stored;
+
         let response = match self {
             PartitionResponse::Claimed { epoch } => {
                 Stored::Claimed(disk::Claimed { epoch: epoch.0 })
@@ -502,6 +517,7 @@ impl ToDisk<disk::Response> for PartitionResponse {
                 TopicRejection::TooManyGroups => Stored::TooManyGroups(disk::TooManyGroups {}),
             },
         };
+
         disk::Response {
             response: Some(response),
         }
@@ -511,6 +527,7 @@ impl ToDisk<disk::Response> for PartitionResponse {
 impl FromDisk<disk::Response> for PartitionResponse {
     fn from_disk(response: disk::Response) -> Result<Self, Invalid> {
         use disk::response::Response as Stored;
+
         let topic_rejection =
             |rejection| PartitionResponse::Rejected(CommandRejection::Topic(rejection));
         Ok(match required("response", response.response)? {

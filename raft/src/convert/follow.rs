@@ -11,7 +11,7 @@ use callboard_types::{GroupId, NodeId, ReplicaId};
 use super::meta::{decode_row, encode_row};
 use super::{Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
 
-/// Up to where a node knows the meta log.
+/// The position that a node has reached in the meta log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct MetaLogPosition {
     /// The recovery generation of the cluster.
@@ -20,14 +20,14 @@ pub struct MetaLogPosition {
     pub index: u64,
 }
 
-/// What a node sends to a node that follows it.
+/// An update of the meta state, which a node sends to a node that follows it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MetaUpdate {
     /// The commands after index `after`, up to `upto`. Entries without a command are left out.
     Entries {
         /// The log index that the follower must have reached.
         after: u64,
-        /// Each command with its log index, in rising order.
+        /// Each command with its log index, in ascending order.
         entries: Vec<(u64, Arc<MetaCommand>)>,
         /// The log index that the follower reaches with them, inclusive.
         upto: u64,
@@ -36,7 +36,7 @@ pub enum MetaUpdate {
     Snapshot {
         /// The log index up to which the rows are applied.
         index: u64,
-        /// In any order.
+        /// The rows, in any order.
         rows: Vec<MetaRow>,
     },
 }
@@ -47,7 +47,7 @@ impl MetaUpdate {
         matches!(self, MetaUpdate::Entries { after, upto, .. } if after == upto)
     }
 
-    /// The index and the state after an update that begins with the first entry.
+    /// Returns the index and the state after an update that begins with the first entry.
     pub fn into_state(self) -> (u64, MetaState) {
         match self {
             MetaUpdate::Entries {
@@ -69,6 +69,7 @@ impl MetaUpdate {
 impl Storable for MetaUpdate {
     fn encode(&self) -> Bytes {
         use raft::meta_update::Update;
+
         let update = match self {
             MetaUpdate::Entries {
                 after,
@@ -99,6 +100,7 @@ impl Storable for MetaUpdate {
                 })
             }
         };
+
         raft::MetaUpdate {
             update: Some(update),
         }
@@ -108,6 +110,7 @@ impl Storable for MetaUpdate {
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::meta_update::Update;
         const RECORD_NAME: &str = "meta update";
+
         let update = raft::MetaUpdate::from_record(record)?;
         match required("update", update.update).map_err(|reason| corrupt(RECORD_NAME, reason))? {
             Update::Entries(update) => {
@@ -131,6 +134,7 @@ impl Storable for MetaUpdate {
                 {
                     return Err(corrupt(RECORD_NAME, "its indexes are out of order"));
                 }
+
                 Ok(MetaUpdate::Entries {
                     after,
                     entries,
@@ -157,6 +161,7 @@ impl Storable for MetaUpdate {
 impl Storable for MetaResponse {
     fn encode(&self) -> Bytes {
         use raft::meta_answer::Answer;
+
         let response = match self {
             MetaResponse::Done => Answer::Done(raft::Nothing {}),
             MetaResponse::Rejected(rejection) => Answer::Rejected(rejection_to_proto(rejection)),
@@ -169,6 +174,7 @@ impl Storable for MetaResponse {
 
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::meta_answer::Answer;
+
         let response = raft::MetaAnswer::from_record(record)?;
         match required("answer", response.answer)
             .map_err(|reason| corrupt("meta answer", reason))?
@@ -183,11 +189,13 @@ impl Storable for MetaResponse {
 
 fn rejection_to_proto(rejection: &MetaRejection) -> raft::MetaRejection {
     use raft::meta_rejection::Kind;
+
     let with_kind = |kind: Kind| raft::MetaRejection {
         kind: kind.into(),
         ..Default::default()
     };
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+
     match rejection {
         MetaRejection::AlreadyBootstrapped => with_kind(Kind::AlreadyBootstrapped),
         MetaRejection::NotBootstrapped => with_kind(Kind::NotBootstrapped),
@@ -278,6 +286,7 @@ fn rejection_to_proto(rejection: &MetaRejection) -> raft::MetaRejection {
 
 fn rejection_from_proto(rejection: raft::MetaRejection) -> Result<MetaRejection, Invalid> {
     use raft::meta_rejection::Kind;
+
     let raft::MetaRejection {
         kind,
         text,
@@ -286,6 +295,7 @@ fn rejection_from_proto(rejection: raft::MetaRejection) -> Result<MetaRejection,
         node,
         group,
     } = rejection;
+
     let out_of_range = Invalid::OutOfRange {
         what: "rejection",
         value: kind.into(),
@@ -295,6 +305,7 @@ fn rejection_from_proto(rejection: raft::MetaRejection) -> Result<MetaRejection,
     };
     let (node, group) = (NodeId(node), GroupId::from_u32(group));
     let count = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
+
     Ok(match kind {
         Kind::Unspecified => return Err(out_of_range),
         Kind::AlreadyBootstrapped => MetaRejection::AlreadyBootstrapped,

@@ -1,4 +1,4 @@
-//! Raft's own records: entries, log ids, votes and memberships.
+//! Protobuf conversions for Raft's own records: entries, log ids, votes and memberships.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,15 +31,16 @@ struct EntryHead {
     id: Option<disk::LogId>,
 }
 
-/// The id of a stored entry. Its cost does not depend on the size of the entry.
+/// Decodes only the id of a stored entry. The cost does not depend on the size of the entry.
 pub fn entry_id(record: &[u8]) -> Result<LogId, Error> {
     const VERSION: u8 = 1;
     let head = record
         .strip_prefix(&[VERSION])
         .and_then(|body| <EntryHead as Message>::decode(body).ok());
+
     match head.and_then(|head| head.id) {
         Some(id) => Ok(log_id(id.term, id.index)),
-        // Another version, or an error that the whole decoder describes.
+        // The record has another version or is invalid. The full decoder handles both cases.
         None => <RaftEntry as Storable>::decode(record).map(|entry| entry.log_id),
     }
 }
@@ -90,6 +91,7 @@ impl ToDisk<disk::Membership> for GroupMembership {
             node: member.node.0,
             address: member.address.clone(),
         });
+
         disk::Membership {
             voters: sets
                 .map(|set| disk::VoterSet {
@@ -121,6 +123,7 @@ impl FromDisk<disk::Membership> for GroupMembership {
                 )
             })
             .collect();
+
         // Before it is initialised, a group has no membership at all.
         if voters.is_empty() && members.is_empty() {
             return Ok(GroupMembership::default());
@@ -152,6 +155,7 @@ impl FromDisk<disk::StoredMembership> for StoredMembership {
 impl ToDisk<disk::LogEntry> for RaftEntry {
     fn to_disk(&self) -> disk::LogEntry {
         use disk::log_entry::Payload as Stored;
+
         let payload = match &self.payload {
             EntryPayload::Blank => Stored::Blank(disk::Blank {}),
             EntryPayload::Membership(membership) => Stored::Membership(membership.to_disk()),
@@ -163,6 +167,7 @@ impl ToDisk<disk::LogEntry> for RaftEntry {
                 Stored::Registry(command.to_disk())
             }
         };
+
         disk::LogEntry {
             id: Some(self.log_id.to_disk()),
             payload: Some(payload),
@@ -173,6 +178,7 @@ impl ToDisk<disk::LogEntry> for RaftEntry {
 impl FromDisk<disk::LogEntry> for RaftEntry {
     fn from_disk(entry: disk::LogEntry) -> Result<Self, Invalid> {
         use disk::log_entry::Payload as Stored;
+
         let log_id = required("id", entry.id)?.read()?;
         let payload = match required("payload", entry.payload)? {
             Stored::Blank(disk::Blank {}) => EntryPayload::Blank,
@@ -187,6 +193,7 @@ impl FromDisk<disk::LogEntry> for RaftEntry {
                 RegistryCommand::from_disk(command)?,
             ))),
         };
+
         Ok(RaftEntry { log_id, payload })
     }
 }

@@ -1,4 +1,6 @@
-//! The meta group's commands and rows. A row's key is a table and a name in it, which are built
+//! Protobuf conversions for the meta group's commands and rows.
+//!
+//!  A row's key is a table and a name in it, which are built
 //! here. The value repeats the name, so that a value alone says which row it is.
 
 use bytes::{BufMut, Bytes};
@@ -24,7 +26,7 @@ const META_GROUP: u8 = 5;
 const KEYS: u8 = 6;
 const PROTOCOL: u8 = 7;
 
-/// The table of a row, and its name in the table.
+/// Returns the table of a row and its name in that table.
 pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
     match key {
         MetaKey::Cluster => (CLUSTER, Bytes::new()),
@@ -37,7 +39,7 @@ pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
             namespace,
             actor_type,
         } => {
-            // The length of the first text keeps different pairs of texts apart.
+            // The length prefix keeps different pairs of strings from getting the same name.
             let mut name = Vec::with_capacity(4 + namespace.len() + actor_type.len());
             name.put_u32(u32::try_from(namespace.len()).unwrap_or(u32::MAX));
             name.put_slice(namespace.as_bytes());
@@ -50,7 +52,7 @@ pub fn encode_key(key: &MetaKey) -> (u8, Bytes) {
     }
 }
 
-/// Table, name and value of a row.
+/// Encodes a row as its table, name and value.
 pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
     let (table, name) = encode_key(&row.key());
     let value = match row {
@@ -104,6 +106,7 @@ pub fn encode_row(row: &MetaRow) -> (u8, Bytes, Bytes) {
         }
         .into_record(),
     };
+
     (table, name, value)
 }
 
@@ -274,6 +277,7 @@ impl ToDisk<disk::NodeRecord> for NodeRecord {
             StoredRole::Storage => disk::Role::Storage,
             StoredRole::Gateway => disk::Role::Gateway,
         };
+
         disk::NodeRecord {
             name: self.name.clone(),
             role: role.into(),
@@ -301,6 +305,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
                 });
             }
         };
+
         let disk::NodeRecord {
             name,
             role: _,
@@ -314,6 +319,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             wants_name_owners,
         } = record;
         let operator_secret = operator_secret.map(OperatorSecret::from_disk).transpose()?;
+
         Ok(Self {
             name,
             role,
@@ -394,6 +400,7 @@ fn placements_from_disk(replicas: Vec<disk::Placement>) -> Result<Vec<ReplicaPla
 impl ToDisk<disk::MetaCommand> for MetaCommand {
     fn to_disk(&self) -> disk::MetaCommand {
         use disk::meta_command::Command as Out;
+
         let command = match self {
             MetaCommand::Bootstrap {
                 cluster,
@@ -475,6 +482,7 @@ impl ToDisk<disk::MetaCommand> for MetaCommand {
                 token: token.as_ref().map(secret_to_disk),
             }),
         };
+
         disk::MetaCommand {
             command: Some(command),
         }
@@ -484,6 +492,7 @@ impl ToDisk<disk::MetaCommand> for MetaCommand {
 impl FromDisk<disk::MetaCommand> for MetaCommand {
     fn from_disk(command: disk::MetaCommand) -> Result<Self, Invalid> {
         use disk::meta_command::Command as In;
+
         Ok(match required("meta command", command.command)? {
             In::Bootstrap(bootstrap) => MetaCommand::Bootstrap {
                 cluster: required("cluster", bootstrap.cluster)?.read()?,

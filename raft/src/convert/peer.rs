@@ -17,14 +17,14 @@ use crate::type_config::{
     LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote, next_index,
 };
 
-/// Far more groups than a node can hold. Further parts of a coalesced heartbeat are not
-/// acknowledged.
+/// The maximum number of groups in a coalesced heartbeat, far more than a node can hold. Further
+/// parts are not acknowledged.
 const MAX_HEARTBEATS: usize = 1_024;
 
-/// A message of another node.
+/// A message from another node.
 #[derive(Debug)]
 pub enum PeerMessage {
-    /// For the replica `to` of one group.
+    /// A request for the replica `to` of one group.
     Request {
         group: GroupId,
         to: u64,
@@ -44,13 +44,14 @@ pub struct GroupHeartbeat {
     pub last_log: LogId,
 }
 
-/// A request of one replica to another. `acknowledged`: the last entry that the receiver has
-/// confirmed to this leader. `is_pipelined`: the append may have overtaken the one before it.
+/// A request from one replica to another.
 #[derive(Debug)]
 pub enum ReplicaRequest {
     Append {
         request: AppendEntriesRequest<TypeConfig>,
+        /// The last entry that the receiver has confirmed to this leader.
         acknowledged: u64,
+        /// Whether the append may have overtaken the previous one.
         is_pipelined: bool,
     },
     Vote(VoteRequest<TypeConfig>),
@@ -75,9 +76,9 @@ pub enum ReplicaRequest {
 /// The receiver's response to an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppendResponse {
-    /// The entries are on its disk.
+    /// The entries are on the receiver's disk.
     Success,
-    /// It lacks the entry before them. `log_end` is the index after its last entry.
+    /// The receiver is missing the preceding entry. `log_end` is the index after its last entry.
     Conflict {
         log_end: u64,
     },
@@ -87,9 +88,10 @@ pub enum AppendResponse {
 /// The receiver's response to one step of a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotReceipt {
+    /// The sender may send the next step.
     Continue,
-    /// As `Continue`, to an offer: the receiver has had another snapshot or a part of one, and has not
-    /// caught up since.
+    /// Accepts an offer like `Continue`, and reports that the receiver has already had all or part
+    /// of another snapshot and has not caught up since.
     Replaces,
     /// The receiver's vote, which ends the transfer.
     Vote(Vote),
@@ -98,16 +100,17 @@ pub enum SnapshotReceipt {
 /// The response to a [`ReplicaRequest`].
 #[derive(Debug)]
 pub enum ReplicaResponse {
-    /// To an append or a heartbeat.
+    /// The response to an append or a heartbeat.
     Appended(AppendResponse),
-    /// To a vote or a pre-vote.
+    /// The response to a vote or a pre-vote.
     Voted(VoteResponse<TypeConfig>),
-    /// To the request to take over the leadership.
+    /// The response to a request to take over the leadership.
     Transferred(TransferLeaderResponse<TypeConfig>),
-    /// To one step of a snapshot transfer.
+    /// The response to one step of a snapshot transfer.
     Received(SnapshotReceipt),
 }
 
+/// Encodes a request for replica `to` of `group`.
 pub fn encode_message(group: GroupId, to: u64, body: raft::message::Body) -> Bytes {
     raft::Message {
         group: group.to_u32(),
@@ -117,6 +120,7 @@ pub fn encode_message(group: GroupId, to: u64, body: raft::message::Body) -> Byt
     .into_record()
 }
 
+/// Encodes the heartbeats of several groups as one coalesced heartbeat.
 pub fn encode_heartbeats(beats: &[GroupHeartbeat]) -> Bytes {
     let groups = beats.iter().map(|beat| raft::Heartbeat {
         group: beat.group.to_u32(),
@@ -127,6 +131,7 @@ pub fn encode_heartbeats(beats: &[GroupHeartbeat]) -> Bytes {
     let body = raft::message::Body::Heartbeats(raft::Heartbeats {
         groups: groups.collect(),
     });
+
     raft::Message {
         body: Some(body),
         ..raft::Message::default()
@@ -134,6 +139,7 @@ pub fn encode_heartbeats(beats: &[GroupHeartbeat]) -> Bytes {
     .into_record()
 }
 
+/// Encodes the response to a coalesced heartbeat: the groups that acknowledge it.
 pub fn encode_acknowledged(groups: impl Iterator<Item = GroupId>) -> Bytes {
     raft::Acknowledged {
         groups: groups.map(GroupId::to_u32).collect(),
@@ -149,13 +155,17 @@ pub fn decode_acknowledged(body: &[u8]) -> Result<Vec<GroupId>, Error> {
         .collect())
 }
 
+/// Decodes and validates a message from another node.
+///
 /// # Errors
 ///
 /// [`Error::Corrupt`]: any part of the message is not valid, or its entries have a gap.
 pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
     use raft::message::Body as In;
+
     let message = raft::Message::from_record(body)?;
     let invalid = |reason: Invalid| corrupt("raft message", reason);
+
     let request = match required("body", message.body).map_err(invalid)? {
         In::Heartbeats(beats) => {
             let beats: Result<_, _> = beats
@@ -182,6 +192,7 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                     "the entries have a gap".into(),
                 )));
             }
+
             let request = AppendEntriesRequest {
                 vote: read_required("vote", append.vote).map_err(invalid)?,
                 prev_log_id,
@@ -222,6 +233,7 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
             ReplicaRequest::SnapshotEnd { transfer, chunks }
         }
     };
+
     Ok(PeerMessage::Request {
         group: GroupId::from_u32(message.group),
         to: message.to,
@@ -266,7 +278,8 @@ fn vote_from_proto(request: raft::VoteRequest) -> Result<VoteRequest<TypeConfig>
     Ok(out)
 }
 
-/// An append without its entries, which are encoded one by one.
+/// Builds an append from the header of `request` and from `entries`, which the caller has already
+/// encoded.
 pub fn append_to_proto(
     request: &AppendEntriesRequest<TypeConfig>,
     entries: Vec<Bytes>,
@@ -311,9 +324,10 @@ pub fn snapshot_begin_to_proto(
 }
 
 impl ReplicaResponse {
-    /// The body that goes back to the sender of the request.
+    /// Encodes the response as a message body.
     pub fn encode(&self) -> Bytes {
         use raft::answer::Body;
+
         let body = match self {
             ReplicaResponse::Appended(response) => {
                 Body::Appended(append_response_to_proto(response))
@@ -337,10 +351,11 @@ impl ReplicaResponse {
                 })
             }
         };
+
         raft::Answer { body: Some(body) }.into_record()
     }
 
-    /// The inverse of [`ReplicaResponse::encode`].
+    /// Decodes a body written by [`ReplicaResponse::encode`].
     ///
     /// # Errors
     ///
@@ -353,6 +368,7 @@ impl ReplicaResponse {
 
 fn append_response_to_proto(response: &AppendResponse) -> raft::Appended {
     use raft::appended::Result as Out;
+
     let (result, log_end) = match response {
         AppendResponse::Success => (Out::Success(raft::Nothing {}), 0),
         AppendResponse::Conflict { log_end } => (Out::Conflict(raft::Nothing {}), *log_end),
@@ -366,6 +382,7 @@ fn append_response_to_proto(response: &AppendResponse) -> raft::Appended {
 
 fn transfer_response_to_proto(response: &TransferLeaderResponse<TypeConfig>) -> raft::Transferred {
     use raft::transferred::Result as Out;
+
     let result = match response {
         Ok(()) => Out::Accepted(raft::Nothing {}),
         Err(TransferLeaderError::VoteChanged {
@@ -379,6 +396,7 @@ fn transfer_response_to_proto(response: &TransferLeaderResponse<TypeConfig>) -> 
             last_log: log_id_to_proto(actual.as_ref()),
         }),
     };
+
     raft::Transferred {
         result: Some(result),
     }
@@ -386,6 +404,7 @@ fn transfer_response_to_proto(response: &TransferLeaderResponse<TypeConfig>) -> 
 
 fn decode_response(response: raft::Answer) -> Result<ReplicaResponse, Invalid> {
     use raft::answer::Body;
+
     Ok(match required("body", response.body)? {
         Body::Appended(appended) => {
             use raft::appended::Result as In;
@@ -411,8 +430,8 @@ fn decode_response(response: raft::Answer) -> Result<ReplicaResponse, Invalid> {
                 In::Accepted(raft::Nothing {}) => Ok(()),
                 In::VoteChanged(vote) => {
                     let actual: Vote = vote.read()?;
-                    // The response does not contain the expected vote, and the sender of the request
-                    // knows it.
+                    // The response does not contain the expected vote, and the sender of the
+                    // request knows it.
                     Err(TransferLeaderError::VoteChanged {
                         expected: actual,
                         actual,

@@ -1,4 +1,4 @@
-//! The commands of the registry, and the updates that its followers get.
+//! Protobuf conversions for the registry's commands, and for the updates that its followers get.
 
 use std::sync::Arc;
 
@@ -9,24 +9,24 @@ use callboard_storage::Error;
 
 use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
 
-/// A row as a replica has it.
+/// A registry row as a replica stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryRow {
-    /// As the registry has built it, without the row prefix of the store.
+    /// The key that the registry built, without the store's row prefix.
     pub key: Bytes,
     /// The log index of the entry that wrote it.
     pub revision: u64,
-    /// The group does not interpret it.
+    /// The value, which is opaque to the group.
     pub value: Bytes,
 }
 
-/// What a follower of the registry gets.
+/// An update that is sent to a follower of the registry.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RegistryUpdate {
     /// The commands after the follower's position that changed rows, up to this log index. Only
     /// their writes are sent to other nodes.
     Entries {
-        /// Each command with its log index, in rising order.
+        /// Each command with its log index, in ascending order.
         entries: Vec<(u64, Arc<RegistryCommand>)>,
         /// The log index that the follower reaches with them, inclusive.
         upto: u64,
@@ -34,11 +34,11 @@ pub enum RegistryUpdate {
     /// The rows from the requested key on, up to `next`, as they are at this log index or a little
     /// later. `next` is `None` after the last row.
     Copy {
-        /// The follower asks for the commands after this index when it has all rows.
+        /// The log index after which the follower requests commands once it has all rows.
         index: u64,
-        /// In key order.
+        /// The rows, in key order.
         rows: Vec<RegistryRow>,
-        /// The key from which to ask for the next piece.
+        /// The key from which to request the next page.
         next: Option<Bytes>,
     },
 }
@@ -46,6 +46,7 @@ pub enum RegistryUpdate {
 impl Storable for RegistryUpdate {
     fn encode(&self) -> Bytes {
         use raft::registry_update::Update;
+
         let update = match self {
             RegistryUpdate::Entries { entries, upto } => {
                 let entry = |(index, command): &(u64, Arc<RegistryCommand>)| raft::RegistryEntry {
@@ -77,6 +78,7 @@ impl Storable for RegistryUpdate {
                 })
             }
         };
+
         raft::RegistryUpdate {
             update: Some(update),
         }
@@ -86,6 +88,7 @@ impl Storable for RegistryUpdate {
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::registry_update::Update;
         const RECORD_NAME: &str = "registry update";
+
         let invalid = |reason: Invalid| corrupt(RECORD_NAME, reason);
         match required("update", raft::RegistryUpdate::from_record(record)?.update)
             .map_err(invalid)?
@@ -151,6 +154,7 @@ impl FromDisk<disk::RegistryCommand> for RegistryCommand {
             writes,
             answer: response,
         } = command;
+
         let id = <[u8; 16]>::try_from(&*id)
             .map_err(|_| Invalid::Inconsistent("an id has 16 bytes".to_owned()))?;
         let checks = checks
@@ -161,6 +165,7 @@ impl FromDisk<disk::RegistryCommand> for RegistryCommand {
             .into_iter()
             .map(disk::RowWrite::read)
             .collect::<Result<_, _>>()?;
+
         Ok(Self {
             id: u128::from_be_bytes(id),
             checks,
@@ -173,6 +178,7 @@ impl FromDisk<disk::RegistryCommand> for RegistryCommand {
 impl ToDisk<disk::RowCheck> for RowCheck {
     fn to_disk(&self) -> disk::RowCheck {
         use disk::row_check::Check;
+
         let check = match self {
             RowCheck::Revision { key, revision } => Check::Revision(disk::RowRevision {
                 key: key.clone(),
@@ -188,6 +194,7 @@ impl ToDisk<disk::RowCheck> for RowCheck {
 impl FromDisk<disk::RowCheck> for RowCheck {
     fn from_disk(check: disk::RowCheck) -> Result<Self, Invalid> {
         use disk::row_check::Check;
+
         Ok(match required("check", check.check)? {
             Check::Revision(disk::RowRevision { key, revision }) => {
                 RowCheck::Revision { key, revision }
@@ -201,6 +208,7 @@ impl FromDisk<disk::RowCheck> for RowCheck {
 impl ToDisk<disk::RowWrite> for RowWrite {
     fn to_disk(&self) -> disk::RowWrite {
         use disk::row_write::Write;
+
         let write = match self {
             RowWrite::Put { key, value } => Write::Put(disk::RowValue {
                 key: key.clone(),
@@ -216,6 +224,7 @@ impl ToDisk<disk::RowWrite> for RowWrite {
 impl FromDisk<disk::RowWrite> for RowWrite {
     fn from_disk(write: disk::RowWrite) -> Result<Self, Invalid> {
         use disk::row_write::Write;
+
         Ok(match required("write", write.write)? {
             Write::Put(disk::RowValue { key, value }) => RowWrite::Put { key, value },
             Write::Delete(key) => RowWrite::Delete { key },

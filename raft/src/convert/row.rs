@@ -1,4 +1,4 @@
-//! Rows of a partition, of a node, and the chunks of a snapshot.
+//! Protobuf conversions for the rows of a partition and of a node, and for snapshot chunks.
 
 use bytes::Bytes;
 use callboard_machine::partition::{DroppedFiring, LastWrite, PartitionOwnership, StoredReminder};
@@ -32,7 +32,7 @@ pub struct ReplicaPrefixes {
 }
 
 impl ReplicaPrefixes {
-    /// For a replica that has begun empty, or with a snapshot.
+    /// Uses one prefix for all rows, as a replica does that started empty or from a snapshot.
     pub const fn single(row_prefix: u64) -> Self {
         Self {
             data: row_prefix,
@@ -40,7 +40,7 @@ impl ReplicaPrefixes {
         }
     }
 
-    /// The row prefix in one table.
+    /// Returns the row prefix in `table`.
     pub const fn for_table(self, table: StateTable) -> u64 {
         match table {
             StateTable::State | StateTable::Reminder => self.data,
@@ -54,10 +54,10 @@ impl ReplicaPrefixes {
 pub struct ReplicaRecord {
     /// The id under which it votes.
     pub replica: u64,
-    /// An installed snapshot changes them.
+    /// The prefixes of the replica's rows. Installing a snapshot changes them.
     pub prefixes: ReplicaPrefixes,
-    /// Its log and rows are deleted or about to be. The record stays, so that the id is never used
-    /// again.
+    /// Whether the replica's log and rows are deleted or about to be. The record stays, so that the
+    /// id is never used again.
     pub dropped: bool,
 }
 
@@ -129,7 +129,7 @@ impl FromDisk<disk::Clock> for ClockRecord {
     }
 }
 
-/// How many records of dropped firings are kept.
+/// The number of stored records of dropped firings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DroppedCount(pub u64);
 
@@ -254,12 +254,13 @@ pub enum SnapshotChunk {
     Rows {
         /// The table of all these rows. The tables come in the order of [`StateTable::ALL`].
         table: StateTable,
-        /// About 256 KiB at most, unless one row is larger.
+        /// The rows: about 256 KiB at most, unless one row is larger.
         rows: Vec<KeyValue>,
     },
     /// The end of the snapshot, with the number of all rows before it.
     End {
-        /// The receiver compares it with its own count, to notice a lost chunk.
+        /// The total number of rows sent. The receiver compares it with its own count, to notice a
+        /// lost chunk.
         rows: u64,
     },
 }
@@ -282,8 +283,8 @@ fn table_from_number(number: u32) -> Result<StateTable, Invalid> {
     })
 }
 
-/// The lengths are hashed too, so that the checksum changes when a byte moves from a key to its
-/// value.
+/// Computes the checksum of a chunk. The lengths are hashed too, so that the checksum changes when
+/// a byte moves from a key to its value.
 fn checksum(table: u32, rows: &[disk::SnapshotRow], end: Option<u64>) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(&table.to_le_bytes());
@@ -307,6 +308,7 @@ impl ToDisk<disk::SnapshotChunk> for SnapshotChunk {
             }
             SnapshotChunk::End { rows } => (0, Vec::new(), Some(*rows)),
         };
+
         let checksum = checksum(table, &rows, total_rows);
         disk::SnapshotChunk {
             table,
@@ -322,6 +324,7 @@ impl FromDisk<disk::SnapshotChunk> for SnapshotChunk {
         if checksum(chunk.table, &chunk.rows, chunk.total_rows) != chunk.checksum {
             return Err(Invalid::Inconsistent("the checksum does not match".into()));
         }
+
         match chunk.total_rows {
             Some(rows) if chunk.table == 0 && chunk.rows.is_empty() => {
                 Ok(SnapshotChunk::End { rows })

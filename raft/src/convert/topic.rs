@@ -1,4 +1,5 @@
-//! The operations on shards of topics. The machine encodes the rows of shards itself.
+//! Protobuf conversions for the operations on topic shards. The machine encodes the rows of shards
+//! itself.
 
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
         group: group.clone(),
         position,
     };
+
     let op = match op {
         TopicOp::Release { until } => Op::ReleaseUntil(until.as_micros()),
         TopicOp::PurgeDelayed => Op::PurgeDelayed(disk::PurgeDelayedEvents {}),
@@ -158,6 +160,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             ..Default::default()
         }),
     };
+
     disk::TopicChange {
         namespace: String::from(&*shard.topic.namespace),
         pubsub: String::from(&*shard.topic.pubsub),
@@ -169,6 +172,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
 
 pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
     let shard = TopicKey::new(change.namespace, change.pubsub, change.topic).shard(change.shard);
+
     let op = match required("operation on a topic", change.op)? {
         Op::ReleaseUntil(until) => TopicOp::Release {
             until: Timestamp::from_micros(until),
@@ -338,6 +342,7 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             TopicOp::Unregister { topic, group }
         }
     };
+
     Ok(ActorOp::Topic { shard, op })
 }
 

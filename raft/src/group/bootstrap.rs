@@ -22,7 +22,7 @@ use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::error::StartError;
 
-/// Partitions that are created at once.
+/// The maximum number of partitions that are created concurrently.
 const MAX_CONCURRENT_PARTITIONS: usize = 8;
 
 /// Whether [`run`] has nothing left to do. Once true, it stays true.
@@ -35,6 +35,7 @@ pub fn is_complete(state: &MetaState) -> bool {
         })
 }
 
+/// Bootstraps a cluster of one node, or finishes an interrupted bootstrap.
 pub async fn run(
     inner: &GroupsInner,
     (cluster, settings): (ClusterId, ClusterSettings),
@@ -42,9 +43,11 @@ pub async fn run(
     now: Timestamp,
 ) -> Result<(), StartError> {
     let _guard = inner.bootstrap_lock.lock().await;
+
     let meta = get_or_create_replica(inner, GroupId::Meta, FIRST_META_REPLICA).await?;
     form_group(&meta).await?;
     create_cluster(inner, cluster, settings, now).await?;
+
     let protocol = node.protocol;
     commit(
         inner,
@@ -58,8 +61,10 @@ pub async fn run(
     if !inner.meta_state().uses_protocol(protocol) {
         commit(inner, MetaCommand::FinishUpgrade { protocol }).await?;
     }
+
     place_meta(inner).await?;
     place_all(inner).await?;
+
     let state = inner.meta_state();
     stream::iter(state.partitions.keys().copied())
         .map(|partition| open_partition(inner, partition))
@@ -75,6 +80,7 @@ async fn form_group(replica: &Arc<GroupReplica>) -> Result<(), StartError> {
     replica.lead_alone().await
 }
 
+/// Commits the `Bootstrap` command. If the cluster already exists, only checks its name.
 async fn create_cluster(
     inner: &GroupsInner,
     cluster: ClusterId,
@@ -90,6 +96,7 @@ async fn create_cluster(
         }
         return Ok(());
     }
+
     commit(
         inner,
         MetaCommand::Bootstrap {
@@ -101,6 +108,7 @@ async fn create_cluster(
     .await
 }
 
+/// Writes the meta group's own row of the placement table, and marks it as settled.
 async fn place_meta(inner: &GroupsInner) -> Result<(), StartError> {
     let version = 1;
     if inner.meta_state().meta.version == 0 {
@@ -111,6 +119,7 @@ async fn place_meta(inner: &GroupsInner) -> Result<(), StartError> {
         }];
         commit(inner, MetaCommand::PlaceMeta { version, replicas }).await?;
     }
+
     commit(
         inner,
         MetaCommand::Settled {
@@ -121,8 +130,8 @@ async fn place_meta(inner: &GroupsInner) -> Result<(), StartError> {
     .await
 }
 
-/// Places every partition that has no placement on this node. One after the other, since each takes
-/// the next replica id.
+/// Assigns every unplaced partition to this node. This runs sequentially, since each placement
+/// takes the next replica id.
 async fn place_all(inner: &GroupsInner) -> Result<(), StartError> {
     let unplaced: Vec<PartitionId> = {
         let state = inner.meta_state();
@@ -133,6 +142,7 @@ async fn place_all(inner: &GroupsInner) -> Result<(), StartError> {
             .map(|(partition, _)| *partition)
             .collect()
     };
+
     for partition in unplaced {
         let replica = ReplicaId(inner.meta_state().next_replica);
         let replicas = vec![ReplicaPlacement {
@@ -153,6 +163,7 @@ async fn place_all(inner: &GroupsInner) -> Result<(), StartError> {
     Ok(())
 }
 
+/// Opens this node's replica of `partition`, and initialises its group if needed.
 async fn open_partition(inner: &GroupsInner, partition: PartitionId) -> Result<(), StartError> {
     let state = inner.meta_state();
     let Some(record) = state.partitions.get(&partition) else {
@@ -161,6 +172,7 @@ async fn open_partition(inner: &GroupsInner, partition: PartitionId) -> Result<(
     let Some(placement) = record.replica_on(inner.node()) else {
         return Ok(());
     };
+
     let replica =
         get_or_create_replica(inner, GroupId::Partition(partition), placement.replica).await?;
     if !record.initialized {
@@ -170,6 +182,7 @@ async fn open_partition(inner: &GroupsInner, partition: PartitionId) -> Result<(
     Ok(())
 }
 
+/// Proposes a meta command, and treats a rejection as a failed start.
 async fn commit(inner: &GroupsInner, command: MetaCommand) -> Result<(), StartError> {
     let start_error = |why: String| StartError::Raft {
         group: GroupId::Meta,

@@ -1,4 +1,4 @@
-//! What a backup asks of the replicas of one node: the steps of a cut, pages of rows, and pages of
+//! Serves backups from the replicas of one node: the steps of a cut, pages of rows, and pages of
 //! changes.
 //!
 //! A **log** here is a partition of actors or the registry's group. The meta group takes no part.
@@ -25,11 +25,12 @@ use crate::type_config::log_term;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Groups {
-    /// The first step of a cut. All replicas here keep their changes for `lease` from now on.
+    /// Runs the first step of a cut. All local replicas keep their changes for `lease` from now on.
     /// Returns a mark for each log that this node leads with a quorum. The mark covers all that was
     /// committed before this call.
     pub async fn prepare_cut(&self, lease: Duration) -> Vec<(PartitionId, LeaderMark)> {
         self.inner.stores.changes.renew(lease);
+
         let marks =
             self.led_logs()
                 .into_iter()
@@ -39,14 +40,14 @@ impl Groups {
         join_all(marks).await.into_iter().flatten().collect()
     }
 
-    /// The second step: new proposals wait until [`Groups::release_cut`], but not longer than
-    /// `limit` or one second. False: too many cuts run.
+    /// Runs the second step of a cut: holds back new proposals until [`Groups::release_cut`], but
+    /// no longer than `limit` or one second. Returns `false` if too many cuts are running.
     pub fn hold_for_cut(&self, cut: u64, limit: Duration) -> bool {
         self.inner.stores.gate.hold(cut, limit)
     }
 
-    /// The third step. Returns the ends of the logs that this node still leads, or nothing if the
-    /// hold has ended early. The proposals go on before this waits for the first time.
+    /// Runs the third step of a cut. Returns the ends of the logs that this node still leads, or
+    /// nothing if the hold has ended early. Proposals resume before the first `await`.
     pub async fn release_cut(&self, cut: u64) -> Vec<(PartitionId, LeaderMark)> {
         let with_end = |(log, replica): (PartitionId, Arc<GroupReplica>)| {
             Some((log, applied_mark(&replica)?, replica))
@@ -55,6 +56,7 @@ impl Groups {
         if !self.inner.stores.gate.release(cut) {
             return Vec::new();
         }
+
         let marks = ends.into_iter().map(|(log, end, replica)| async move {
             // Another leader may have acknowledged writes that this replica does not know.
             let is_confirmed = confirmed_mark(&replica)
@@ -65,9 +67,10 @@ impl Groups {
         join_all(marks).await.into_iter().flatten().collect()
     }
 
-    /// About 1 MiB of the rows of a log, from `cursor` on. The first cursor is empty, and so is the
-    /// one behind the last page. `None`: this node has no replica that has applied the entry
-    /// `not_before`.
+    /// Reads about 1 MiB of the rows of a log, starting at `cursor`.
+    ///
+    /// The first cursor is empty, and so is the one after the last page. Returns `None` if this
+    /// node has no replica that has applied the entry `not_before`.
     ///
     /// # Errors
     ///
@@ -86,7 +89,7 @@ impl Groups {
         };
         let (db, prefixes) = (self.inner.stores.state.clone(), replica.state.prefixes());
         let page = tokio::task::spawn_blocking(move || {
-            // A view leaves the cache of the store alone.
+            // Reading through a view does not pollute the store's cache.
             let view = db.view()?;
             let range = AppliedState::read(&*view, prefixes.system)?
                 .lineage
@@ -94,20 +97,21 @@ impl Groups {
             scan_page(&RangeView::new(view, range), prefixes.data, &cursor)
         });
         let page = page.await.map_err(|_| Error::Stopped)??;
-        // Otherwise a snapshot or a move has deleted the rows meanwhile, and the page may lack
-        // some.
+
+        // A snapshot or a move may have deleted rows during the scan, leaving the page incomplete.
         let is_complete = replica.state.prefixes() == prefixes && !replica.is_leaving();
         Ok(is_complete.then_some(page))
     }
 
-    /// About 1 MiB of the changes of the entries `after + 1 ..= until` of a log. They may be those
-    /// of a replica that has moved away. If this node does not have the first entry, `reached` is
-    /// `after`.
+    /// Returns about 1 MiB of the changes of the entries `after + 1 ..= until` of a log. They may
+    /// be those of a replica that has moved away. If this node does not have the first entry,
+    /// `reached` is `after`.
     pub fn backup_commands(&self, log: PartitionId, after: u64, until: u64) -> BackupCommands {
         // This is read first: an entry is in the ring before it counts as applied.
         let is_behind = self
             .log_replica(log)
             .is_some_and(|replica| replica.state.applied_index() <= Some(after));
+
         let ring = &self.inner.stores.changes;
         match ring.page(log, after, until) {
             Some((commands, reached)) => BackupCommands {
@@ -127,6 +131,7 @@ impl Groups {
         self.inner.replica(GroupId::Partition(log))
     }
 
+    /// Returns the logs that this node leads, with their replicas.
     fn led_logs(&self) -> Vec<(PartitionId, Arc<GroupReplica>)> {
         let led = |replica: &Arc<GroupReplica>| match replica.group {
             GroupId::Partition(log) if *replica.leading().borrow() => Some((log, replica.clone())),
@@ -141,6 +146,8 @@ impl Groups {
     }
 }
 
+/// Confirms the leadership with a quorum, and returns the mark of the last applied entry.
+///
 /// After a confirmation, the last applied entry is of the term in which the replica leads, or of a
 /// later one.
 async fn confirmed_mark(replica: &GroupReplica) -> Option<LeaderMark> {

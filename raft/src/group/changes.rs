@@ -1,5 +1,4 @@
-//! What a leader does for its group on request: add and remove members, change the voters, and
-//! transfer the leadership.
+//! Membership changes and leadership transfers, which a group's leader carries out on request.
 //!
 //! These are single steps without a plan: callers decide what a group should look like. Every step
 //! has a time limit and may be repeated; a step that is done already succeeds. A change of voters
@@ -36,13 +35,13 @@ use crate::type_config::{ReplicaMember, TypeConfig};
 
 /// How long a caller waits for a change. The change may still happen after that.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most steps that a change needs: leave the joint membership of an earlier change, enter a
-/// joint one, leave it.
+/// The maximum number of steps that a change needs: leave the joint membership of an earlier
+/// change, enter a joint one, leave it.
 const CHANGE_STEPS: usize = 3;
-/// How many entries the next leader may lack when it is asked to take over: it gets them before it
-/// campaigns.
+/// The maximum number of entries that the next leader may be missing when a transfer starts. It
+/// gets them before it campaigns.
 const MAX_TRANSFER_LAG: u64 = 64;
-/// How long a transfer waits until the next leader lacks no more than these entries.
+/// How long a transfer waits for the next leader to get within `MAX_TRANSFER_LAG` entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 type MembershipChange = ChangeMembers<u64, ReplicaMember>;
@@ -59,6 +58,7 @@ impl GroupReplica {
         if self.is_member(id) {
             return self.ensure_leader().map(|_| ());
         }
+
         self.change(
             MembershipChange::AddNodes(BTreeMap::from([(id.0, member)])),
             move |view| view.members.contains(&id.0),
@@ -80,12 +80,14 @@ impl GroupReplica {
         if voter_ids.is_empty() {
             return Err(self.refusal("a group needs a voter".to_owned()));
         }
+
         let hands_over = voter_ids.len() == 1 && !voter_ids.contains(&self.state.replica);
         if !hands_over && self.has_stopped_leading(term) {
             // Otherwise this replica would continue to lead in a term in which no node can own the
             // partition. Another replica has to be elected first.
             return Err(ChangeError::Busy(self.group));
         }
+
         let goal = voter_ids.clone();
         let is_done = move |view: &MembershipView| view.voters == [goal.clone()];
         self.run_change(
@@ -115,6 +117,7 @@ impl GroupReplica {
         {
             return Err(self.refusal(format!("replica {id} has a vote")));
         }
+
         self.change(
             MembershipChange::RemoveNodes(BTreeSet::from([id.0])),
             move |view| !view.members.contains(&id.0),
@@ -130,6 +133,7 @@ impl GroupReplica {
         if self.raft.metrics().borrow_watched().current_leader == Some(to.0) {
             return Ok(());
         }
+
         self.ensure_leader()?;
         if !self
             .membership_view()
@@ -139,6 +143,7 @@ impl GroupReplica {
         {
             return Err(self.refusal(format!("replica {to} has no vote")));
         }
+
         // Waits for a running change of voters: if that fails, it restores the leadership, and
         // would undo this transfer.
         let _guard =
@@ -146,6 +151,7 @@ impl GroupReplica {
                 .await
                 .map_err(|_| ChangeError::Busy(self.group))?;
         self.wait_for_catch_up(to).await?;
+
         let term = self.ensure_leader()?;
         self.stop_leading(term);
         self.raft
@@ -153,6 +159,7 @@ impl GroupReplica {
             .transfer_leader(to.0)
             .await
             .map_err(|error| self.stopped_error(error))?;
+
         let timeout = self.timing.election_max.saturating_mul(3);
         let has_new_leader = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.current_term > term && metrics.current_leader.is_some()
@@ -180,6 +187,7 @@ impl GroupReplica {
         if self.promise.lock().holds(tokio::time::Instant::now()) {
             return Ok(());
         }
+
         self.raft
             .trigger()
             .elect(true)
@@ -187,6 +195,8 @@ impl GroupReplica {
             .map_err(|error| self.stopped_error(error))
     }
 
+    /// Waits until `to` is at most `MAX_TRANSFER_LAG` entries behind, or this replica stops
+    /// leading.
     async fn wait_for_catch_up(&self, to: ReplicaId) -> Result<(), ChangeError> {
         let lag = |metrics: &RaftMetrics<TypeConfig>| {
             let matched = metrics
@@ -201,6 +211,7 @@ impl GroupReplica {
         let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
             !metrics.state.is_leader() || lag(metrics) <= MAX_TRANSFER_LAG
         };
+
         match self
             .raft
             .wait(Some(CATCH_UP_TIMEOUT))
@@ -227,8 +238,8 @@ impl GroupReplica {
         self.run_change(change, is_done, None).await
     }
 
-    /// Proposes `change` until the committed membership `is_done`. `resign_term`: the replica first
-    /// gives up the leadership of this term.
+    /// Proposes `change` until the committed membership satisfies `is_done`. If `resign_term` is
+    /// set, the replica first gives up the leadership of that term.
     async fn run_change(
         self: &Arc<Self>,
         change: MembershipChange,
@@ -240,6 +251,7 @@ impl GroupReplica {
             .clone()
             .try_lock_owned()
             .map_err(|_| ChangeError::Busy(self.group))?;
+
         let replica = self.clone();
         // A task of its own, so that the second half of the change happens even if the caller stops
         // waiting.
@@ -251,6 +263,7 @@ impl GroupReplica {
             if let Some(term) = resign_term {
                 replica.stop_leading(term);
             }
+
             let outcome = replica.propose_until_done(change, is_done).await;
             if let (Err(_), Some(term)) = (&outcome, resign_term)
                 && replica
@@ -264,6 +277,7 @@ impl GroupReplica {
             }
             outcome
         });
+
         match tokio::time::timeout(CHANGE_TIMEOUT, task).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => Err(ChangeError::Stopped {
@@ -274,6 +288,7 @@ impl GroupReplica {
         }
     }
 
+    /// Proposes `change` up to `CHANGE_STEPS` times, waiting for each step to commit.
     async fn propose_until_done(
         &self,
         change: MembershipChange,
@@ -285,6 +300,7 @@ impl GroupReplica {
             if view.is_committed && is_done(&view) {
                 return Ok(());
             }
+
             self.wake().await;
             // Former voters stay as learners; the leader removes them when they are not needed any
             // more.
@@ -296,6 +312,7 @@ impl GroupReplica {
                 .map_err(|error| self.to_change_error(error))?;
             self.wait_for_committed_membership().await?;
         }
+
         let view = self.membership_view();
         if view.is_committed && is_done(&view) {
             Ok(())
@@ -312,6 +329,7 @@ impl GroupReplica {
                 || metrics.membership_config.log_id()
                     == metrics.committed_membership_config.log_id()
         };
+
         let wait = self.raft.wait(Some(CHANGE_TIMEOUT));
         wait.metrics(is_committed, "the membership is agreed")
             .await
@@ -327,6 +345,7 @@ impl GroupReplica {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;
+
         MembershipView {
             members: membership.nodes().map(|(replica, _)| *replica).collect(),
             voters: membership.get_joint_config().clone(),
@@ -334,10 +353,11 @@ impl GroupReplica {
         }
     }
 
-    /// The term this replica leads in.
+    /// Returns the current term if this replica is the leader.
     fn ensure_leader(&self) -> Result<u64, ChangeError> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
+
         match &metrics.running_state {
             Ok(()) if metrics.state.is_leader() => Ok(metrics.current_term),
             Ok(()) => {
@@ -409,6 +429,7 @@ impl GroupReplica {
 /// The effective membership.
 struct MembershipView {
     members: BTreeSet<u64>,
+    /// The voter sets: two during a joint membership, otherwise one.
     voters: Vec<BTreeSet<u64>>,
     /// Whether it is committed.
     is_committed: bool,

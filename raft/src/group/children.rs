@@ -1,4 +1,5 @@
-//! Opens the replicas that splits make ([`crate::state::fork`]), and finds them a leader at once.
+//! Opens the replicas that splits create ([`crate::state::fork`]), and elects their leaders without
+//! delay.
 //!
 //! The state store has no write-ahead log. So a child is flushed before it can vote, as every new
 //! replica is.
@@ -19,12 +20,12 @@ use super::status::ReplicaRole;
 use crate::error::StartError;
 use crate::state::shared_rows;
 
-/// The pause between two campaigns grows from the first to the longest. Then the usual election
+/// The initial delay between two campaigns. Once it has grown to `MAX_BACKOFF`, the normal election
 /// timeout takes over.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Opens the forks after each of `changes`, until the groups end.
+/// Opens pending forks whenever `changes` fires, until the groups stop.
 pub async fn open_on_change(inner: Weak<GroupsInner>, mut changes: watch::Receiver<()>) {
     while changes.changed().await.is_ok()
         && let Some(inner) = inner.upgrade()
@@ -52,14 +53,16 @@ pub async fn open_on_change(inner: Weak<GroupsInner>, mut changes: watch::Receiv
     }
 }
 
-/// The same at the start, when all other replicas are open. In a recovery, `sole_voter_groups` may name a child
-/// that has lost all its copies, while the copy of its parent here is from before the split. That
-/// copy splits again.
+/// Opens pending forks at startup, after all other replicas are open.
+///
+/// In a recovery, `sole_voter_groups` may name a child that has lost all its replicas, while the
+/// local replica of its parent predates the split. That replica then splits again.
 pub async fn open_at_start(
     inner: &GroupsInner,
     sole_voter_groups: &BTreeSet<GroupId>,
 ) -> Result<(), StartError> {
     open_and_elect(inner, sole_voter_groups).await?;
+
     let map = inner.meta_state().partition_map();
     for group in sole_voter_groups
         .iter()
@@ -79,6 +82,7 @@ pub async fn open_at_start(
         let Some(parent) = parent.filter(|parent| parent.range(map).covers(child)) else {
             continue;
         };
+
         // Hosts refuse all tokens from before the recovery, so the generation does not matter.
         let split = SplitCommand {
             modulus: 2 * parent_range.modulus,
@@ -107,7 +111,8 @@ async fn open_and_elect(
     Ok(())
 }
 
-/// Returns the replicas that it has opened. In the groups of `sole_voter_groups`, they become the only voter.
+/// Opens and returns the replicas of all pending forks. In `sole_voter_groups`, they become the
+/// only voter.
 async fn open_forks(
     inner: &GroupsInner,
     sole_voter_groups: &BTreeSet<GroupId>,
@@ -117,6 +122,7 @@ async fn open_forks(
     let forks = tokio::task::spawn_blocking(move || shared_rows::forks(&*db))
         .await
         .map_err(|_| Error::Stopped)??;
+
     let mut opened = Vec::new();
     for (group, record) in forks {
         if holding::adopt_fork(inner, &mut holdings, group, record).await? {
@@ -129,8 +135,8 @@ async fn open_forks(
     Ok(opened)
 }
 
-/// The parent's owner has drained both halves, so the activations of the child continue if it leads
-/// that, too.
+/// Whether this node leads the child's parent. The parent's owner has drained both halves, so the
+/// child's activations continue if the same node leads the child too.
 fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
     let parent = child
         .state
@@ -139,15 +145,18 @@ fn leads_parent(inner: &GroupsInner, child: &GroupReplica) -> bool {
         .ancestors
         .last()
         .map(|parent| GroupId::Partition(parent.partition));
+
     parent
         .and_then(|parent| inner.replica(parent))
         .is_some_and(|parent| parent.leads())
 }
 
-/// The other nodes open their replicas a moment later, so the first campaigns may find no voter.
+/// Campaigns repeatedly until the child has a leader. The other nodes open their replicas a moment
+/// later, so the first campaigns may find no voter.
 async fn campaign(child: Arc<GroupReplica>) {
     // If the replica has ended, so do its campaigns.
     let _ = child.lead_alone().await;
+
     let mut backoff = INITIAL_BACKOFF;
     while backoff < MAX_BACKOFF {
         let status = child.status();
@@ -156,6 +165,7 @@ async fn campaign(child: Arc<GroupReplica>) {
         {
             return;
         }
+
         tokio::time::sleep(backoff).await;
         backoff += backoff / 2;
     }

@@ -14,23 +14,22 @@ use super::flusher::FlushPolicy;
 pub struct GroupsConfig {
     /// This node. It is written into the memberships and claims of its replicas.
     pub node: NodeId,
-    /// Data partitions' heartbeat and election timeouts; the leader lease equals `election_max`.
+    /// The heartbeat interval of data partitions.
     pub heartbeat: Duration,
     /// The shortest time without a leader's message after which a voter campaigns.
     pub election_min: Duration,
-    /// The longest such time. A voter respects its leader's lease for this long.
+    /// The longest election timeout, which is also how long a voter respects its leader's lease.
     pub election_max: Duration,
-    /// What all logs keep together after a purge, for replicas that are behind.
+    /// The total bytes that all logs keep after a purge, for replicas that are behind.
     pub kept_log_bytes: u64,
-    /// Bytes a second, of all snapshots and backlogs that this node sends to replicas that are
-    /// behind.
+    /// The rate limit, in bytes per second, for all snapshots and backlogs that this node sends to
+    /// replicas that are behind.
     pub transfer_rate: u64,
-    /// The state store is flushed and logs are purged after this many bytes of log, or after this
-    /// time.
+    /// The bytes of log after which the state store is flushed and the logs are purged.
     pub flush_bytes: u64,
     /// The longest time between two flushes.
     pub flush_interval: Duration,
-    /// Proposals in flight per group; one more is answered `Busy`.
+    /// The maximum number of proposals in flight per group. Further ones fail as `Busy`.
     pub max_proposals: usize,
 }
 
@@ -38,6 +37,6 @@ pub struct GroupsConfig {
 pub(crate) struct GroupsTuning {
     pub flush: FlushPolicy,
     pub start_writer: fn(Arc<dyn LogDb>, WriterConfig) -> Result<LogWriter, Error>,
-    /// Groups in which the replica here becomes the only voter.
+    /// Groups in which the local replica becomes the only voter.
     pub sole_voter_groups: BTreeSet<GroupId>,
 }

@@ -1,7 +1,7 @@
 //! Makes the state of all groups durable, and only then purges their logs.
 //!
 //! One flush serves every group of the node, since they share one store. It happens after a number
-//! of bytes of log, or after some time. The order matters. The flusher notes what each group has
+//! of bytes of log, or after some time. The order matters. The flusher records what each group has
 //! applied *before* the flush. After the flush, exactly that is known to be on disk, so only that
 //! becomes openraft's snapshot, and only up to there the log is purged. So after a crash the log
 //! always has every entry that the state lacks.
@@ -25,13 +25,13 @@ pub struct FlushPolicy {
     /// Entries before the flushed one that are kept for other replicas to catch up from. A replica
     /// without others keeps none.
     pub keep_entries: u64,
-    /// If these entries are larger than this, fewer are kept. Entries from before the start of the
+    /// The maximum size of the entries that one log keeps. Entries from before the start of the
     /// process are not measured, so a log may have twice as much.
     pub keep_bytes: u64,
-    /// If all logs together would keep more bytes than this, the largest ones keep fewer. This is
+    /// The maximum bytes that all logs keep together. The largest logs shrink first. This is
     /// the only limit for the entries that a state transfer needs.
     pub keep_total: u64,
-    /// A purge of fewer entries than this is not worth its cost.
+    /// The minimum number of entries that makes a purge worth its cost.
     pub min_purge: u64,
 }
 
@@ -44,6 +44,7 @@ impl FlushPolicy {
             keep_total: u64::MAX,
             min_purge: 1_024,
         };
+
         match callboard_storage::simulated::engine().and_then(|engine| engine.kept_entries()) {
             None => defaults,
             Some(keep_entries) => Self {
@@ -55,8 +56,8 @@ impl FlushPolicy {
         }
     }
 
-    /// The bytes that each of the logs with these sizes may take. Small logs leave their share to
-    /// the large ones (max-min fairness).
+    /// Returns the bytes that each of the logs with these sizes may take. Small logs leave their
+    /// share to the large ones (max-min fairness).
     fn fair_share(&self, mut sizes: Vec<u64>) -> u64 {
         sizes.sort_unstable();
         let mut remaining = self.keep_total;
@@ -74,14 +75,15 @@ impl FlushPolicy {
 /// How long openraft may take to report a built snapshot: building one copies nothing.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Periodically flushes the state store, and purges the logs of all local replicas.
 pub struct StateFlusher {
     pub db: Arc<dyn StateDb>,
-    /// Each round syncs its marks.
+    /// The log store, whose marks each round syncs.
     pub log: Arc<MarkedLog>,
     pub meter: Arc<LogMeter>,
     pub policy: FlushPolicy,
     pub replicas: watch::Receiver<Vec<Arc<GroupReplica>>>,
-    /// One round at a time.
+    /// The lock that keeps rounds from overlapping.
     pub round_lock: tokio::sync::Mutex<()>,
 }
 
@@ -98,6 +100,7 @@ impl StateFlusher {
             if let Err(error) = self.run_round().await {
                 return error;
             }
+
             let db = self.db.clone();
             if tokio::task::spawn_blocking(move || db.reclaim())
                 .await
@@ -108,13 +111,14 @@ impl StateFlusher {
         }
     }
 
-    /// One flush, and the purge that it allows.
+    /// Flushes the state once, then purges the logs as far as that allows.
     pub async fn run_round(&self) -> Result<(), Error> {
         let _guard = self.round_lock.lock().await;
         self.meter.reset();
         let replicas = self.replicas.borrow().clone();
-        // A damaged store makes nothing more durable, so the logs keep all that it lacks. The node
-        // is still needed to vote.
+
+        // A corrupt store makes nothing more durable, so the logs keep every entry that it is
+        // missing. The node keeps running, because it is still needed to vote.
         self.flush(&replicas).await.or_else(|error| {
             if error.is_corruption() {
                 Ok(())
@@ -131,17 +135,20 @@ impl StateFlusher {
         for replica in &replicas {
             self.purge(replica, share).await;
         }
+
         let log = self.log.clone();
         tokio::task::spawn_blocking(move || log.sync_marks())
             .await
             .map_err(|_| Error::Stopped)?
     }
 
+    /// Flushes the store, and marks as durable what each replica had applied before the flush.
     async fn flush(&self, replicas: &[Arc<GroupReplica>]) -> Result<(), Error> {
         let applied: Vec<_> = replicas
             .iter()
             .map(|replica| replica.state.applied())
             .collect();
+
         let db = self.db.clone();
         let flush = tokio::task::spawn_blocking(move || {
             let clocks = db.view().and_then(|view| shared_rows::clocks(&*view));
@@ -151,6 +158,7 @@ impl StateFlusher {
             Ok::<_, Error>(())
         });
         flush.await.map_err(|_| Error::Stopped)??;
+
         for (replica, applied) in replicas.iter().zip(applied) {
             replica.state.set_durable(applied);
         }
@@ -163,6 +171,7 @@ impl StateFlusher {
         let Some(durable) = replica.state.durable().last else {
             return;
         };
+
         let keep_bytes = share.min(self.policy.keep_bytes);
         let keep_entries = if replica.is_alone() {
             0
@@ -181,12 +190,14 @@ impl StateFlusher {
             replica.log.index_before_last_bytes(share),
             Instant::now(),
         );
+
         let purged = replica.log.purged().map_or(0, |purged| purged.index);
         let is_worth_it = upto.saturating_sub(purged) >= self.policy.min_purge
             || upto_by_size.is_some_and(|index| index > purged);
         if !is_worth_it || upto <= purged {
             return;
         }
+
         let snapshot_and_purge = async {
             replica
                 .log
@@ -212,6 +223,7 @@ impl StateFlusher {
                 .await
                 .map_err(|error| error.to_string())
         };
+
         if let Err(error) = snapshot_and_purge.await {
             tracing::warn!(group = %replica.group, upto, %error, "the log could not be purged");
         }

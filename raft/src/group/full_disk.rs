@@ -1,17 +1,17 @@
-//! Which messages a replica refuses while the disk of its node is full.
+//! Decides which messages a replica refuses while its node's disk is full.
 //!
-//! A refused message counts as lost. The group goes on with its other replicas, and the leader
-//! sends the entries again until this one takes them. Meanwhile, heartbeats and votes are answered.
+//! A refused message counts as lost. The group continues with its other replicas, and the leader
+//! resends the entries until this one accepts them. Heartbeats and votes are still handled.
 //!
-//! Deletions are taken, because they make room in the end. So is everything of the meta group: it
-//! is small, and says which replicas this node is to drop.
+//! Deletions are accepted, because they eventually free space. So are all messages of the meta
+//! group: it is small, and says which replicas this node should drop.
 //!
-//! A deletion may wait in the log behind refused entries. Then only a snapshot brings it, so a
-//! small one is always taken.
+//! A deletion may be stuck in the log behind refused entries. Only a snapshot can deliver it then,
+//! so a small snapshot is always accepted.
 //!
-//! A leader admits new entries only as far as the disks have room. Nothing limits the *backlog* of
-//! a replica in that way: the entries that the group has committed without it. A backlog and a
-//! snapshot arrive faster than a node measures its disk, so both are counted.
+//! A leader admits new entries only while the disks have free space. No such limit applies to a
+//! replica's *backlog*: the entries that the group has committed without it. Backlogs and snapshots
+//! arrive faster than a node measures its disk, so both are charged to a byte budget.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,28 +23,29 @@ use callboard_types::GroupId;
 use crate::convert::peer::ReplicaRequest;
 use crate::type_config::{EntryPayload, LogId, LogProposal};
 
-/// About so many bytes of a snapshot are always taken. The snapshot of an emptied partition frees
-/// its old rows.
+/// The approximate number of bytes of each snapshot that are always accepted. The snapshot of an
+/// emptied partition frees its old rows.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
-/// A message of so many bytes is always taken, so that a few small entries hold up no deletion. A
-/// long backlog has larger ones.
+/// The message size up to which a backlog is always accepted, so that a few small entries do not
+/// hold up a deletion. A long backlog comes in larger messages.
 const SMALL_BACKLOG_BYTES: u64 = 16 << 10;
 
-/// What the replicas of a node do not take. By default they take everything.
+/// The data that the replicas of a node refuse. By default they accept everything.
 #[derive(Debug, Default)]
 pub struct RefusedData {
-    /// The groups whose replicas take no entries with new data.
+    /// The groups whose replicas refuse entries with new data.
     pub entries: BTreeSet<GroupId>,
-    /// The bytes of snapshots that all partitions together may still take, beside the first MiB of
-    /// each. `None`: no limit.
+    /// The snapshot bytes that all partitions together may still accept, besides the first MiB of
+    /// each. `None` means no limit.
     pub snapshot_budget: Option<AtomicU64>,
-    /// The bytes of backlog that all replicas together may still take. The last message may be
-    /// larger. `None`: no limit.
+    /// The backlog bytes that all replicas together may still accept. The last message may exceed
+    /// it. `None` means no limit.
     pub backlog_budget: Option<AtomicU64>,
 }
 
 impl RefusedData {
-    /// Whether the replica whose log ends with `last` refuses a message of so many `bytes`.
+    /// Whether the replica whose log ends with `last` refuses a message of size `bytes`. Charges
+    /// backlogs and snapshots to their budgets.
     pub(crate) fn refuses(
         &self,
         group: GroupId,
@@ -54,11 +55,12 @@ impl RefusedData {
     ) -> bool {
         match message {
             ReplicaRequest::Append { request, .. } => {
-                // A new leader names no commit before it has made one.
+                // A new leader reports no commit index until it has committed an entry itself.
                 let is_inherited = |id: LogId| id.leader_id.term < request.vote.leader_id.term;
                 let is_backlog = |id: LogId| {
                     last < Some(id) && (Some(id) <= request.leader_commit || is_inherited(id))
                 };
+
                 let mut entries = request.entries.iter();
                 if self.entries.contains(&group) {
                     entries.any(|entry| adds_data(&entry.payload))
@@ -91,8 +93,8 @@ impl RefusedData {
     }
 }
 
-/// Takes so many bytes from a room, unless it is used up. The last message may be larger than what
-/// was left.
+/// Subtracts `bytes` from a budget, or returns `false` if it is already used up. The last charge
+/// may exceed what was left.
 fn try_charge(budget: Option<&AtomicU64>, bytes: u64) -> bool {
     let subtract = |remaining: u64| (remaining > 0).then(|| remaining.saturating_sub(bytes));
     budget.is_none_or(|budget| {
@@ -102,10 +104,12 @@ fn try_charge(budget: Option<&AtomicU64>, bytes: u64) -> bool {
     })
 }
 
+/// Whether applying the entry adds data, which a full disk must refuse.
 fn adds_data(payload: &EntryPayload) -> bool {
     let EntryPayload::Normal(proposal) = payload else {
         return false;
     };
+
     match proposal {
         LogProposal::Meta(_) => false,
         LogProposal::Partition(command) => match &**command {

@@ -1,4 +1,4 @@
-//! All Raft groups of a node. [`Groups`] opens them, passes requests to the right one, and ends
+//! All Raft groups of a node. [`Groups`] opens them, passes requests to the right one, and stops
 //! them in order.
 //!
 //! The node's own rows say which replicas it holds ([`crate::convert::ReplicaRecord`]). They decide
@@ -61,7 +61,7 @@ impl Groups {
     ///
     /// `Quarantined`: the stores do not belong together, or a replica may have lost a vote.
     /// `Storage`: they cannot be read. `LostEnd`: the only voter of a group has lost entries.
-    /// `Raft` or `Damaged`: a group does not start.
+    /// `Raft` or `Corrupt`: a group does not start.
     pub async fn open(
         config: GroupsConfig,
         stores: StorePair,
@@ -71,9 +71,11 @@ impl Groups {
         Self::recover(config, stores, BTreeSet::new(), observer, transport).await
     }
 
-    /// As [`Groups::open`], after most of the cluster was lost: in the groups of `sole_voter_groups` the
-    /// replica here becomes the whole group. Entries that had not reached it are lost. Repeating
-    /// this is harmless as long as no other replica has joined these groups since.
+    /// Opens the groups like [`Groups::open`], after most of the cluster was lost.
+    ///
+    /// In `sole_voter_groups`, the local replica becomes the whole group. Entries that had not
+    /// reached it are lost. Repeating this is harmless as long as no other replica has joined these
+    /// groups since.
     ///
     /// # Errors
     ///
@@ -97,6 +99,7 @@ impl Groups {
         Self::open_with(config, tuning, stores, observer, transport).await
     }
 
+    /// Prepares the stores, starts the background tasks and opens all replicas.
     pub(crate) async fn open_with(
         config: GroupsConfig,
         tuning: GroupsTuning,
@@ -109,6 +112,7 @@ impl Groups {
                 "log store and state store were not created together".to_owned(),
             ));
         }
+
         let holding::PreparedStores {
             holdings,
             row_prefixes,
@@ -128,8 +132,10 @@ impl Groups {
             let compare = tokio::task::spawn_blocking(move || MarkedLog::open(&stores, &held));
             Arc::new(compare.await.map_err(|_| Error::Stopped)??)
         };
+
         let publisher = Arc::<MetaPublisher>::default();
         publisher.load(meta_copy.index(), Arc::new(meta_state));
+
         let writer = (tuning.start_writer)(db.clone(), WriterConfig::default())?;
         let meter = Arc::new(LogMeter::new(config.flush_bytes));
         let budget = Arc::new(TailBudget::new(TAIL_BYTES));
@@ -146,6 +152,7 @@ impl Groups {
             changes: Arc::default(),
             gate: Arc::default(),
         };
+
         let replicas = watch::Sender::new(Vec::new());
         let flusher = Arc::new(StateFlusher {
             db: stores.state.clone(),
@@ -155,6 +162,7 @@ impl Groups {
             replicas: replicas.subscribe(),
             round_lock: tokio::sync::Mutex::new(()),
         });
+
         let groups = Self {
             inner: Arc::new(GroupsInner {
                 rate: Arc::new(TransferRate::new(config.transfer_rate)),
@@ -196,6 +204,7 @@ impl Groups {
             interval: groups.inner.config.heartbeat,
         };
         groups.inner.tasks.lock().spawn(coalescer.run());
+
         let changes = groups.inner.stores.row_prefixes.changes();
         let open_all = async {
             groups
@@ -208,6 +217,7 @@ impl Groups {
             groups.shutdown().await;
             return Err(error);
         }
+
         groups.inner.tasks.lock().spawn(children::open_on_change(
             Arc::downgrade(&groups.inner),
             changes.clone(),
@@ -219,7 +229,7 @@ impl Groups {
         Ok(groups)
     }
 
-    /// True when this node has no cluster yet, or when a crash has interrupted
+    /// Whether this node has no cluster yet, or a crash has interrupted
     /// [`Groups::bootstrap`] here. Then the caller has to call that method or [`Groups::adopt`].
     pub fn is_empty(&self) -> bool {
         let state = self.inner.publisher.state();
@@ -245,7 +255,8 @@ impl Groups {
             .await
     }
 
-    /// As [`Groups::bootstrap`], with a cluster id that several nodes have agreed on.
+    /// Forms a cluster like [`Groups::bootstrap`], with a cluster id that several nodes have agreed
+    /// on.
     ///
     /// # Errors
     ///
@@ -270,7 +281,8 @@ impl Groups {
         self.inner.partitions.borrow().values().cloned().collect()
     }
 
-    /// The holds of the partitions that this node leads. A follower may be far behind.
+    /// Returns the restore holds of the partitions that this node leads. Followers are left out,
+    /// because they may be far behind.
     pub fn led_holds(&self) -> Vec<Arc<RestoreHold>> {
         self.partitions()
             .iter()
@@ -279,7 +291,7 @@ impl Groups {
             .collect()
     }
 
-    /// The partitions of this node; the receiver wakes when one is added or removed.
+    /// Watches the partitions of this node. The receiver wakes when one is added or removed.
     pub fn watch_partitions(&self) -> watch::Receiver<HeldPartitions> {
         self.inner.partitions.subscribe()
     }
@@ -313,7 +325,7 @@ impl Groups {
     }
 
     /// Syncs the log without a change, and waits until that is done. Without writes, a disk that
-    /// hangs would not show. If a sync has run for `limit` already, this queues no further one.
+    /// hangs would go unnoticed. If a sync has run for `limit` already, this queues no further one.
     pub async fn try_sync(&self, limit: Duration) {
         let writer = &self.inner.stores.log.writer;
         if writer
@@ -347,20 +359,19 @@ impl Groups {
         }
     }
 
-    /// Says what the replicas here do not take from other nodes, because the disk is full.
+    /// Sets the data that local replicas refuse from other nodes because the disk is full.
     pub fn set_full(&self, refused: RefusedData) {
         *self.inner.full.write() = refused;
     }
 
-    /// Whether snapshots have left any of the room that the last [`Groups::set_full`] has given
-    /// them.
+    /// Whether any of the snapshot budget from the last [`Groups::set_full`] remains.
     pub fn has_snapshot_budget(&self) -> bool {
         self.inner.full.read().has_snapshot_budget()
     }
 
-    /// The bytes that the stores will need beyond the reserve of `plan`: for their next
-    /// compactions, and for entries that are not applied yet. The logs go on while the state store
-    /// stalls.
+    /// Returns the bytes that the stores will need beyond the reserve of `plan`: for their next
+    /// compactions, and for entries that are not applied yet. The logs keep growing while the state
+    /// store stalls.
     pub fn compaction_debt(&self, plan: DiskPlan) -> u64 {
         let stores = &self.inner.stores;
         let replicas = self.inner.replicas.borrow().clone();
@@ -374,13 +385,14 @@ impl Groups {
                     .bytes_after(replica.state.applied_index().unwrap_or(0))
             })
             .sum();
+
         plan.debt(stores.log.db.next_compaction_bytes())
             + plan.debt(stores.state.next_compaction_bytes())
             + unapplied.saturating_sub(plan.flush_bytes())
     }
 
-    /// About how many bytes the values and reminders of a partition take on this node's disk, on
-    /// average. Rows that are not flushed do not count. `None`: that is not known at the moment.
+    /// Estimates the mean size of a partition's values and reminders on this node's disk. Unflushed
+    /// rows do not count. Returns `None` if the size is currently unknown.
     pub async fn mean_partition_bytes(&self) -> Option<u64> {
         let db = self.inner.stores.state.clone();
         tokio::task::spawn_blocking(move || shared_rows::mean_bytes(&*db.view()?))
@@ -389,9 +401,9 @@ impl Groups {
             .ok()?
     }
 
-    /// The actors, buckets and shards whose values take more than `limit` bytes of this node's
-    /// disk, each with its size. Rows that are not flushed do not count. `None`: the store cannot
-    /// be read.
+    /// Returns the actors, buckets and shards whose values take more than `limit` bytes of this
+    /// node's disk, each with its size. Rows that are not flushed do not count. Returns `None` if
+    /// the store cannot be read.
     pub async fn places_larger_than(&self, limit: u64) -> Option<Vec<(ActorKey, u64)>> {
         let db = self.inner.stores.state.clone();
         tokio::task::spawn_blocking(move || large_places::find(&*db.view()?, limit))
@@ -412,9 +424,10 @@ impl Groups {
         self.inner.stores.state.pause_compactions(is_paused);
     }
 
-    /// Gives the disk of purged entries and deleted rows back. It may write the whole store again,
-    /// in steps. It ends after the running step when the returned future is dropped. `measure_space`
-    /// measures the disk.
+    /// Reclaims the disk space of purged entries and deleted rows.
+    ///
+    /// This may rewrite the whole store, in steps. If the returned future is dropped, it stops
+    /// after the current step. `measure_space` measures the disk.
     ///
     /// # Errors
     ///
@@ -424,8 +437,10 @@ impl Groups {
         measure_space: impl Fn() -> CompactionSpace + Send + 'static,
     ) -> Result<(), Error> {
         self.flush().await?;
+
         let log = self.inner.stores.log.db.clone();
         let state = self.inner.stores.state.clone();
+        // Dropping this future drops the `Arc`, which tells the blocking task to stop.
         let caller_alive = Arc::new(());
         let caller = Arc::downgrade(&caller_alive);
         let compacting = tokio::task::spawn_blocking(move || {
@@ -446,10 +461,11 @@ impl Groups {
         self.inner.flusher.run_round().await
     }
 
-    /// Ends every group, then flushes the state store.
+    /// Stops every group, then flushes the state store.
     pub async fn shutdown(self) {
         let mut tasks = std::mem::take(&mut *self.inner.tasks.lock());
         tasks.shutdown().await;
+
         let replicas = self.inner.replicas.send_replace(Vec::new());
         futures_util::future::join_all(replicas.iter().map(|replica| replica.shutdown())).await;
         let (db, writer) = (
@@ -461,6 +477,7 @@ impl Groups {
             writer.shutdown();
             db.flush().and_then(|()| log.sync_marks())
         });
+
         match close_stores.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -471,15 +488,16 @@ impl Groups {
     }
 }
 
-/// What a node in a larger cluster does with its groups: answer messages of other nodes, add and
-/// drop replicas, and carry out steps as the leader. Callers decide on the steps.
+/// Operations for a cluster of several nodes: handling messages from peers, adding and dropping
+/// replicas, and carrying out steps as the leader. Callers decide on the steps.
 impl Groups {
-    /// Wakes whenever a role, a leader, a membership or the set of held replicas has changed.
+    /// Returns a receiver that wakes whenever a role, a leader, a membership or the set of held
+    /// replicas has changed.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.inner.changes.subscribe()
     }
 
-    /// What the replica on this node knows of its group. `None`: the node holds no replica of it.
+    /// Returns the local replica's view of `group`, or `None` if this node holds no replica of it.
     pub fn status(&self, group: GroupId) -> Option<GroupStatus> {
         self.inner.replica(group).map(|replica| replica.status())
     }
@@ -498,7 +516,7 @@ impl Groups {
     }
 
     /// Whether this node has lost entries that it had confirmed: it runs with an older copy of its
-    /// data, or a file was cut. It may have got them again since.
+    /// data, or a file was truncated. It may have got them again since.
     pub fn has_lost_entries(&self) -> bool {
         self.inner
             .replicas
@@ -507,7 +525,7 @@ impl Groups {
             .any(|replica| replica.has_lost_entries())
     }
 
-    /// What this node has lost, and what it has that its groups have lost.
+    /// Reports data that this node has lost, and data that it has but its groups have lost.
     pub fn data_alarms(&self) -> DataAlarms {
         let replicas = self.inner.replicas.borrow().clone();
         DataAlarms {
@@ -522,21 +540,21 @@ impl Groups {
         *self.inner.kept_stores.lock() = directories;
     }
 
-    /// How many groups have started here without the end of their only log. They may lack
-    /// acknowledged writes.
+    /// Returns the number of groups that started here without the end of their only log. They may
+    /// lack acknowledged writes.
     pub fn truncated_logs(&self) -> usize {
         self.inner.stores.log.db.truncated_groups()
     }
 
-    /// Whether this node has replicas, and knows of damage in its data.
+    /// Whether this node has replicas and has detected corruption in its data.
     pub fn is_corrupt(&self) -> bool {
         let replicas = self.inner.replicas.borrow();
         let has_witness = replicas.iter().any(|replica| replica.state.is_witness());
         has_witness || (!replicas.is_empty() && self.inner.stores.state.is_corrupt())
     }
 
-    /// The groups whose replicas here apply no more writes, because one of those needs damaged
-    /// rows.
+    /// Returns the groups whose local replicas have stopped applying writes, because a write needs
+    /// corrupt rows.
     pub fn witnesses(&self) -> BTreeSet<GroupId> {
         let replicas = self.inner.replicas.borrow();
         replicas
@@ -547,12 +565,12 @@ impl Groups {
     }
 
     /// Reads all data of this node from the disk, at most `bytes_per_second`, and fails at the
-    /// first damaged place. Ends early when the returned future is dropped. The store remembers the
-    /// result over a restart.
+    /// first corruption. Ends early when the returned future is dropped. The store remembers the
+    /// result across a restart.
     ///
     /// # Errors
     ///
-    /// The first damaged place ([`Error::is_corruption`]), or a read that has failed.
+    /// The first corruption found ([`Error::is_corruption`]), or a read that has failed.
     pub async fn verify(&self, bytes_per_second: u64) -> Result<(), Error> {
         let (log, state) = (
             self.inner.stores.log.db.clone(),
@@ -567,7 +585,8 @@ impl Groups {
                 ));
                 caller.strong_count() > 0
             };
-            // The check may take long, and a read may have met damage already.
+
+            // The check may take long, and a read may have found corruption already.
             state.mark_corrupt(state.is_corrupt());
             let result = log
                 .verify(&mut should_continue)
@@ -579,12 +598,13 @@ impl Groups {
             }
             result
         });
+
         let read = reading.await;
         drop(caller_alive);
         read.map_err(|_| Error::Stopped)?
     }
 
-    /// Answers a message that another node sent through
+    /// Handles a message that another node sent through
     /// [`RaftTransport::send`](crate::RaftTransport::send).
     ///
     /// # Errors
@@ -608,7 +628,7 @@ impl Groups {
         holding::hold(&self.inner, group, replica).await
     }
 
-    /// Forms a new group from an empty replica, in place of a group that has lost all its copies.
+    /// Forms a new group from an empty replica, in place of a group that has lost all its replicas.
     /// The group's state is empty.
     ///
     /// # Errors
@@ -705,7 +725,8 @@ impl Groups {
         self.require_replica(group)?.campaign().await
     }
 
-    /// The replica of `group` on this node. It checks itself whether it leads.
+    /// Returns the local replica of `group`, or `NotLeader` if there is none. The replica itself
+    /// checks whether it leads.
     fn require_replica(&self, group: GroupId) -> Result<Arc<GroupReplica>, ChangeError> {
         self.inner.replica(group).ok_or(ChangeError::NotLeader {
             group,

@@ -1,8 +1,8 @@
-//! Which replicas this node holds, which it has held, and how one is added and dropped.
+//! Adds and drops this node's replicas, and records which ones it holds or has held.
 //!
 //! A replica is recorded on disk before it can vote, and before it is dropped. The record of a
 //! dropped replica stays, marked as dropped: the node has forgotten how that replica voted, so its
-//! id must never answer again, even if an old table names it. The replica ids of a group rise with
+//! id must never respond again, even if an old table names it. The replica ids of a group rise with
 //! each placement, so one record per group is enough.
 //!
 //! To drop a replica, the node marks its record, ends its Raft, deletes its log, and then its rows.
@@ -53,7 +53,7 @@ impl ReplicaHoldings {
     }
 }
 
-/// The groups that a node with this state store holds a replica of.
+/// Returns the groups that a node with this state store holds a replica of.
 ///
 /// # Errors
 ///
@@ -62,7 +62,7 @@ pub fn held_groups(state: &dyn StateDb) -> Result<BTreeSet<GroupId>, Error> {
     Ok(ReplicaHoldings::read(state)?.held().into_keys().collect())
 }
 
-/// What the stores contain before any replica is opened.
+/// The contents of the stores before any replica is opened.
 pub struct PreparedStores {
     pub holdings: ReplicaHoldings,
     pub row_prefixes: Arc<RowPrefixes>,
@@ -75,6 +75,7 @@ pub struct PreparedStores {
 pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
     // After this flush, everything that is read below is on disk.
     stores.state.flush()?;
+
     let holdings = ReplicaHoldings::read(&*stores.state)?;
     let logs = stores.log.groups()?;
     if let Some(group) = logs
@@ -85,6 +86,7 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
             "there is a log of {group}, but no record of a replica"
         )));
     }
+
     let leftover_logs: Vec<_> = holdings
         .dropped()
         .filter(|group| logs.contains(group))
@@ -98,6 +100,7 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
                 .collect::<Vec<_>>(),
         )?;
     }
+
     let copy_prefixes = [
         meta_copy::row_prefix(&*stores.state)?,
         registry_copy::row_prefix(&*stores.state)?,
@@ -112,6 +115,7 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
             shared_rows::clear_unused(&*stores.state, ReplicaPrefixes::single(row_prefix))?;
         }
     }
+
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone())?);
     let (meta_copy, meta_state) = MetaCopy::open(&*stores.state)?;
     Ok(PreparedStores {
@@ -142,6 +146,7 @@ pub async fn hold(
         }
         Some(_) | None => {}
     }
+
     let db = inner.stores.state.clone();
     let awaits_split =
         tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
@@ -152,6 +157,7 @@ pub async fn hold(
     {
         return Err(HoldError::AwaitsSplit(group));
     }
+
     create(inner, &mut holdings, group, replica.0).await?;
     Ok(())
 }
@@ -163,6 +169,7 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
     let GroupId::Partition(child) = group else {
         return Ok(false);
     };
+
     for (other, user) in shared_rows::users(view)? {
         // Only the halves of a split have the same ids.
         let is_related = user.replica == replica.0 && other != GroupId::Meta && other <= group;
@@ -190,10 +197,12 @@ pub async fn adopt_fork(
         .records
         .get(&group)
         .is_none_or(|existing| existing.dropped && existing.replica < fork.replica);
+
     let db = inner.stores.state.clone();
     let task = tokio::task::spawn_blocking(move || {
         let members = AppliedState::read(&*db, fork.prefixes.system)?.membership;
         let is_adopted = is_new && members.membership().get_node(&fork.replica).is_some();
+
         let mut batch = StateBatch::default();
         batch.delete(
             StateTable::System,
@@ -208,6 +217,7 @@ pub async fn adopt_fork(
         }
         Ok::<_, Error>(is_adopted)
     });
+
     let is_adopted = task.await.map_err(|_| Error::Stopped)??;
     if is_adopted {
         holdings.records.insert(group, fork);
@@ -217,7 +227,7 @@ pub async fn adopt_fork(
     Ok(is_adopted)
 }
 
-/// The replica of `group`. Creates it if there is none.
+/// Returns the local replica of `group`, creating it if there is none.
 pub async fn get_or_create_replica(
     inner: &GroupsInner,
     group: GroupId,
@@ -252,6 +262,7 @@ async fn create(
         Ok::<_, Error>(record)
     });
     let record = create.await.map_err(|_| Error::Stopped)??;
+
     holdings.records.insert(group, record);
     // An earlier replica of the group may have left a log, which this replica must not use.
     inner
@@ -276,9 +287,11 @@ pub async fn drop_replica(
     if record.dropped || record.replica != replica.0 {
         return Ok(());
     }
+
     if group == GroupId::Meta {
         inner.save_meta_copy().map_err(StartError::from)?;
     }
+
     // No flush may run meanwhile: its purge would write to the log that is removed here.
     let _flush_guard = inner.flusher.round_lock.lock().await;
     let held = inner.replica(group);
@@ -287,12 +300,14 @@ pub async fn drop_replica(
         // itself.
         held.mark_leaving();
     }
+
     let record = mark_dropped(inner, group, held.as_ref(), record).await?;
     holdings.records.insert(group, record);
     if let Some(held) = &held {
         inner.forget_replica(held);
         held.leave().await;
     }
+
     inner
         .stores
         .log
@@ -300,6 +315,7 @@ pub async fn drop_replica(
         .write(group, LogWrite::RemoveGroup)
         .await
         .map_err(StartError::from)?;
+
     let db = inner.stores.state.clone();
     // The marked record has the last row prefixes. Before the mark, a received snapshot may have
     // changed them.
@@ -313,6 +329,7 @@ pub async fn drop_replica(
     Ok(())
 }
 
+/// Durably marks the replica as dropped, and returns its record with the final row prefixes.
 async fn mark_dropped(
     inner: &GroupsInner,
     group: GroupId,
@@ -327,6 +344,7 @@ async fn mark_dropped(
         dropped: true,
         ..record
     };
+
     let mark = tokio::task::spawn_blocking(move || {
         let mut leave = |prefixes| {
             let mut batch = StateBatch::default();

@@ -1,4 +1,4 @@
-//! What the Raft groups of a node share: the stores, and the list of open replicas.
+//! The state that the Raft groups of a node share: the stores, and the list of open replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +32,7 @@ use crate::type_config::{ElectionTiming, ReplicaMember};
 /// The partitions of a node.
 pub type HeldPartitions = Arc<BTreeMap<PartitionId, PartitionReplica>>;
 
+/// The state shared by all clones of `Groups`.
 pub(crate) struct GroupsInner {
     pub(super) config: GroupsConfig,
     pub(crate) stores: NodeStores,
@@ -49,15 +50,15 @@ pub(crate) struct GroupsInner {
     pub(super) snapshots: Arc<Semaphore>,
     pub(super) rate: Arc<TransferRate>,
     pub(crate) changes: watch::Sender<u64>,
-    /// What the replicas here do not take, because the disk is full.
+    /// The data that local replicas refuse because the disk is full.
     pub(crate) full: RwLock<RefusedData>,
-    /// See [`super::status::DataAlarms::kept_stores`].
+    /// The value of [`super::status::DataAlarms::kept_stores`].
     pub(super) kept_stores: Mutex<Vec<String>>,
-    /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one follower per
-    /// group.
+    /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one task per group
+    /// that watches its replica.
     pub(super) tasks: Mutex<JoinSet<()>>,
     pub(super) failure: watch::Sender<Option<String>>,
-    /// One bootstrap at a time.
+    /// The lock that keeps bootstraps from overlapping.
     pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
 }
 
@@ -80,7 +81,7 @@ impl GroupsInner {
     }
 
     /// Opens the replicas that the node holds, and elects those that are the only voter of their
-    /// group. In the groups of `sole_voter_groups`, they become that.
+    /// group. In `sole_voter_groups`, they are first made the only voter.
     pub(super) async fn open_replicas(
         &self,
         records: BTreeMap<GroupId, ReplicaRecord>,
@@ -92,16 +93,18 @@ impl GroupsInner {
         {
             self.make_only_voter(*group, *record).await?;
         }
+
         for (group, record) in records {
             self.open_replica(group, record).await?;
         }
+
         let replicas = self.replicas.borrow().clone();
         futures_util::future::try_join_all(replicas.iter().map(|replica| replica.lead_alone()))
             .await?;
         Ok(())
     }
 
-    /// Makes a replica that is not open the whole group, in a recovery.
+    /// Makes a replica the only member of its group, in a recovery. The replica must not be open.
     pub(super) async fn make_only_voter(
         &self,
         group: GroupId,
@@ -111,6 +114,7 @@ impl GroupsInner {
         force_single_voter::make_only_voter(&self.stores.log, Arc::new(state), member).await
     }
 
+    /// Reads a replica's applied state, and returns it with this node's membership entry.
     fn load_state(
         &self,
         group: GroupId,
@@ -127,6 +131,7 @@ impl GroupsInner {
         ))
     }
 
+    /// Opens a replica, registers it, and starts the task that watches it.
     pub(crate) async fn open_replica(
         &self,
         group: GroupId,
@@ -148,6 +153,7 @@ impl GroupsInner {
                 (StateMachine::Partition(rules), self.timing())
             }
         };
+
         let options = ReplicaOptions {
             stores: &self.stores,
             transport: self.transport.clone(),
@@ -158,6 +164,7 @@ impl GroupsInner {
             max_proposals: self.config.max_proposals,
         };
         let replica = Arc::new(GroupReplica::open(options, state, rules).await?);
+
         self.replicas
             .send_modify(|replicas| replicas.push(replica.clone()));
         if let GroupId::Partition(partition) = group
@@ -169,6 +176,7 @@ impl GroupsInner {
             self.partitions
                 .send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
         }
+
         let watched = replica.clone();
         let failure = self.failure.clone();
         let changes = self.changes.clone();

@@ -1,7 +1,7 @@
-//! Where the log of a leader has ended a moment ago. A replica that has this much is nearly
+//! Tracks where a leader's log ended a moment ago. A replica that has reached that index is nearly
 //! current.
 //!
-//! A number of entries cannot say that: an entry may have a few bytes or megabytes, and a busy
+//! A lag in entries is a poor measure: an entry may have a few bytes or megabytes, and a busy
 //! group appends thousands in a second.
 
 use std::collections::VecDeque;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A replica is nearly current if it lacks only entries that are younger.
+/// The maximum age of the entries that a nearly current replica may be missing.
 const MAX_LAG_TIME: Duration = Duration::from_secs(2);
 
 /// The last index of the log at each heartbeat of the last [`MAX_LAG_TIME`], in one term.
@@ -20,11 +20,13 @@ pub struct LogGrowth {
 }
 
 impl LogGrowth {
+    /// Records the log's last index at a heartbeat, and discards outdated samples.
     pub fn record(&mut self, term: u64, last: u64, now: Instant) {
         let is_old = |(at, _): &(Instant, u64)| now.saturating_duration_since(*at) >= MAX_LAG_TIME;
         if term != self.term || self.ends.back().is_some_and(is_old) {
             self.ends.clear();
         }
+
         self.term = term;
         self.ends.push_back((now, last));
         while self.ends.get(1).is_some_and(is_old) {
@@ -32,8 +34,11 @@ impl LogGrowth {
         }
     }
 
-    /// A new leader does not know how old its entries are, so it expects all that it had at first.
-    /// `None`: it has sent no heartbeat in `term`.
+    /// Returns the index that a nearly current replica must have reached, or `None` if no heartbeat
+    /// was sent in `term`.
+    ///
+    /// A new leader does not know how old its entries are, so it expects all those that it started
+    /// with.
     pub fn expected_index(&self, term: u64) -> Option<u64> {
         self.ends
             .front()

@@ -22,7 +22,7 @@ pub struct MetaHandle {
 }
 
 impl MetaHandle {
-    /// The last received state; changes wake the receiver.
+    /// Returns a receiver of the meta state, which wakes at each change.
     pub fn watch(&self) -> watch::Receiver<Arc<MetaState>> {
         self.inner.publisher.watch()
     }
@@ -53,14 +53,15 @@ impl MetaHandle {
 }
 
 impl Groups {
-    /// The meta state and its log. The handle works with or without a replica on this node.
+    /// Returns a handle to the meta state and its log. It works with or without a replica on this
+    /// node.
     pub fn meta(&self) -> MetaHandle {
         MetaHandle {
             inner: self.inner.clone(),
         }
     }
 
-    /// Takes the meta state of another node, on an empty data directory. It is on disk when this
+    /// Adopts the meta state of another node, on an empty data directory. It is on disk when this
     /// returns.
     ///
     /// # Errors
@@ -75,19 +76,19 @@ impl Groups {
         Ok(position)
     }
 
-    /// Up to where this node knows the meta log.
+    /// Returns the position that this node has reached in the meta log.
     pub fn meta_position(&self) -> MetaLogPosition {
         self.inner.publisher.position()
     }
 
-    /// What this node knows of the meta log after `after`. Waits until there is something, and
-    /// returns an empty update after `wait`.
+    /// Returns the changes of the meta log after `after`. Waits up to `wait` for one, and otherwise
+    /// returns an empty update.
     pub async fn meta_update(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
         self.inner.publisher.wait_for_update(after, wait).await
     }
 
-    /// Takes an update of the meta log from another node, and wakes the tasks that watch the state.
-    /// Parts that are known already change nothing.
+    /// Applies an update of the meta log from another node, and wakes the tasks that watch the
+    /// state. Parts that are known already change nothing.
     ///
     /// # Errors
     ///
@@ -108,6 +109,7 @@ impl GroupsInner {
             group,
             leader: None,
         })?;
+
         match replica
             .propose(LogProposal::Meta(Arc::new(command)))
             .await?
@@ -122,7 +124,7 @@ impl GroupsInner {
         }
     }
 
-    /// Takes an update of the meta state, and saves it for the next start unless a replica of the
+    /// Applies an update of the meta state, and saves it for the next start unless a replica of the
     /// group does that.
     fn feed(&self, update: MetaUpdate) -> Result<MetaLogPosition, FeedError> {
         let mut copy = self.meta_copy.lock();

@@ -2,7 +2,7 @@
 //!
 //! The rule is in `raft/machine/src/lease.rs`; this file supplies its inputs. An owner lease is
 //! over for good when the term ended, a later claim was applied, or the owner resigned (for a
-//! transfer). It lapses while a quorum has not answered within the lease time. A replica that is
+//! transfer). It lapses while a quorum has not responded within the lease time. A replica that is
 //! the only voter is its own quorum, so its lease does not run out, however idle it is.
 //! [`OwnerLease::check`] reads a watched value and two clocks; it never waits.
 //!
@@ -16,7 +16,7 @@
 //!
 //! # Sources
 //!
-//! Ongaro's thesis, section 6.4.1: a leader that a quorum has answered may serve reads for an
+//! Ongaro's thesis, section 6.4.1: a leader that a quorum has acknowledged may serve reads for an
 //! election timeout, less the drift of the clocks. It must end that lease before it transfers the
 //! leadership.
 
@@ -42,13 +42,13 @@ type RaftMetrics = TokioWatchReceiver<openraft::RaftMetrics<TypeConfig>>;
 /// The time between two checks whether a lapsed lease is valid again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// If the boot clock gains no more than this on the monotonic one, the machine has not slept. This
+/// The most that the boot clock may gain on the monotonic one without counting as a sleep. This
 /// is far above the time between two clock calls, and far below a sleep that matters to a lease.
 const MAX_CLOCK_JITTER: Duration = Duration::from_millis(10);
-/// How often the clocks are read until a reading was not interrupted.
+/// The maximum number of attempts to read the clocks without an interruption.
 const CLOCK_ATTEMPTS: usize = 4;
 
-/// What the owner leases of one partition are checked against.
+/// The state that the owner leases of one partition are checked against.
 pub struct LeaseSource {
     pub partition: PartitionId,
     pub replica: Arc<GroupReplica>,
@@ -104,8 +104,10 @@ impl OwnerLease {
         self.source.partition
     }
 
-    /// Valid in the same term while no transfer is under way, no later claim was applied, and the
-    /// last quorum acknowledgement is younger than the lease less drift.
+    /// Checks that the lease is still valid.
+    ///
+    /// It is valid in the same term while no transfer is under way, no later claim was applied, and
+    /// the last quorum acknowledgement is younger than the lease less drift.
     ///
     /// # Errors
     ///
@@ -116,6 +118,7 @@ impl OwnerLease {
             partition: self.source.partition,
             epoch: self.epoch(),
         };
+
         let acked = {
             let metrics = self.metrics.borrow_watched();
             if self.terms.is_over(&self.inputs(&metrics)) {
@@ -126,6 +129,7 @@ impl OwnerLease {
             }
             metrics.last_quorum_acked
         };
+
         let coalesced = self.source.replica.coalesced_ack(self.terms.term);
         let quorum = match acked.map(|acked| acked.into_inner()).max(coalesced) {
             Some(acked)
@@ -141,17 +145,20 @@ impl OwnerLease {
             }
             Some(_) | None => QuorumContact::Unresponsive,
         };
+
         let valid = lease::has_recent_quorum(quorum, self.source.replica.timing.election_max);
         if valid { Ok(()) } else { Err(not_owner) }
     }
 
-    /// As [`OwnerLease::check`], but if the lease has only lapsed, this waits for the next answer
-    /// of a quorum, `limit` at most. The same term and epoch with a fresh lease mean that no other
-    /// node has owned the partition in between.
+    /// Checks the lease like [`OwnerLease::check`], but if it has only lapsed, waits up to `limit`
+    /// for the next response of a quorum.
+    ///
+    /// The same term and epoch with a fresh lease mean that no other node has owned the partition
+    /// in between.
     ///
     /// # Errors
     ///
-    /// [`NotOwner`]: the lease has ended, or no quorum has answered within `limit`.
+    /// [`NotOwner`]: the lease has ended, or no quorum has responded within `limit`.
     pub async fn wait_until_valid(&self, limit: Duration) -> Result<(), NotOwner> {
         let mut result = self.check();
         let deadline = TokioInstant::now() + limit;
@@ -176,7 +183,8 @@ impl OwnerLease {
         self.inputs_for_term(leads.then_some(metrics.current_term))
     }
 
-    /// The inputs of the lease rule. `leads`: the term that this replica leads in.
+    /// Collects the inputs of the lease rule. `leads` is the term in which this replica leads, if
+    /// any.
     fn inputs_for_term(&self, leads: Option<u64>) -> LeaseInputs {
         LeaseInputs {
             leader_term: leads,
@@ -200,6 +208,7 @@ impl OwnerLease {
         let mut ownership = self.source.live.watch();
         let mut stopped_term = self.source.replica.watch_stopped_term();
         let mut server = self.source.replica.raft.server_metrics();
+
         loop {
             let resigned = self.source.resigned_changed.notified();
             let leads = {
@@ -214,6 +223,7 @@ impl OwnerLease {
             if self.terms.is_over(&self.inputs_for_term(leads)) {
                 return;
             }
+
             tokio::select! {
                 biased;
                 () = resigned => {}
@@ -225,7 +235,7 @@ impl OwnerLease {
     }
 }
 
-/// Notices that the machine was suspended.
+/// Detects that the machine was suspended.
 #[derive(Debug)]
 struct SuspendDetector {
     /// Time slept since boot, at the last check.
@@ -252,15 +262,16 @@ impl SuspendDetector {
     }
 }
 
-/// By how much the boot clock is ahead of the monotonic one. A reading that was interrupted in the
-/// middle is repeated; if all were, the last one is used. At worst it reports a sleep that did not
-/// happen.
+/// Returns how far the boot clock is ahead of the monotonic one. A reading that was interrupted in
+/// the middle is repeated; if all were, the last one is used. At worst it reports a sleep that did
+/// not happen.
 fn sleep_time() -> Duration {
     let read = |clock| {
         let time = clock_gettime(clock);
         let secs = u64::try_from(time.tv_sec).unwrap_or(0);
         Duration::from_secs(secs) + Duration::from_nanos(u64::try_from(time.tv_nsec).unwrap_or(0))
     };
+
     let mut slept = Duration::ZERO;
     for _ in 0..CLOCK_ATTEMPTS {
         let before = read(ClockId::Monotonic);

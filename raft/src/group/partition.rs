@@ -50,7 +50,7 @@ impl PartitionReplica {
         &self.source.replica
     }
 
-    /// Always a partition of actors, never the registry's.
+    /// The partition's id. Always a partition of actors, never the registry's.
     pub fn id(&self) -> PartitionId {
         self.source.partition
     }
@@ -61,7 +61,7 @@ impl PartitionReplica {
         ReplicaId(self.source.replica.state.replica)
     }
 
-    /// True while this replica leads its group. Wakes at each change.
+    /// Returns a receiver that says whether this replica leads its group, and wakes at each change.
     pub fn leading(&self) -> watch::Receiver<bool> {
         self.source.replica.leading()
     }
@@ -87,6 +87,7 @@ impl PartitionReplica {
             max_clock_offset_micros: u64::try_from(max_clock_offset.as_micros())
                 .unwrap_or(u64::MAX),
         };
+
         let replica = &self.source.replica;
         let not_ready = ProposeError::NotReady {
             group: GroupId::Partition(self.source.partition),
@@ -106,6 +107,7 @@ impl PartitionReplica {
         if replica.has_stopped_leading(proposed.term) {
             return Err(not_ready);
         }
+
         match proposed.response {
             ProposalResponse::Partition(PartitionResponse::Claimed { epoch }) => {
                 Ok(OwnerLease::new(self.source.clone(), proposed.term, epoch))
@@ -117,14 +119,14 @@ impl PartitionReplica {
         }
     }
 
-    /// Waits until the command has been applied. If the caller stops waiting, the command may still
-    /// be applied.
+    /// Proposes a command, and waits until it has been applied. If the caller stops waiting, the
+    /// command may still be applied.
     ///
     /// # Errors
     ///
     /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the
-    /// group has ended. `Damaged`: this copy could not apply it. A command that the machine refuses
-    /// is no error here, but a response.
+    /// group has ended. `Corrupt`: this replica could not apply it. A command that the machine
+    /// refuses is no error here, but a response.
     pub async fn propose(
         &self,
         command: impl Into<Arc<PartitionCommand>>,
@@ -134,6 +136,7 @@ impl PartitionReplica {
             self.dry_run(&command)
                 .map_err(|error| ProposeError::Corrupt(error.to_string()))?;
         }
+
         match self
             .source
             .replica
@@ -153,7 +156,7 @@ impl PartitionReplica {
     ///
     /// # Errors
     ///
-    /// As [`PartitionReplica::propose`]. A damaged copy proposes no split, because it could not
+    /// As [`PartitionReplica::propose`]. A corrupt replica proposes no split, because it could not
     /// make the child.
     pub async fn split(&self, split: SplitCommand) -> Result<(), ProposeError> {
         if split.forks && self.is_corrupt() {
@@ -175,8 +178,8 @@ impl PartitionReplica {
         map.range_with_modulus(self.id(), self.lineage().modulus)
     }
 
-    /// Says that a write may come soon. A partition that has rested needs a round trip before it
-    /// takes one, and begins that now. This never waits.
+    /// Hints that a write may come soon. A quiescent partition needs a round trip before it accepts
+    /// one, and starts that early. Never waits.
     pub fn expect_write(&self) {
         self.source.replica.begin_wake();
     }
@@ -187,25 +190,26 @@ impl PartitionReplica {
     ///
     /// # Errors
     ///
-    /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has
+    /// `NotReady`: this replica does not lead, or no quorum has responded. `Stopped`: the group has
     /// ended.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         // Boxed: it is large, and would be a part of the future of every read.
         Box::pin(self.source.replica.confirm_leadership()).await
     }
 
-    /// Whether this replica or its store has known damage.
+    /// Whether this replica or its store is known to be corrupt.
     pub fn is_corrupt(&self) -> bool {
         self.db.is_corrupt() || self.source.replica.state.is_witness()
     }
 
     /// Applies the command to a batch that is never stored. In the log, a command that needs
-    /// damaged rows would stop all later writes of this copy, which may be the only one.
+    /// corrupt rows would stop all later writes of this replica, which may be the only one.
     fn dry_run(&self, command: &PartitionCommand) -> Result<(), Error> {
         let prefixes = self.source.replica.state.prefixes();
         let index = self.applied_index() + 1;
         let mut header = PartitionHeader::read(&*self.db, prefixes.system)?;
         let mut rows = WriteBatch::new(self.db.clone());
+
         let mut tables = PartitionTables {
             rows: &mut rows,
             header: &mut header,
@@ -220,7 +224,7 @@ impl PartitionReplica {
         ProposeError::Stopped(format!("{group} answered {response:?}"))
     }
 
-    /// Reads of the applied state of this replica. They are linearizable only between two
+    /// Returns a reader of this replica's applied state. Reads are linearizable only between two
     /// successful checks of an [`OwnerLease`].
     pub fn reader(&self) -> PartitionReader {
         PartitionReader::new(
@@ -230,12 +234,12 @@ impl PartitionReplica {
         )
     }
 
-    /// What the latest restore holds.
+    /// The hold of the latest restore.
     pub fn hold(&self) -> Arc<RestoreHold> {
         self.source.live.hold()
     }
 
-    /// No applied entry has a higher revision.
+    /// An upper bound on the revisions of all applied entries.
     pub fn highest_revision(&self) -> u64 {
         self.applied_index()
             .saturating_add(self.source.live.revision_offset())

@@ -12,10 +12,11 @@ use tokio::time::Instant;
 /// The longest hold, whatever a coordinator asks for.
 const MAX_HOLD: Duration = Duration::from_secs(1);
 
+/// Delays the proposals of a node while a cut holds them back.
 #[derive(Default)]
 pub struct ProposalGate {
-    /// True if `holds` may have one. It changes only under that lock. Without a cut, a proposal
-    /// reads only this.
+    /// Whether `holds` may contain an active hold. Changes only under that lock. Without a cut, a
+    /// proposal reads only this flag.
     is_closed: AtomicBool,
     holds: Mutex<ProposalHolds<Instant>>,
     released: Notify,
@@ -27,32 +28,33 @@ impl ProposalGate {
         self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Waits until no hold lasts.
+    /// Waits until no hold is active.
     pub async fn pass(&self) {
         loop {
             let released = self.released.notified();
             let Some(until) = self.held_until() else {
                 return;
             };
-            // Both ends of the wait mean the same: look again.
+            // After either a release or a timeout, check the holds again.
             let _ = tokio::time::timeout_at(until, released).await;
         }
     }
 
-    /// See [`ProposalHolds::begin`].
+    /// Holds back proposals for `cut`, for at most `limit`. See [`ProposalHolds::begin`].
     pub fn hold(&self, cut: u64, limit: Duration) -> bool {
         let (mut holds, now) = (self.holds.lock(), Instant::now());
         self.is_closed.store(true, Ordering::SeqCst);
         holds.begin(cut, now, now + limit.min(MAX_HOLD))
     }
 
-    /// See [`ProposalHolds::end`].
+    /// Ends the hold of `cut`, and returns whether it was still active. See [`ProposalHolds::end`].
     pub fn release(&self, cut: u64) -> bool {
         let has_lasted = self.holds.lock().end(cut);
         self.released.notify_waiters();
         has_lasted
     }
 
+    /// Returns when the active holds end, and opens the gate if there are none.
     fn held_until(&self) -> Option<Instant> {
         let mut holds = self.holds.lock();
         let until = holds.held_until(Instant::now());

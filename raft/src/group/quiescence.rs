@@ -7,7 +7,7 @@
 //! [`VotePromise`](crate::vote_promise::VotePromise) makes that safe.
 //!
 //! After a write, or after a beat that a member has not acknowledged, the group has its own
-//! heartbeats again: that member may be down, slow or behind. openraft takes no proposal under a
+//! heartbeats again: that member may be down, slow or behind. openraft accepts no proposal under a
 //! lease that it has not seen, so the first write to a quiescent group waits for one round of
 //! heartbeats ([`GroupReplica::wake`]). A turn begins that round when it starts, so the round runs
 //! while the app works.
@@ -81,6 +81,8 @@ impl HeartbeatCoalescer {
         }
     }
 
+    /// Sends one coalesced heartbeat to each peer, and renews the lease of every idle group whose
+    /// members all acknowledge it.
     async fn send_heartbeats(&self) {
         let idle: Vec<_> = self
             .replicas
@@ -88,6 +90,7 @@ impl HeartbeatCoalescer {
             .iter()
             .filter_map(IdleGroup::from_replica)
             .collect();
+
         let mut by_node = BTreeMap::<NodeId, (&str, Vec<GroupHeartbeat>)>::new();
         for group in &idle {
             for (to, target) in group.followers() {
@@ -104,6 +107,7 @@ impl HeartbeatCoalescer {
                     .push(beat);
             }
         }
+
         let sent = TokioInstant::now();
         let requests = by_node.into_iter().map(|(node, (address, beats))| {
             self.send_to_node(MessageTarget { node, address }, beats)
@@ -112,6 +116,7 @@ impl HeartbeatCoalescer {
             .iter()
             .map(|group| (group.leader.group, (group, group.followers().count())))
             .collect();
+
         // A slow node does not delay the groups that have no member there.
         let mut responses: FuturesUnordered<_> = requests.collect();
         while let Some(acknowledged) = responses.next().await {
@@ -127,7 +132,8 @@ impl HeartbeatCoalescer {
         }
     }
 
-    /// The groups that the node acknowledges before the next beat is due.
+    /// Sends `beats` to one node, and returns the groups that it acknowledges before the next beat
+    /// is due.
     async fn send_to_node(
         &self,
         to: MessageTarget<'_>,
@@ -145,10 +151,12 @@ impl HeartbeatCoalescer {
 }
 
 impl IdleGroup {
+    /// Returns the replica's group if the replica leads other members and is idle.
     fn from_replica(replica: &Arc<GroupReplica>) -> Option<Self> {
         if !replica.has_followers() {
             return None;
         }
+
         let (vote, members) = {
             let server = replica.raft.server_metrics();
             let server = server.borrow_watched();
@@ -159,8 +167,8 @@ impl IdleGroup {
         };
         let (term, last_log) = (vote.leader_id.term, replica.log.last()?);
         let has_grown = replica.growth.lock().expected_index(term) != Some(last_log.index);
-        // A proposal may wait for a Raft core that is stuck. Then the followers must miss their
-        // leader.
+        // A proposal may wait for a Raft core that is stuck. Then the followers must notice that
+        // their leader is unresponsive.
         let is_idle = !has_grown && !replica.has_proposals() && !replica.has_stopped_leading(term);
         is_idle.then(|| Self {
             leader: replica.clone(),
@@ -170,8 +178,8 @@ impl IdleGroup {
         })
     }
 
-    /// All followers have acknowledged the beat that was `sent`. The leader gives the same promise
-    /// as they.
+    /// Renews the lease after all followers have acknowledged the heartbeat sent at `sent`. The
+    /// leader gives the same promise as they do.
     fn renew_lease(&self, sent: TokioInstant) {
         let term = self.vote.leader_id.term;
         if self.leader.renew_promise(term) {
@@ -202,14 +210,15 @@ impl IdleGroup {
 }
 
 impl GroupReplica {
-    /// Answers this replica's part of a coalesced heartbeat. `false`: it needs the group's own
-    /// heartbeats.
+    /// Handles this replica's part of a coalesced heartbeat. Returns `false` if it needs the
+    /// group's own heartbeats.
     pub fn acknowledge(&self, beat: &GroupHeartbeat) -> bool {
         let is_current = beat.to == self.state.replica
             && beat.vote == self.vote()
             && self.log.last() == Some(beat.last_log)
             && self.state.applied_index() == Some(beat.last_log.index)
             && !self.has_dropped_entries();
+
         let acknowledges = is_current && self.renew_promise(beat.vote.leader_id.term);
         if acknowledges {
             self.record_leader_contact();
@@ -217,7 +226,8 @@ impl GroupReplica {
         acknowledges
     }
 
-    /// When the last coalesced heartbeat of `term` was sent that all members have acknowledged.
+    /// Returns the send time of the last coalesced heartbeat of `term` that all members
+    /// acknowledged.
     pub fn coalesced_ack(&self, term: u64) -> Option<TokioInstant> {
         self.coalesced
             .lock()
@@ -235,8 +245,8 @@ impl GroupReplica {
             && ack.sent.elapsed() < self.timing.heartbeat * 3 / 2
     }
 
-    /// If coalesced heartbeats carry the lease, begins the round of heartbeats that gives openraft
-    /// a lease, too. Returns whether a write has to wait for that.
+    /// Starts a round of heartbeats to give openraft a lease, if only coalesced heartbeats have
+    /// been renewing it. Returns whether a write has to wait for that round.
     pub fn begin_wake(&self) -> bool {
         let is_coalesced = self
             .coalesced
@@ -244,13 +254,14 @@ impl GroupReplica {
             .is_some_and(|ack| ack.sent.elapsed() <= self.timing.election_max);
         let needs_wake =
             is_coalesced && self.lacks_own_lease(&self.raft.metrics().borrow_watched());
+
         if needs_wake {
             self.wake_signal.notify_one();
         }
         needs_wake
     }
 
-    /// Waits until openraft takes proposals. A round of heartbeats that has begun earlier is
+    /// Waits until openraft accepts proposals. A round of heartbeats that has begun earlier is
     /// enough.
     pub async fn wake(&self) {
         if self.begin_wake() {

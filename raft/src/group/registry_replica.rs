@@ -45,8 +45,8 @@ impl Groups {
         Some(RegistryReplica { replica, feed, db })
     }
 
-    /// The copy of the registry's rows that this node keeps while it has no replica. A copy of
-    /// another recovery generation is not used.
+    /// Opens the copy of the registry's rows that this node keeps while it has no replica. A copy
+    /// of another recovery generation is not used.
     ///
     /// # Errors
     ///
@@ -62,7 +62,7 @@ impl Groups {
 }
 
 impl RegistryReplica {
-    /// True while this replica leads its group. Wakes at each change.
+    /// Returns a receiver that says whether this replica leads its group, and wakes at each change.
     pub fn leading(&self) -> watch::Receiver<bool> {
         self.replica.leading()
     }
@@ -72,21 +72,21 @@ impl RegistryReplica {
         self.replica.status().leader.map(|(_, node)| node)
     }
 
-    /// How long ago a quorum last answered this leader. `None`: it does not lead, or no quorum has
-    /// answered yet.
+    /// Returns the time since a quorum last responded to this leader, or `None` if it does not lead
+    /// or no quorum has responded yet.
     pub fn time_since_quorum_ack(&self) -> Option<Duration> {
         self.replica.status().quorum_ack
     }
 
-    /// For how long this replica may have missed what the others have committed: since a quorum
-    /// last answered it if it leads, else since it last heard from a leader.
+    /// Returns for how long this replica may have missed commits: since the last response of a
+    /// quorum if it leads, otherwise since the last message from a leader.
     pub fn staleness(&self) -> Duration {
         self.time_since_quorum_ack()
             .unwrap_or_else(|| self.replica.time_since_leader_contact())
     }
 
-    /// Waits until the command has been applied. If the caller stops waiting, the command may still
-    /// be applied.
+    /// Proposes a command, and waits until it has been applied. If the caller stops waiting, the
+    /// command may still be applied.
     ///
     /// # Errors
     ///
@@ -116,14 +116,14 @@ impl RegistryReplica {
     ///
     /// # Errors
     ///
-    /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has
+    /// `NotReady`: this replica does not lead, or no quorum has responded. `Stopped`: the group has
     /// ended.
     pub async fn confirm(&self) -> Result<u64, ProposeError> {
         self.replica.confirm().await?;
         Ok(self.applied_index())
     }
 
-    /// Index of the last applied entry; 0 before the first one. Wakes when it rises.
+    /// Watches the index of the last applied entry, which is 0 before the first one.
     pub fn watch_applied(&self) -> watch::Receiver<u64> {
         self.feed.watch()
     }
@@ -133,11 +133,11 @@ impl RegistryReplica {
         self.replica.state.applied_index().unwrap_or(0)
     }
 
-    /// The log index and the response of a command that took effect, if it is not long ago.
+    /// Returns the log index and the response of a command that took effect recently.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn outcome(&self, id: u128) -> Result<Option<(u64, Bytes)>, Error> {
         let row = self.db.get(
             StateTable::System,
@@ -147,12 +147,12 @@ impl RegistryReplica {
             .transpose()
     }
 
-    /// One row as this replica has applied it, large or not. It may be old unless
-    /// [`confirm`](Self::confirm) came before.
+    /// Reads one row, large or not, from this replica's applied state. It may be stale unless
+    /// [`confirm`](Self::confirm) was called first.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn row(&self, key: &[u8]) -> Result<Option<RegistryRow>, Error> {
         let row = self.db.get(
             StateTable::State,
@@ -162,12 +162,14 @@ impl RegistryReplica {
             .transpose()
     }
 
-    /// The commands after log index `after`. If they are not kept any more, or with `from`, a copy
-    /// of the rows from that key on. Either has about `limit` bytes. Large rows are left out.
+    /// Returns an update of about `limit` bytes for a follower, without large rows.
+    ///
+    /// The update contains the commands after log index `after`. If those have been discarded, or
+    /// if `from` is set, it is a copy of the rows from that key on.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn update(
         &self,
         after: u64,
@@ -182,12 +184,12 @@ impl RegistryReplica {
                 upto,
             });
         }
+
         let range = (from.unwrap_or_default(), Some([LARGE_ROWS].as_slice()));
         loop {
             let row_prefix = self.row_prefix();
             let copy = copy_rows(&*self.db, row_prefix, self.applied_index(), range, limit)?;
-            // Otherwise a snapshot has replaced the rows meanwhile, and the copy may have only a
-            // part of them.
+            // Retry if a snapshot replaced the rows meanwhile: the copy may be incomplete.
             if self.row_prefix() == row_prefix {
                 return Ok(copy);
             }

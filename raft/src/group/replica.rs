@@ -22,7 +22,7 @@
 //! only voter, it does not start.
 //!
 //! If a majority has lost entries and their marks, it may elect a leader without them. A replica
-//! that knows that they were committed takes nothing from that leader, so that its log and its
+//! that knows that they were committed accepts nothing from that leader, so that its log and its
 //! state stay as they are. Its mark keeps that over a restart: once the leader has purged its log,
 //! its messages no longer show what it lacks.
 //!
@@ -74,12 +74,12 @@ pub type Raft = openraft::Raft<TypeConfig, StateStore>;
 /// How long a start waits for a group whose only voter is here.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long to wait for the last answers of a Raft core after its end.
+/// How long to wait for the last responses of a Raft core after its end.
 const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The error of requests to a replica whose Raft core has ended.
 pub const CORE_ENDED: &str = "its Raft core has ended";
 
-/// What every replica of the node uses.
+/// The stores and related state that all replicas of a node share.
 #[derive(Clone)]
 pub struct NodeStores {
     pub log: LogShared,
@@ -89,6 +89,7 @@ pub struct NodeStores {
     pub gate: Arc<ProposalGate>,
 }
 
+/// This node's replica of one Raft group.
 pub struct GroupReplica {
     pub group: GroupId,
     pub member: ReplicaMember,
@@ -99,7 +100,7 @@ pub struct GroupReplica {
     pub incoming: IncomingSnapshot,
     /// The other replicas that this one brings up to date.
     pub transfers: Arc<StateTransfers>,
-    /// One change of the group's membership at a time.
+    /// The lock that serialises changes of the group's membership.
     pub membership_lock: Arc<tokio::sync::Mutex<()>>,
     /// How the log has grown lately, while this replica leads.
     pub growth: Mutex<LogGrowth>,
@@ -107,22 +108,23 @@ pub struct GroupReplica {
     pub promise: Arc<Mutex<VotePromise>>,
     /// The last coalesced heartbeat of this replica that all members have acknowledged.
     pub coalesced: Mutex<Option<CoalescedAck>>,
-    /// Asks for heartbeats at once, although the group is quiescent.
+    /// Requests immediate heartbeats even though the group is quiescent.
     pub wake_signal: Notify,
     leading: watch::Sender<bool>,
     /// The highest term whose leadership this replica has transferred, or tried to transfer.
     stopped_term: watch::Sender<u64>,
     proposal_permits: Arc<Semaphore>,
     max_proposals: usize,
-    /// `None` in the meta group, which takes no part in a cut.
+    /// The gate that delays proposals during a cut. `None` in the meta group, which takes no part
+    /// in cuts.
     gate: Option<Arc<ProposalGate>>,
     former_lease: Option<FormerLease>,
     is_leaving: AtomicBool,
     /// When this replica last heard from its leader.
     last_leader_contact: Mutex<tokio::time::Instant>,
-    /// The last entry that it had confirmed and did not have any more.
+    /// The last entry that this replica had confirmed and then lost.
     lost: Mutex<Option<LogId>>,
-    /// Whether the log of the node says that the replica refuses votes because of `lost`.
+    /// Whether the warning about refusing votes because of `lost` has been logged.
     has_logged_refusal: AtomicBool,
     /// Whether a leader lacks entries that this replica knows to be committed.
     has_dropped_entries: AtomicBool,
@@ -135,13 +137,13 @@ struct FormerLease {
     until: Instant,
 }
 
-/// What a replica is opened with, in addition to its own records.
+/// The inputs for opening a replica, in addition to its own records.
 pub struct ReplicaOptions<'a> {
     pub stores: &'a NodeStores,
     pub transport: Arc<dyn RaftTransport>,
     /// Permits for received snapshots, shared by the whole node.
     pub snapshots: Arc<Semaphore>,
-    /// For what the whole node sends to replicas that are behind.
+    /// The rate limit for what the whole node sends to replicas that are behind.
     pub rate: Arc<TransferRate>,
     pub member: ReplicaMember,
     pub timing: ElectionTiming,
@@ -154,8 +156,8 @@ pub struct ProposalOutcome {
     pub term: u64,
 }
 
-/// Waits until the next multiple of `interval` on the wall clock. All groups send their heartbeats at
-/// the same moment, so a node wakes once for all of them, and they travel to each peer in one
+/// Waits until the next multiple of `interval` on the wall clock. All groups send their heartbeats
+/// at the same moment, so a node wakes once for all of them, and they travel to each peer in one
 /// message.
 pub async fn next_beat(interval: Duration) {
     let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -182,6 +184,7 @@ impl GroupReplica {
         let max_proposals = max_proposals.clamp(1, Semaphore::MAX_PERMITS);
         let state = Arc::new(state);
         let group = state.group;
+
         let mut log = LogStore::open(stores.log.clone(), state.clone())?;
         check_applied(&log, &state)?;
         log_repair::repair(&log, &state).await?;
@@ -193,6 +196,7 @@ impl GroupReplica {
         )?;
         let lost = check_end(&mut log, &mut machine, &state).await?;
         let has_dropped_entries = AtomicBool::new(log.is_marked_dropped());
+
         let config = raft_config(group, timing)?;
         let until = Instant::now() + timing.election_max;
         let former_lease = log.voted_for().map(|leader| FormerLease { leader, until });
@@ -212,6 +216,7 @@ impl GroupReplica {
         }
         let raft = Raft::new(state.replica, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|error| state.start_error(error))?;
+
         let staging = SnapshotStaging {
             db: stores.state.clone(),
             row_prefixes: stores.row_prefixes.clone(),
@@ -245,7 +250,7 @@ impl GroupReplica {
         })
     }
 
-    /// Whether the replica does not campaign.
+    /// Whether the replica must not campaign, because it has just started or has lost entries.
     pub fn is_bound(&self) -> bool {
         self.refuses_vote(self.state.replica, self.log.last())
     }
@@ -259,8 +264,8 @@ impl GroupReplica {
         is_bound || (self.log.last() < lost && last < lost)
     }
 
-    /// The replica whose lease this one may have acknowledged before its start, while that may
-    /// still run.
+    /// Returns the leader whose lease this replica may have acknowledged before it started, as long
+    /// as that lease may still be valid.
     pub fn former_leader(&self) -> Option<u64> {
         self.former_lease
             .filter(|lease| Instant::now() < lease.until)
@@ -290,13 +295,13 @@ impl GroupReplica {
         }
     }
 
-    /// Whether the replica has committed entries that its group has gone on without.
+    /// Whether the replica has committed entries that its group has continued without.
     pub fn has_dropped_entries(&self) -> bool {
         self.has_dropped_entries.load(Ordering::Acquire)
     }
 
-    /// Whether the replica may take entries or a snapshot from the leader of `term`, which has the
-    /// entries `ids`.
+    /// Whether the replica may accept entries or a snapshot from the leader of `term`, which has
+    /// the entries `ids`.
     pub fn may_follow(&self, term: u64, ids: impl Iterator<Item = LogId>) -> bool {
         if let Some(committed) = self.log.dropped_by(term, ids)
             && !self.has_dropped_entries.swap(true, Ordering::AcqRel)
@@ -312,11 +317,13 @@ impl GroupReplica {
         !self.has_dropped_entries()
     }
 
-    /// The leader of `term` knows that this replica has confirmed all entries up to `acknowledged`.
+    /// Detects lost entries, given that this replica has confirmed all entries up to `acknowledged`
+    /// to the leader of `term`.
     pub fn compare_with_leader(&self, term: u64, acknowledged: u64) {
         if !self.log.has_lost(term, acknowledged) {
             return;
         }
+
         let mut lost = self.lost.lock();
         if lost.is_none() {
             tracing::error!(
@@ -340,8 +347,8 @@ impl GroupReplica {
             .send_modify(|stopped_term| *stopped_term = term.max(*stopped_term));
     }
 
-    /// The transfer or change for which the leadership of `term` was given up has failed for good.
-    /// Owner leases that were not checked meanwhile stay valid.
+    /// Resumes leading in `term`, after the transfer or change for which the leadership was given
+    /// up has failed for good. Owner leases that were not checked meanwhile stay valid.
     pub fn undo_stop_leading(&self, term: u64) {
         self.stopped_term.send_modify(|stopped_term| {
             *stopped_term = (*stopped_term).min(term.saturating_sub(1))
@@ -362,7 +369,8 @@ impl GroupReplica {
         self.last_stopped_term() >= term
     }
 
-    /// Whether this node drops the replica: then [`GroupReplica::supervise`] ends without a failure.
+    /// Whether this node drops the replica: then [`GroupReplica::supervise`] ends without a
+    /// failure.
     pub fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::Acquire)
     }
@@ -382,6 +390,7 @@ impl GroupReplica {
                 had: lost.index,
             });
         }
+
         if self
             .call_core(self.raft.is_initialized())
             .await
@@ -389,13 +398,14 @@ impl GroupReplica {
         {
             return Ok(());
         }
+
         let members = BTreeMap::from([(self.state.replica, self.member.clone())]);
         self.call_core(self.raft.initialize(members))
             .await
             .map_err(|reason| self.start_error(reason))
     }
 
-    /// True when no other replica needs this replica's log.
+    /// Whether no other replica needs this replica's log.
     pub fn is_alone(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -420,6 +430,7 @@ impl GroupReplica {
         {
             return Ok(());
         }
+
         self.raft
             .trigger()
             .elect(false)
@@ -433,7 +444,8 @@ impl GroupReplica {
             .wait_for_recovery(Some(START_TIMEOUT))
             .await
             .map_err(|error| self.start_error(error))?;
-        // `follow` sets this value in another task.
+
+        // `supervise` sets this value in another task.
         self.leading
             .subscribe()
             .wait_for(|leading| *leading)
@@ -442,9 +454,10 @@ impl GroupReplica {
         Ok(())
     }
 
-    /// Waits until the proposal has been applied.
+    /// Submits a proposal to Raft, and waits until it has been applied.
     pub async fn propose(&self, proposal: LogProposal) -> Result<ProposalOutcome, ProposeError> {
         self.check_can_serve(&proposal)?;
+
         let at_capacity = || ProposeError::NotReady {
             group: self.group,
             leader: None,
@@ -454,16 +467,19 @@ impl GroupReplica {
             .clone()
             .try_acquire_owned()
             .map_err(|_| at_capacity())?;
+
         if let Some(gate) = self.gate.as_ref().filter(|gate| gate.is_closed()) {
             // Boxed: it would be a part of the future of every write.
             Box::pin(gate.pass()).await;
         }
         self.wake().await;
+
         let (reply, response) = ProposalReply::new(permit);
         self.raft
             .client_write_ff(proposal, Some(reply))
             .await
             .map_err(|error| stopped_error(&error))?;
+
         match self.wait_for_response(response).await {
             Some(Ok(Ok(ClientWriteResponse {
                 log_id,
@@ -486,7 +502,8 @@ impl GroupReplica {
         self.check_not_witness()
     }
 
-    /// The same, but a witness has only skipped these entries.
+    /// Confirms the leadership like `confirm`, but also succeeds on a witness, which has skipped
+    /// the committed entries instead of applying them.
     pub async fn confirm_leadership(&self) -> Result<(), ProposeError> {
         match self
             .wait_for_response(self.raft.ensure_linearizable(ReadPolicy::ReadIndex))
@@ -502,16 +519,18 @@ impl GroupReplica {
         }
     }
 
-    /// Waits for a response of the Raft core; `None`: the core has ended without one. A message that
-    /// reaches the core's channel at the moment of its end is neither read nor dropped while a
-    /// handle of the group exists, so a caller that waits only for the response could wait forever.
-    /// A response that comes shortly after the end still counts.
+    /// Waits for a response of the Raft core. Returns `None` if the core has ended without one.
+    ///
+    /// A message that reaches the core's channel just as it ends is neither read nor dropped while
+    /// a handle of the group exists, so a caller that waits only for the response could wait
+    /// forever. A response that comes shortly after the end still counts.
     pub async fn wait_for_response<T>(&self, response: impl Future<Output = T>) -> Option<T> {
         let mut server = self.raft.server_metrics();
         let ended = async {
             while server.changed().await.is_ok() {}
             tokio::time::sleep(RESPONSE_GRACE_PERIOD).await;
         };
+
         tokio::select! {
             biased;
             response = response => Some(response),
@@ -519,7 +538,7 @@ impl GroupReplica {
         }
     }
 
-    /// As [`GroupReplica::wait_for_response`], for callers that need only the text of an error.
+    /// Waits for a response of the Raft core, and converts any failure to its text.
     pub async fn call_core<T, E: Display>(
         &self,
         response: impl Future<Output = Result<T, E>>,
@@ -530,8 +549,8 @@ impl GroupReplica {
         }
     }
 
-    /// A witness answers only commands that need no rows. Callers of others wait, if another
-    /// replica may take over.
+    /// Checks that this replica can serve the proposal. A witness serves only commands that need no
+    /// rows. Other commands get `NotReady` if another replica may take over.
     fn check_can_serve(&self, proposal: &LogProposal) -> Result<(), ProposeError> {
         match proposal {
             LogProposal::Partition(command) if needs_no_rows(command) => Ok(()),
@@ -547,8 +566,8 @@ impl GroupReplica {
         }
     }
 
-    /// A witness may win an election, because it may have the longest log. It then passes that log
-    /// on.
+    /// Fails with `NotReady` on a witness. A witness may win an election, because it may have the
+    /// longest log. It then passes that log on.
     fn check_not_witness(&self) -> Result<(), ProposeError> {
         if self.state.is_witness() {
             return Err(ProposeError::NotReady {
@@ -573,7 +592,9 @@ impl GroupReplica {
     }
 
     /// Keeps [`GroupReplica::leading`] up to date until the group stops, and returns why it
-    /// stopped. `changed` wakes at each change of a role, a leader or a membership. While this
+    /// stopped.
+    ///
+    /// `changed` wakes at each change of a role, a leader or a membership. While this
     /// replica leads, it sends the heartbeats, unless the group is quiescent. openraft's own clock
     /// ticks often and a node has many groups, so it runs only at a voter that has not heard from a
     /// leader for longer than a heartbeat.
@@ -582,6 +603,7 @@ impl GroupReplica {
         let bound_until = self
             .former_lease
             .map(|lease| tokio::time::Instant::from_std(lease.until));
+
         loop {
             let (leads, sends_heartbeats, may_lead, is_only_voter) = {
                 let server = server.borrow_watched();
@@ -599,9 +621,11 @@ impl GroupReplica {
                 let is_only_voter = matches!(server.membership_config.get_joint_config().as_slice(), [all] if is_only(all, replica));
                 (leads, sends_heartbeats, is_voter && !leads, is_only_voter)
             };
+
             self.leading
                 .send_if_modified(|leading| std::mem::replace(leading, leads) != leads);
             changed.send_modify(|changes| *changes += 1);
+
             let has_just_started = self.former_leader().is_some();
             // The only voter may campaign at once, even if its former leader still sends messages.
             self.raft.runtime_config().elect(if is_only_voter {
@@ -613,6 +637,7 @@ impl GroupReplica {
             if !monitors_leader {
                 self.raft.runtime_config().tick(may_lead);
             }
+
             let changed = async {
                 match bound_until.filter(|_| has_just_started) {
                     Some(until) => tokio::time::timeout_at(until, server.changed())
@@ -627,6 +652,7 @@ impl GroupReplica {
                 never = self.heartbeat_loop(), if sends_heartbeats => match never {},
                 never = self.monitor_leader(), if monitors_leader => match never {},
             };
+
             if update.is_err() {
                 self.leading.send_replace(false);
                 return match &self.raft.metrics().borrow_watched().running_state {
@@ -637,6 +663,7 @@ impl GroupReplica {
         }
     }
 
+    /// Triggers the leader's heartbeats at each beat, unless the group is quiescent.
     async fn heartbeat_loop(&self) -> Infallible {
         let mut is_woken = false;
         loop {
@@ -647,10 +674,12 @@ impl GroupReplica {
             self.growth
                 .lock()
                 .record(term, last, tokio::time::Instant::now());
+
             if is_woken || !self.is_quiescent(term) {
-                // This fails when the group has stopped. `follow` notices that.
+                // This fails when the group has stopped. `supervise` notices that.
                 let _ = self.raft.trigger().heartbeat().await;
             }
+
             is_woken = tokio::select! {
                 biased;
                 () = self.wake_signal.notified() => true,
@@ -659,6 +688,8 @@ impl GroupReplica {
         }
     }
 
+    /// Runs openraft's election clock while the leader is unresponsive. A former leader that has
+    /// just restarted campaigns at once.
     async fn monitor_leader(&self) -> Infallible {
         loop {
             // openraft's clock must run before the earliest election, whose time also counts from
@@ -667,23 +698,25 @@ impl GroupReplica {
                 self.last_leader_contact.lock().elapsed() > self.timing.heartbeat * 3 / 2;
             self.raft.runtime_config().elect(self.may_time_out());
             self.raft.runtime_config().tick(is_leader_overdue);
+
             let is_follower =
                 self.raft.server_metrics().borrow_watched().state == ServerState::Follower;
             if is_follower
                 && self.former_leader() == Some(self.state.replica)
                 && !self.is_missing_entries()
             {
-                // Nothing happens if there is another leader. If the group has stopped, `follow`
+                // Nothing happens if there is another leader. If the group has stopped, `supervise`
                 // notices that.
                 let _ = self.raft.trigger().elect(true).await;
             }
+
             next_beat(self.timing.heartbeat).await;
         }
     }
 
     /// Whether openraft's election timeout may start an election. It has not seen the coalesced
     /// heartbeats, so after them this waits as openraft would: for the lease, and then for the
-    /// timeout. `listen` asks up to one beat later.
+    /// timeout. `monitor_leader` checks up to one beat later.
     fn may_time_out(&self) -> bool {
         let timeout = self
             .timing
@@ -696,17 +729,17 @@ impl GroupReplica {
                 .ended_within(timeout, tokio::time::Instant::now())
     }
 
-    /// Notes that a message has come from the leader that this replica follows.
+    /// Records that a message has come from the leader that this replica follows.
     pub fn record_leader_contact(&self) {
         *self.last_leader_contact.lock() = tokio::time::Instant::now();
     }
 
-    /// How long ago the last message came from a leader. At first, this counts from the start.
+    /// Returns the time since the last message from a leader, or since the start if there was none.
     pub fn time_since_leader_contact(&self) -> Duration {
         self.last_leader_contact.lock().elapsed()
     }
 
-    /// This node is about to drop the replica: from now on, its end is no failure.
+    /// Marks the replica as about to be dropped, so that its end does not count as a failure.
     pub fn mark_leaving(&self) {
         self.is_leaving.store(true, Ordering::Release);
     }
@@ -721,7 +754,7 @@ impl GroupReplica {
         self.leading.send_replace(false);
     }
 
-    /// Ends the replica, and saves up to where its log is committed.
+    /// Stops the replica, and saves its commit index.
     pub async fn shutdown(&self) {
         self.proposal_permits.close();
         self.incoming.close().await;
@@ -729,13 +762,14 @@ impl GroupReplica {
             tracing::error!(group = %self.group, %error, "the Raft core failed while it ended");
         }
         self.leading.send_replace(false);
+
         if let Err(error) = self.log.persist_committed().await {
             tracing::warn!(group = %self.group, %error, "could not save up to where the log is committed");
         }
     }
 }
 
-/// The log must still have all entries that the state lacks.
+/// Checks that the log still has all entries that the state has not applied.
 fn check_applied(log: &LogStore, state: &GroupState) -> Result<(), StartError> {
     let purged = log.purged().map(|id| id.index);
     let applied = state.applied_index();
@@ -748,8 +782,8 @@ fn check_applied(log: &LogStore, state: &GroupState) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The last entry that the log had and has lost. The only voter must not start then: it would lead
-/// without the entries.
+/// Returns the last entry that the log has lost, if any. Fails for an only voter with lost entries,
+/// because it would lead without them.
 async fn check_end(
     log: &mut LogStore,
     machine: &mut StateStore,
@@ -758,6 +792,7 @@ async fn check_end(
     let Some(lost) = log.lost_end() else {
         return Ok(None);
     };
+
     let members = StorageHelper::<TypeConfig, _, _>::new(log, machine)
         .get_membership()
         .await;
@@ -769,6 +804,7 @@ async fn check_end(
             had: lost.index,
         });
     }
+
     tracing::error!(
         group = %state.group,
         had = lost.index,
@@ -782,7 +818,7 @@ fn is_only(voters: &std::collections::BTreeSet<u64>, replica: u64) -> bool {
     voters.len() == 1 && voters.contains(&replica)
 }
 
-/// True when `replica` is a quorum by itself, by the effective membership.
+/// Whether `replica` is a quorum by itself, by the effective membership.
 pub fn is_sole_voter(metrics: &openraft::RaftMetrics<TypeConfig>, replica: u64) -> bool {
     matches!(metrics.membership_config.get_joint_config().as_slice(), [voters] if is_only(voters, replica))
 }

@@ -1,12 +1,12 @@
-//! Answers the Raft messages of other nodes.
+//! Handles the Raft messages of other nodes.
 //!
-//! A message is for one replica of one group. A replica with another id does not answer it: a node
-//! whose disk was wiped does not know how its former replica voted.
+//! A message is for one replica of one group. A replica with another id does not respond to it: a
+//! node whose disk was wiped does not know how its former replica voted.
 //!
 //! For the length of a lease, a replica that has just started votes only for its former leader
-//! ([`GroupReplica::refuses_vote`]): before it stopped it may have acknowledged a lease of that one. A
-//! replica that has lost entries gives its vote only to a candidate that has them, until it has
-//! them again itself.
+//! ([`GroupReplica::refuses_vote`]): before it stopped it may have acknowledged a lease of that
+//! one. A replica that has lost entries gives its vote only to a candidate that has them, until it
+//! has them again itself.
 
 use std::time::Duration;
 
@@ -27,29 +27,33 @@ use crate::type_config::{LogId, TypeConfig, next_index};
 /// is sent again.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Decodes a peer's message, passes it to its replica, and returns the encoded response.
 pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveError> {
     let (group, to, message) =
         match decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))? {
             PeerMessage::Request { group, to, request } => (group, to, request),
             PeerMessage::Heartbeats(beats) => return Ok(acknowledge(inner, &beats)),
         };
+
     let replica = inner
         .replica(group)
         .filter(|replica| replica.state.replica == to);
     let replica = replica.ok_or(ReceiveError::NotHere { group, replica: to })?;
+
     if inner
         .full
         .read()
         .refuses(group, replica.log.last(), &message, body.len() as u64)
     {
         if matches!(message, ReplicaRequest::SnapshotChunk { .. }) {
-            // This frees the room of the earlier chunks.
+            // This frees the disk space of the earlier chunks.
             replica.incoming.close().await;
         }
         return Err(ReceiveError::Busy(format!(
             "the disk of the replica of {group} is full"
         )));
     }
+
     let result = handle_request(&replica, message)
         .await
         .map(|response| response.encode());
@@ -63,6 +67,7 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
     result
 }
 
+/// Responds to a coalesced heartbeat with the groups whose local replicas acknowledge it.
 fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
     let follows = |beat: &&GroupHeartbeat| {
         inner
@@ -173,12 +178,14 @@ async fn handle_append(
         .chain(request.entries.iter().map(|entry| entry.log_id));
     check_leader(replica, request.vote.leader_id.term, ids)?;
     replica.compare_with_leader(request.vote.leader_id.term, acknowledged);
+
     let last = request
         .entries
         .last()
         .map(|entry| entry.log_id)
         .or(request.prev_log_id);
     let is_current = request.leader_commit.is_some() && last >= request.leader_commit;
+
     let response = match replica
         .call_core(replica.raft.append_entries(request))
         .await
@@ -193,6 +200,7 @@ async fn handle_append(
             log_end: next_index(replica.log.last()).max(next_index(replica.state.last_applied())),
         },
     };
+
     replica.record_leader_contact();
     if is_current && response == AppendResponse::Success {
         replica.incoming.mark_caught_up();
@@ -207,11 +215,12 @@ async fn await_previous(replica: &GroupReplica, previous: Option<LogId>) {
     let _ = tokio::time::timeout(REORDER_TIMEOUT, log_end.wait_for(|end| *end >= previous)).await;
 }
 
-/// What openraft itself answers while it respects a lease.
+/// Builds the refusal that openraft itself would send while it respects a lease.
 fn not_granted(replica: &GroupReplica) -> ReplicaResponse {
     ReplicaResponse::Voted(VoteResponse::new(replica.vote(), replica.log.last(), false))
 }
 
+/// Refuses a leader that is missing entries which this replica knows to be committed.
 fn check_leader(
     replica: &GroupReplica,
     term: u64,
@@ -226,6 +235,7 @@ fn check_leader(
     )))
 }
 
+/// Refuses a candidate that this replica must not vote for, after a restart or a loss of entries.
 fn check_vote(
     replica: &GroupReplica,
     request: &VoteRequest<TypeConfig>,

@@ -27,17 +27,17 @@ use crate::state::row_prefixes::RowPrefixes;
 use crate::state::snapshot::{self, GroupSnapshot, SnapshotChunks, StagedRows};
 use crate::type_config::{LogId, SnapshotMeta, Vote};
 
-/// Chunks that wait for the thread.
+/// The number of chunks that may wait for the staging thread.
 const QUEUE_CAPACITY: usize = 2;
-/// At most so much of a snapshot waits in memory before its thread begins.
+/// The limits on what a transfer buffers in memory before its staging thread starts.
 const MAX_BUFFERED_CHUNKS: usize = 64;
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
-/// A transfer without a chunk for this long is over.
+/// The time without a chunk after which a transfer is abandoned.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Snapshots that a node receives at once, over all its groups.
+/// The maximum number of snapshots that a node receives concurrently, over all its groups.
 pub const MAX_CONCURRENT_SNAPSHOTS: usize = 4;
 
-/// What the staging of snapshots needs.
+/// The node-wide resources for staging received snapshots.
 #[derive(Clone)]
 pub struct SnapshotStaging {
     pub db: Arc<dyn StateDb>,
@@ -50,14 +50,15 @@ pub struct IncomingSnapshot {
     group: GroupId,
     staging: SnapshotStaging,
     transfer: tokio::sync::Mutex<Option<SnapshotTransfer>>,
-    /// The last snapshot that was installed, and the response to its end. The sender asks again if
-    /// that answer was lost.
+    /// The id of the last installed transfer, and the response to its end. The sender repeats the
+    /// request if that response was lost.
     installed: Mutex<Option<(u64, Vote)>>,
-    /// The replica has got a snapshot or a part of one, and has not caught up since. The next
-    /// leader does not know that.
+    /// Whether the replica has received a snapshot or a part of one, and has not caught up since.
+    /// The next leader does not know that.
     is_catching_up: AtomicBool,
 }
 
+/// A snapshot that is being received.
 struct SnapshotTransfer {
     id: u64,
     vote: Vote,
@@ -88,7 +89,7 @@ impl IncomingSnapshot {
         }
     }
 
-    /// The replica has all entries that its leader has committed.
+    /// Records that the replica has all entries that its leader has committed.
     pub fn mark_caught_up(&self) {
         self.is_catching_up.store(false, Ordering::Relaxed);
     }
@@ -97,7 +98,7 @@ impl IncomingSnapshot {
         ReceiveError::Busy(format!("a snapshot of {}: {reason}", self.group))
     }
 
-    /// `current` is the vote of this replica.
+    /// Starts transfer `id`, aborting any earlier one. `current` is the vote of this replica.
     pub async fn begin(
         &self,
         id: u64,
@@ -111,12 +112,14 @@ impl IncomingSnapshot {
         if current > vote {
             return Ok(SnapshotReceipt::Vote(current));
         }
+
         if let Some(former) = slot.take() {
             former.abort().await;
         }
         let permit = self.staging.permits.clone().try_acquire_owned();
         let permit =
             permit.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
+
         let (chunks, queue) = mpsc::channel(QUEUE_CAPACITY);
         let staged = tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, permit));
         *slot = Some(SnapshotTransfer {
@@ -127,6 +130,7 @@ impl IncomingSnapshot {
             chunks,
             staged,
         });
+
         Ok(if self.is_catching_up.load(Ordering::Relaxed) {
             SnapshotReceipt::Replaces
         } else {
@@ -134,6 +138,8 @@ impl IncomingSnapshot {
         })
     }
 
+    /// Queues a chunk for staging, after waiting for all earlier chunks. A duplicate is only
+    /// acknowledged.
     pub async fn receive_chunk(
         &self,
         id: u64,
@@ -155,11 +161,13 @@ impl IncomingSnapshot {
         if tokio::time::timeout(IDLE_TIMEOUT, is_due).await != Ok(true) {
             return Err(self.busy("an earlier chunk has not come"));
         }
+
         let mut slot = self.transfer.lock().await;
         let transfer = slot.as_ref().filter(has_id).ok_or_else(unknown)?;
         if *transfer.next.borrow() > sequence {
             return Ok(SnapshotReceipt::Continue);
         }
+
         if transfer.chunks.send(chunk).await.is_ok() {
             transfer.next.send_modify(|next| *next += 1);
             self.is_catching_up.store(true, Ordering::Relaxed);
@@ -168,7 +176,8 @@ impl IncomingSnapshot {
         Err(self.staging_error(slot.take().ok_or_else(unknown)?.staged.await))
     }
 
-    /// All rows are here: Raft installs them, or refuses them because of a later vote.
+    /// Completes a transfer. Raft installs the staged rows, or refuses them because of a later
+    /// vote.
     pub async fn end(
         &self,
         id: u64,
@@ -183,6 +192,7 @@ impl IncomingSnapshot {
         {
             return Ok(SnapshotReceipt::Vote(vote));
         }
+
         if slot
             .as_ref()
             .is_none_or(|transfer| transfer.id != id || *transfer.next.borrow() != chunks)
@@ -192,6 +202,7 @@ impl IncomingSnapshot {
         let Some(transfer) = slot.take() else {
             return Err(self.busy("no such transfer"));
         };
+
         drop(transfer.chunks);
         let staged = match transfer.staged.await {
             Ok(Ok(staged)) => staged,
@@ -203,6 +214,7 @@ impl IncomingSnapshot {
         {
             apply_split_first(replica, transfer.vote, split).await?;
         }
+
         let snapshot = GroupSnapshot {
             meta: transfer.meta,
             snapshot: SnapshotChunks::Staged(staged),
@@ -234,10 +246,12 @@ impl IncomingSnapshot {
     }
 }
 
-/// The rule "a replica that has stored a split makes the child". The snapshot has only the parent's
+/// Applies a stored split before a snapshot is installed, so that this replica creates the child.
+///
+///  The snapshot has only the parent's
 /// half, and this replica may be one of the majority on which the other half relies. The snapshot
 /// proves that the entry `split` is committed, so this tells Raft what a heartbeat of the leader
-/// would. A replica without that entry answers with a conflict.
+/// would. A replica without that entry responds with a conflict.
 async fn apply_split_first(
     replica: &GroupReplica,
     vote: Vote,
@@ -246,6 +260,7 @@ async fn apply_split_first(
     if replica.state.last_applied() >= Some(split) || replica.log.last() < Some(split) {
         return Ok(());
     }
+
     let commit = AppendEntriesRequest {
         vote,
         prev_log_id: Some(split),
@@ -282,6 +297,7 @@ async fn stage(
     {
         buffered.push(chunk?);
     }
+
     let runtime = tokio::runtime::Handle::current();
     let staged = tokio::task::spawn_blocking(move || {
         let rest = std::iter::from_fn(|| runtime.block_on(next_chunk(&mut queue)));

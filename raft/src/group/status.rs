@@ -12,26 +12,27 @@ use super::replica::{GroupReplica, is_sole_voter};
 use crate::network::transfers::{TransferKey, TransferProgress};
 use crate::type_config::log_term;
 
-/// What a replica is in its group.
+/// The role of a replica in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// It appends to the log. A leader that is cut off may not know yet that it is replaced.
+    /// The replica that appends to the log. A leader that is cut off may not know yet that it is
+    /// replaced.
     Leader,
     /// A voter that asks the others for their votes.
     Candidate,
     /// A voter that takes entries from a leader, or waits for one.
     Follower,
-    /// Without a vote: a learner, or a replica that no group has added yet.
+    /// A replica without a vote: a learner, or a replica that no group has added yet.
     Learner,
 }
 
-/// What an operator must know about the data of a node.
+/// Signs of data loss on a node, which an operator must know about.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DataAlarms {
-    /// A replica has lost entries that it had confirmed, and does not have them again yet.
+    /// Whether a replica has lost entries that it had confirmed, and does not have them again yet.
     pub lacks_writes: bool,
-    /// A replica has committed entries that its group has gone on without. It does not follow that
-    /// group any more.
+    /// Whether a replica has committed entries that its group has continued without. It does not
+    /// follow that group any more.
     pub has_dropped_writes: bool,
     /// The directories with former stores of the node that have such entries.
     pub kept_stores: Vec<String>,
@@ -46,17 +47,17 @@ pub struct GroupStatus {
     pub replica: ReplicaId,
     /// The role of the replica on this node.
     pub role: ReplicaRole,
-    /// For display: it means nothing outside the group.
+    /// The current Raft term, for display only: it means nothing outside the group.
     pub term: u64,
-    /// The leader and its node; `None`: this replica knows of none.
+    /// The leader and its node, if this replica knows them.
     pub leader: Option<(ReplicaId, NodeId)>,
-    /// One set of replicas; two while voters change.
+    /// The voter sets: two while the voters change, otherwise one.
     pub voters: Vec<Vec<ReplicaId>>,
     /// Every replica of the group, including those without a vote.
     pub members: BTreeMap<ReplicaId, NodeId>,
     /// Whether the members shown are committed. If not, the former membership may still be valid.
     pub is_membership_committed: bool,
-    /// Index of the last entry in this replica's log, committed or not; 0: there is none.
+    /// Index of the last entry in this replica's log, committed or not, or 0 if the log is empty.
     pub last_log: u64,
     /// The term of that entry. Of two replicas, the one with the later last entry has every
     /// committed entry that the other one has.
@@ -66,28 +67,30 @@ pub struct GroupStatus {
     /// How much of the leader's log each other replica has; 0 where the leader does not know. Empty
     /// on followers.
     pub matched: BTreeMap<ReplicaId, u64>,
-    /// On the leader: the replicas that it brings up to date, with a snapshot or a long backlog.
+    /// The replicas that the leader is bringing up to date with a snapshot or a long backlog. Only
+    /// set on the leader.
     pub transfers: BTreeMap<ReplicaId, TransferProgress>,
-    /// On the leader: where its log has ended two seconds ago. A replica that has this entry is
-    /// nearly current.
+    /// The leader's last log index of two seconds ago. Only meaningful on the leader. A replica
+    /// that has this entry is nearly current.
     pub expected_index: u64,
     /// Whether the replica refuses some votes and does not campaign: it has just started, or has
     /// lost entries.
     pub restricted: bool,
-    /// How long ago each other replica last answered the leader.
+    /// The time since each other replica last responded to the leader.
     pub since_last_ack: BTreeMap<ReplicaId, Duration>,
-    /// How long ago a quorum last answered the leader; zero for a leader that is its own quorum.
+    /// How long ago a quorum last responded to the leader; zero for a leader that is its own
+    /// quorum.
     pub quorum_ack: Option<Duration>,
-    /// The leader has transferred its leadership, or tried to: it takes no proposals until another
-    /// replica leads.
+    /// Whether the leader has transferred its leadership, or tried to: it takes no proposals until
+    /// another replica leads.
     pub transferring: bool,
-    /// The modulus of the partition at the last applied entry. `None`: the replica knows of no
+    /// The modulus of the partition at the last applied entry. `None` if the replica knows of no
     /// split.
     pub modulus: Option<u32>,
 }
 
 impl GroupStatus {
-    /// Whether the replica takes itself for the leader. To act as an owner, a node needs an
+    /// Whether the replica considers itself the leader. To act as an owner, a node needs an
     /// [`OwnerLease`](crate::OwnerLease).
     pub fn is_leader(&self) -> bool {
         self.role == ReplicaRole::Leader
@@ -104,7 +107,7 @@ impl GroupStatus {
             .collect()
     }
 
-    /// Entries that a replica has yet to receive, as far as the leader knows.
+    /// Returns the number of entries that a replica has yet to receive, as far as the leader knows.
     pub fn lag(&self, replica: ReplicaId) -> Option<u64> {
         if replica == self.replica {
             return Some(0);
@@ -116,6 +119,7 @@ impl GroupStatus {
 }
 
 impl GroupReplica {
+    /// Returns what this replica currently knows of its group.
     pub fn status(&self) -> GroupStatus {
         let restricted = self.is_bound();
         let metrics = self.raft.metrics();
@@ -130,6 +134,7 @@ impl GroupReplica {
             let leader = ReplicaId(leader);
             members.get(&leader).map(|node| (leader, *node))
         });
+
         let leads = metrics.state.is_leader();
         let is_peer = |replica: &u64| *replica != self.state.replica;
         let matched = metrics
@@ -148,7 +153,8 @@ impl GroupReplica {
             .filter(|_| leads)
             .map(|sent| sent.elapsed());
         let latest_ack_age = |age: Duration| coalesced.map_or(age, |coalesced| coalesced.min(age));
-        // openraft takes the entries that a witness skips for applied.
+
+        // openraft counts the entries that a witness skips as applied.
         let applied = if self.state.is_witness() {
             self.state.last_applied()
         } else {
@@ -162,6 +168,7 @@ impl GroupReplica {
             };
             Some((*replica, self.transfers.progress(key, now)?))
         };
+
         GroupStatus {
             group: self.group,
             transfers: members
@@ -188,7 +195,7 @@ impl GroupReplica {
                 .collect(),
             is_membership_committed: membership.log_id()
                 == metrics.committed_membership_config.log_id(),
-            // The metrics may lag behind what was already answered.
+            // The metrics may lag behind what was already acknowledged.
             last_log: last.as_ref().map_or(0, |last| last.index),
             last_term: last.as_ref().map_or(0, log_term),
             applied: applied.map_or(0, |id| id.index),

@@ -12,7 +12,7 @@
 //! Invariants: a vote is on disk before [`RaftLogStorage::save_vote`] returns; the log is never
 //! purged beyond what the flushed state contains, even if openraft asks for it.
 //!
-//! What must be on disk before a replica answers is in Ongaro's thesis, section 3.8.
+//! What must be on disk before a replica responds is in Ongaro's thesis, section 3.8.
 
 use std::fmt::Debug;
 use std::io;
@@ -36,15 +36,15 @@ use crate::convert::{Storable, corrupt};
 use crate::state::group_state::GroupState;
 use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, log_term, next_index};
 
-/// Bytes of one read from the disk, and of one append to another replica. The last entry may exceed
-/// them.
+/// The byte limit of one read from the disk, and of one append to another replica. The last entry
+/// may exceed it.
 const READ_BYTES: usize = 1 << 20;
-/// Entries of one step of a stream.
+/// The maximum number of entries that a stream reads at a time.
 const STREAM_ENTRIES: u64 = 512;
-/// How often a read starts again if the log is truncated meanwhile.
+/// The maximum number of attempts for a read that truncations interrupt.
 const READ_ATTEMPTS: usize = 8;
 
-/// Counts the bytes appended by every group, and wakes the flusher at each `threshold` of them.
+/// Counts the bytes appended by every group, and wakes the flusher when they reach a threshold.
 pub struct LogMeter {
     threshold: u64,
     since_flush: AtomicU64,
@@ -78,7 +78,7 @@ impl LogMeter {
     }
 }
 
-/// What the logs of a node share.
+/// The store, writer and budgets that all logs of a node share.
 #[derive(Clone)]
 pub struct LogShared {
     pub db: Arc<MarkedLog>,
@@ -117,6 +117,7 @@ impl LogStore {
             .entries(group, 0..u64::MAX, 1)?
             .first()
             .map_or(0, |entry| entry.index);
+
         let mut tail = LogTail::new(shared.budget.clone(), first, last, purged);
         tail.vote = slot(LogSlot::Vote)?
             .map(|record| Vote::decode(&record))
@@ -125,6 +126,7 @@ impl LogStore {
             .map(|record| LogId::decode(&record))
             .transpose()?;
         tail.saved_committed = tail.committed;
+
         let end = watch::Sender::new(tail.last());
         Ok(Self {
             shared,
@@ -139,17 +141,17 @@ impl LogStore {
         self.tail.lock().purged()
     }
 
-    /// See [`LogTail::index_before_last_bytes`].
+    /// Returns the last checkpoint that is followed by at least `bytes` of entries.
     pub fn index_before_last_bytes(&self, bytes: u64) -> Option<u64> {
         self.tail.lock().index_before_last_bytes(bytes)
     }
 
-    /// See [`LogTail::measured_bytes`].
+    /// Returns the approximate size of the entries that this process has appended and not purged.
     pub fn measured_bytes(&self) -> u64 {
         self.tail.lock().measured_bytes()
     }
 
-    /// See [`LogTail::bytes_after`].
+    /// Returns the approximate size of the entries that this process has appended after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.tail.lock().bytes_after(index)
     }
@@ -159,7 +161,7 @@ impl LogStore {
         self.tail.lock().last()
     }
 
-    /// The last entry. The receiver wakes after each append and truncation.
+    /// Watches the id of the last entry. The receiver wakes after each append and truncation.
     pub fn watch_end(&self) -> watch::Receiver<Option<LogId>> {
         self.end.subscribe()
     }
@@ -179,7 +181,7 @@ impl LogStore {
         last < acknowledged && tail.vote.is_none_or(|vote| vote.leader_id.term <= term)
     }
 
-    /// The last entry that was on disk, if neither the log nor the state has it any more.
+    /// Returns the last entry that was on disk, if neither the log nor the state has it any more.
     pub fn lost_end(&self) -> Option<LogId> {
         let applied = self.state.last_applied();
         self.shared
@@ -189,7 +191,9 @@ impl LogStore {
             .filter(|lost| Some(*lost) > applied)
     }
 
-    /// An entry that is known to be committed, and that the leader of `term` lacks. `ids` are
+    /// Returns an entry that is known to be committed but is missing from the leader of `term`.
+    ///
+    ///  `ids` are
     /// entries of that leader. A leader that is already replaced may lack committed entries, and
     /// Raft refuses it.
     pub fn dropped_by(&self, term: u64, mut ids: impl Iterator<Item = LogId>) -> Option<LogId> {
@@ -200,6 +204,7 @@ impl LogStore {
             .mark
             .committed
             .max(self.state.last_applied());
+
         let tail = self.tail.lock();
         let committed = known_committed.max(tail.committed)?;
         let is_current = term >= log_term(&committed)
@@ -216,7 +221,7 @@ impl LogStore {
             .has_dropped_entries
     }
 
-    /// Notes that the group continues without the end of this log, which no other voter has.
+    /// Records that the group continues without the end of this log, which no other voter has.
     pub fn record_truncated(&self) {
         self.shared.db.record_truncated(self.group);
     }
@@ -227,6 +232,7 @@ impl LogStore {
         if self.is_marked_dropped() {
             return Ok(());
         }
+
         self.shared.db.record_dropped(self.group);
         // Only a commit writes marks. This one changes nothing in the log.
         self.shared
@@ -254,7 +260,7 @@ impl LogStore {
         }
     }
 
-    /// The committed id, if it has not been written yet. It then counts as written.
+    /// Returns the encoded committed id if it has not been written yet, and counts it as written.
     fn take_unsaved_committed(&self) -> Option<Bytes> {
         let mut tail = self.tail.lock();
         let committed = tail
@@ -264,6 +270,7 @@ impl LogStore {
         Some(committed.encode())
     }
 
+    /// Queues a write without waiting for the disk. A failure is only logged.
     async fn submit(&self, write: LogWrite) {
         let group = self.group;
         let done: CommitCallback = Box::new(move |outcome| {
@@ -274,27 +281,31 @@ impl LogStore {
         self.shared.writer.submit(group, write, done).await;
     }
 
-    /// Entries of `range` that the log holds: at least one, and then as many as fit into about
-    /// `max_bytes`.
+    /// Reads the entries of `range` that the log holds: at least one, and then as many as fit into
+    /// about `max_bytes`.
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<RaftEntry>, Error> {
         for _ in 0..READ_ATTEMPTS {
             let found = self.tail.lock().find(range.clone(), max_bytes);
             if found.on_disk.is_empty() {
                 return Ok(found.entries);
             }
+
             let mut entries = self.read_disk(found.on_disk.clone(), max_bytes).await?;
             let (generation, first) = {
                 let tail = self.tail.lock();
                 (tail.generation(), tail.first())
             };
             if generation != found.generation {
+                // A truncation may have replaced the entries that were read.
                 continue;
             }
+
             entries.retain(|entry| entry.log_id.index >= first);
             if entries.is_empty() && first >= found.on_disk.end {
                 // They were purged meanwhile.
                 return Ok(found.entries);
             }
+
             let start = found.on_disk.start.max(first);
             check_contiguous(&entries, start)?;
             if entries.is_empty() {
@@ -302,6 +313,7 @@ impl LogStore {
             }
             return Ok(entries);
         }
+
         Err(corrupt(
             "log",
             "the log was truncated too often during one read",
@@ -321,7 +333,7 @@ impl LogStore {
         read.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Every entry of `range` that the log holds.
+    /// Reads every entry of `range` that the log holds.
     async fn read_all(&self, range: Range<u64>) -> Result<Vec<RaftEntry>, Error> {
         let mut all = self.read(range.clone(), READ_BYTES).await?;
         while let Some(last) = all.last().map(|entry| entry.log_id.index) {
@@ -335,6 +347,7 @@ impl LogStore {
     }
 }
 
+/// Decodes a stored entry, and checks that it is stored under its own index.
 fn decode(stored: &LogEntry) -> Result<RaftEntry, Error> {
     let entry = RaftEntry::decode(&stored.bytes)?;
     if entry.log_id.index != stored.index {
@@ -346,7 +359,8 @@ fn decode(stored: &LogEntry) -> Result<RaftEntry, Error> {
     Ok(entry)
 }
 
-/// A missing entry is an error and not the end of the log.
+/// Checks that `entries` have consecutive indexes from `start`. A gap is an error, not the end of
+/// the log.
 fn check_contiguous(entries: &[RaftEntry], start: u64) -> Result<(), Error> {
     match entries
         .iter()
@@ -411,6 +425,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             if step.is_empty() {
                 return Ok(None);
             }
+
             let entries = log
                 .read(step, READ_BYTES)
                 .await
@@ -418,6 +433,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let Some(last) = entries.last().map(|entry| entry.log_id.index) else {
                 return Ok(None);
             };
+
             Ok::<_, io::Error>(Some((
                 stream::iter(entries.into_iter().map(Ok)),
                 (log, last + 1..range.end),
@@ -452,6 +468,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .write(self.group, write)
             .await
             .map_err(io::Error::other)?;
+
         self.tail.lock().vote = Some(*vote);
         Ok(())
     }
@@ -484,6 +501,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 (entry, bytes)
             })
             .collect();
+
         let mut written = Vec::with_capacity(encoded.len());
         let mut size = 0;
         let (last, generation) = {
@@ -498,6 +516,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             (tail.last(), tail.generation())
         };
+
         let tail = self.tail.clone();
         let done: CommitCallback = Box::new(move |outcome| {
             if outcome.is_ok() {
@@ -509,6 +528,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .writer
             .submit(self.group, LogWrite::Append { entries: written }, done)
             .await;
+
         self.shared.meter.add(size);
         self.end.send_replace(last);
         Ok(())
@@ -517,6 +537,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.tail.lock().truncate(last_log_id);
         self.end.send_replace(last_log_id);
+
         // Waits for the disk: the entries that replace these may be applied, and their state
         // flushed, before the log is synced.
         let write = LogWrite::Truncate {
@@ -529,8 +550,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .map_err(io::Error::other)
     }
 
-    /// Keeps the entries that the flushed state does not contain, even if openraft asks to purge
-    /// them: a crash would lose them.
+    /// Purges the log, but keeps the entries that the flushed state does not contain, even if
+    /// openraft asks to purge them: a crash would lose them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let Some(durable) = self.state.durable().last else {
             return Ok(());
@@ -546,6 +567,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             return Ok(());
         }
+
         self.tail.lock().purge(upto);
         self.submit(LogWrite::Purge {
             up_to: upto.index,

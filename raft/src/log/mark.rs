@@ -1,4 +1,4 @@
-//! The mark of a log: how far the log has come, written down outside of it. Pure: `marked_log`
+//! The mark of a log: a record of its progress that is stored outside of it. Pure: `marked_log`
 //! reads and writes marks.
 //!
 //! A log that has lost its end looks like a shorter log. Its replica would vote for a candidate
@@ -16,7 +16,7 @@ use callboard_storage::MarkWords;
 
 use crate::type_config::{LeaderId, LogId, Vote, log_id, log_term, next_index};
 
-/// The first word of a stored mark has the version above five flags.
+/// The format version, stored above the flags in the first word of a mark.
 const VERSION: u64 = 1;
 const FLAG_BITS: u32 = 8;
 const HAS_LAST: u64 = 1;
@@ -25,7 +25,7 @@ const HAS_VOTE: u64 = 4;
 const VOTE_IS_COMMITTED: u64 = 8;
 const HAS_DROPPED_ENTRIES: u64 = 16;
 
-/// What a replica may have told others about its log.
+/// The log state that a replica may have reported to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogMark {
     /// The last entry that was synced.
@@ -39,7 +39,7 @@ pub struct LogMark {
     pub has_dropped_entries: bool,
 }
 
-/// What a write does to a log.
+/// The effect of a write on a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogChange {
     /// Entries were added up to this one.
@@ -63,7 +63,8 @@ pub struct MarkedEnd {
 }
 
 impl MarkedEnd {
-    /// For a log as a start finds it. The stored mark may be older than the log, or missing.
+    /// Combines a log's end and vote with its stored mark at startup. The stored mark may be older
+    /// than the log, or missing.
     pub fn from_stored(end: Option<LogId>, vote: Option<Vote>, stored: LogMark) -> Self {
         let order = |vote: Option<Vote>| vote.map(|vote| (vote.leader_id.term, vote.committed));
         let vote = if order(stored.vote) > order(vote) {
@@ -71,6 +72,7 @@ impl MarkedEnd {
         } else {
             vote
         };
+
         Self {
             end,
             mark: LogMark {
@@ -81,11 +83,12 @@ impl MarkedEnd {
         }
     }
 
-    /// The last entry that the log has had, if it does not have it any more.
+    /// Returns the marked last entry if the log has lost it.
     pub fn lost(&self) -> Option<LogId> {
         self.mark.last.filter(|last| Some(*last) > self.end)
     }
 
+    /// Updates the end and the mark for one write.
     pub fn apply(&mut self, change: LogChange) {
         match change {
             LogChange::Appended(last) => {
@@ -111,6 +114,8 @@ impl MarkedEnd {
         }
     }
 
+    /// Moves the end of the log, and the mark with it unless entries are still lost.
+    ///
     /// A truncation says nothing about lost entries: the log may have lost an earlier truncation
     /// with them.
     fn set_end(&mut self, end: Option<LogId>) {
@@ -127,7 +132,8 @@ pub fn contradicts(other: LogId, committed: LogId) -> bool {
 }
 
 impl LogMark {
-    /// The mark that is true both before and after a write that changes this mark to `after`.
+    /// Returns the mark that is true both before and after a write that changes this mark to
+    /// `after`.
     pub fn at_most(self, after: LogMark) -> LogMark {
         LogMark {
             last: self.last.min(after.last),
@@ -137,19 +143,21 @@ impl LogMark {
         }
     }
 
-    /// `None`: there is nothing to store.
+    /// Encodes the mark. Returns `None` if there is nothing to store.
     pub fn to_words(self) -> Option<MarkWords> {
         let parts = |id: Option<LogId>| id.map_or((0, 0), |id| (log_term(&id), id.index));
         let (last, committed) = (parts(self.last), parts(self.committed));
         let vote = self.vote.map_or((0, 0), |vote| {
             (vote.leader_id.term, vote.leader_id.voted_for)
         });
+
         let flags = (HAS_LAST * u64::from(self.last.is_some()))
             | (HAS_COMMITTED * u64::from(self.committed.is_some()))
             | (HAS_VOTE * u64::from(self.vote.is_some()))
             | (VOTE_IS_COMMITTED * u64::from(self.vote.is_some_and(|vote| vote.committed)))
             | (HAS_DROPPED_ENTRIES * u64::from(self.has_dropped_entries));
         let head = (VERSION << FLAG_BITS) | flags;
+
         (flags != 0).then_some([
             head,
             last.0,
@@ -161,7 +169,7 @@ impl LogMark {
         ])
     }
 
-    /// A mark of another version counts as no mark.
+    /// Decodes a mark. A mark of another version counts as no mark.
     pub fn from_words(words: MarkWords) -> Self {
         let [
             head,
@@ -172,6 +180,7 @@ impl LogMark {
             term,
             voted_for,
         ] = words;
+
         let has = |flag: u64| head >> FLAG_BITS == VERSION && head & flag != 0;
         let vote = Vote {
             leader_id: LeaderId { term, voted_for },

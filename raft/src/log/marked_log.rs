@@ -23,10 +23,12 @@ use crate::convert::Storable;
 use crate::convert::log::entry_id;
 use crate::type_config::{LogId, Vote};
 
+/// A `LogDb` that updates the marks of its logs with every commit.
 pub struct MarkedLog {
     log: Arc<dyn LogDb>,
     marks: Arc<dyn MarkDb>,
-    /// As on disk. Only `commit` changes it. No lock is held while the disk works.
+    /// The end and the mark of each log, as on disk. Only `commit` changes them. No lock is held
+    /// during disk I/O.
     groups: Mutex<BTreeMap<GroupId, MarkedEnd>>,
     /// Entries that were committed since the last commit of the log. The next one writes them into
     /// the marks.
@@ -39,8 +41,8 @@ pub struct MarkedLog {
 }
 
 impl MarkedLog {
-    /// Compares the logs of the `held` groups with their marks, and gives a log its vote back if it
-    /// has lost it. Blocks. No writer of the log may run yet.
+    /// Compares the logs of the `held` groups with their marks, and restores any vote that a log
+    /// has lost. Blocks. No writer of the log may run yet.
     pub fn open(stores: &StorePair, held: &BTreeSet<GroupId>) -> Result<Self, Error> {
         let (log, marks) = (stores.log.clone(), stores.marks.clone());
         let stored = marks.read_marks()?;
@@ -59,6 +61,7 @@ impl MarkedLog {
                 .copied()
                 .map(LogMark::from_words)
                 .unwrap_or_default();
+
             let marked_end =
                 MarkedEnd::from_stored(last.max(read_purged(&*log, group)?), vote, mark);
             if let Some(lost) = marked_end.mark.vote.filter(|marked| Some(*marked) != vote) {
@@ -73,6 +76,7 @@ impl MarkedLog {
             }
             groups.insert(group, marked_end);
         }
+
         if !votes.is_empty() {
             log.commit(&votes)?;
         }
@@ -85,6 +89,7 @@ impl MarkedLog {
             dropped,
             truncated: Mutex::default(),
         };
+
         let departed = stored.keys().filter(|group| !held.contains(*group));
         marked.lower_marks(departed.map(|group| (*group, LogMark::default())).collect())?;
         marked.write_marks(
@@ -100,23 +105,23 @@ impl MarkedLog {
         self.groups.lock().get(&group).copied().unwrap_or_default()
     }
 
-    /// Notes that the log of `group` is committed up to `id`. Writes nothing.
+    /// Records that the log of `group` is committed up to `id`. Writes nothing.
     pub fn record_committed(&self, group: GroupId, id: LogId) {
         self.committed.lock().insert(group, id);
     }
 
-    /// Notes that the leader of `group` lacks committed entries of this log. Writes nothing.
+    /// Records that the leader of `group` lacks committed entries of this log. Writes nothing.
     pub fn record_dropped(&self, group: GroupId) {
         self.dropped.lock().insert(group);
     }
 
-    /// Notes that `group` continues without the end of its log, which no other voter has. Writes
+    /// Records that `group` continues without the end of its log, which no other voter has. Writes
     /// nothing.
     pub fn record_truncated(&self, group: GroupId) {
         self.truncated.lock().insert(group);
     }
 
-    /// How many groups [`Self::record_truncated`] was called for.
+    /// The number of groups that have started without the end of their only log.
     pub fn truncated_groups(&self) -> usize {
         self.truncated.lock().len()
     }
@@ -126,7 +131,8 @@ impl MarkedLog {
         self.marks.sync_marks()
     }
 
-    /// `earlier`: the writes before this one in its batch. The log does not have them yet.
+    /// Returns the effect of `write` on the group's log. `earlier` holds the preceding writes of
+    /// its batch, which the log does not have yet.
     fn change_for(
         &self,
         group: GroupId,
@@ -155,7 +161,7 @@ impl MarkedLog {
         })
     }
 
-    /// The id of the last entry that a truncation at `from` keeps.
+    /// Returns the id of the last entry that a truncation at `from` keeps.
     fn id_before(
         &self,
         group: GroupId,
@@ -165,6 +171,7 @@ impl MarkedLog {
         let Some(index) = from.checked_sub(1) else {
             return Ok(None);
         };
+
         for (_, write) in earlier.iter().rev().filter(|(other, _)| *other == group) {
             if let LogWrite::Append { entries } = write
                 && let Some(entry) = entries.iter().find(|entry| entry.index == index)
@@ -177,12 +184,14 @@ impl MarkedLog {
                 return LogId::decode(marker).map(Some);
             }
         }
+
         match self.log.entries(group, index..from, 1)?.first() {
             Some(entry) => entry_id(&entry.bytes).map(Some),
             None => read_purged(&*self.log, group),
         }
     }
 
+    /// Writes and syncs lowered marks. This must happen before their logs are shortened.
     fn lower_marks(&self, marks: BTreeMap<GroupId, LogMark>) -> Result<(), Error> {
         if marks.is_empty() {
             return Ok(());
@@ -215,11 +224,13 @@ impl LogDb for MarkedLog {
             marked.mark.committed = marked.mark.committed.max(Some(id));
             after.insert(group, marked);
         }
+
         let mut lowered: BTreeMap<GroupId, LogMark> = BTreeMap::new();
         for (index, (group, write)) in writes.iter().enumerate() {
             let Some(change) = self.change_for(*group, write, &writes[..index])? else {
                 continue;
             };
+
             let before = self.marked_end(*group);
             let marked = after.entry(*group).or_insert(before);
             marked.apply(change);
@@ -232,18 +243,21 @@ impl LogDb for MarkedLog {
                 lowered.insert(*group, lowest);
             }
         }
+
         let dropped = std::mem::take(&mut *self.dropped.lock());
         for &group in &dropped {
             let marked = after.entry(group).or_insert_with(|| self.marked_end(group));
             // A replica that has left the node meanwhile has no mark, and gets none.
             marked.mark.has_dropped_entries = marked.mark != LogMark::default();
         }
+
         self.lower_marks(lowered)?;
         self.log.commit(writes)?;
         self.write_marks(after.iter().map(|(group, marked)| (*group, marked.mark)))?;
         if !dropped.is_empty() {
             self.marks.sync_marks()?;
         }
+
         self.groups.lock().extend(after);
         Ok(())
     }

@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::type_config::{LogId, RaftEntry, Vote, next_index};
 
-/// What an entry takes in memory beside its bytes: names, keys and lists are allocated one by one.
+/// The memory that an entry uses besides its encoded bytes: names, keys and lists are separate
+/// allocations.
 const ENTRY_OVERHEAD: usize = size_of::<(RaftEntry, usize)>() + 512;
 
-/// The tail sets a mark in the log after each of this many bytes.
+/// The number of appended bytes between two size checkpoints.
 const CHECKPOINT_BYTES: u64 = 1 << 20;
 
 /// Memory for the synced entries of all tails of a node, in bytes, shared evenly.
@@ -40,7 +41,7 @@ impl TailBudget {
     }
 }
 
-/// What a read of `range` finds in memory.
+/// The result of looking up a range of entries in the tail.
 #[derive(Debug, PartialEq)]
 pub struct TailRead {
     /// Entries that are only on disk; they come before `entries`. May be empty.
@@ -50,20 +51,21 @@ pub struct TailRead {
     pub generation: u64,
 }
 
+/// The most recent entries of a log, with its bounds, vote and committed id.
 pub struct LogTail {
     budget: Arc<TailBudget>,
     /// The entries, and how much memory each takes.
     entries: VecDeque<(RaftEntry, usize)>,
     bytes: usize,
-    /// The marks: for each [`CHECKPOINT_BYTES`] that this process has appended, the last index and the
-    /// exact size.
+    /// The size checkpoints: for each `CHECKPOINT_BYTES` that this process has appended, the last
+    /// index and the exact size.
     checkpoints: VecDeque<(u64, u64)>,
-    /// Bytes after the last mark.
+    /// The bytes appended since the last checkpoint.
     bytes_since_checkpoint: u64,
     /// Every entry below this index is on disk.
     synced: u64,
-    /// Rises with each truncation, so that the results of earlier reads and writes are not used for
-    /// entries that were appended after it.
+    /// A counter that rises with each truncation, so that the results of earlier reads and writes
+    /// are not used for entries that were appended after it.
     generation: u64,
     /// Lowest index that the log may hold.
     first: u64,
@@ -76,7 +78,7 @@ pub struct LogTail {
 }
 
 impl LogTail {
-    /// For a log whose entries, if it has any, begin at `first`.
+    /// Creates an empty tail for a log whose entries, if it has any, begin at `first`.
     pub fn new(
         budget: Arc<TailBudget>,
         first: u64,
@@ -117,8 +119,8 @@ impl LogTail {
         self.generation
     }
 
-    /// The last mark with at least `bytes` of entries after it. `None`: the log has grown by less
-    /// since the start.
+    /// Returns the index of the last checkpoint that is followed by at least `bytes` of entries, or
+    /// `None` if the log has grown by less since the start.
     pub fn index_before_last_bytes(&self, bytes: u64) -> Option<u64> {
         let mut later_bytes = self.bytes_since_checkpoint;
         self.checkpoints.iter().rev().find_map(|(index, size)| {
@@ -128,12 +130,14 @@ impl LogTail {
         })
     }
 
-    /// The bytes of the entries that this process has appended and not purged, to within one mark.
+    /// The bytes of the entries that this process has appended and not purged, to within one
+    /// checkpoint.
     pub fn measured_bytes(&self) -> u64 {
         self.checkpoints.iter().map(|(_, size)| size).sum::<u64>() + self.bytes_since_checkpoint
     }
 
-    /// The same for the entries after `index`.
+    /// The bytes of the entries that this process has appended after `index`, to within one
+    /// checkpoint.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.checkpoints
             .iter()
@@ -160,18 +164,21 @@ impl LogTail {
         } else {
             assert_eq!(index, next_index(self.last), "the log has no gaps");
         }
+
         self.last = Some(entry.log_id);
         self.bytes_since_checkpoint += bytes as u64;
         if self.bytes_since_checkpoint >= CHECKPOINT_BYTES {
             self.checkpoints
                 .push_back((index, std::mem::take(&mut self.bytes_since_checkpoint)));
         }
+
         let memory_bytes = bytes + ENTRY_OVERHEAD;
         self.bytes += memory_bytes;
         self.entries.push_back((entry, memory_bytes));
     }
 
-    /// The disk has everything below `upto`, if nothing was truncated since `generation`.
+    /// Records that the disk has everything below `upto`, unless the log was truncated since
+    /// `generation`.
     pub fn mark_synced(&mut self, upto: u64, generation: u64) {
         if generation == self.generation {
             self.synced = self.synced.max(upto);
@@ -179,6 +186,7 @@ impl LogTail {
         }
     }
 
+    /// Drops the oldest synced entries until the tail fits its share of the budget.
     fn evict(&mut self) {
         let share = self.budget.share();
         while self.bytes > share
@@ -201,6 +209,7 @@ impl LogTail {
     pub fn truncate(&mut self, keep: Option<LogId>) {
         self.generation += 1;
         let end = next_index(keep);
+
         while self
             .entries
             .back()
@@ -217,6 +226,7 @@ impl LogTail {
         {
             self.checkpoints.pop_back();
         }
+
         self.synced = self.synced.min(end);
         if end < next_index(self.last) {
             self.last = keep.max(self.purged);
@@ -239,6 +249,7 @@ impl LogTail {
         {
             self.checkpoints.pop_front();
         }
+
         self.purged = self.purged.max(Some(upto));
         self.first = self.first.max(next_index(self.purged));
         if self.last.is_none_or(|last| last.index < upto.index) {
@@ -247,8 +258,8 @@ impl LogTail {
         }
     }
 
-    /// The part of `range` that the log holds: entries in memory, and the range that is on disk. No
-    /// further entry is taken from memory once they have `max_bytes`.
+    /// Returns the part of `range` that the log holds: entries in memory, and the range that is on
+    /// disk. No further entry is taken from memory once they have `max_bytes`.
     pub fn find(&self, range: Range<u64>, max_bytes: usize) -> TailRead {
         let start = range.start.max(self.first);
         let end = range.end.min(next_index(self.last));
@@ -256,6 +267,7 @@ impl LogTail {
         let on_disk = start..end.min(memory_start);
         let skip = usize::try_from(start.saturating_sub(memory_start)).unwrap_or(usize::MAX);
         let count = usize::try_from(end.saturating_sub(start.max(memory_start))).unwrap_or(0);
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         for (entry, memory_bytes) in self.entries.iter().skip(skip).take(count) {
@@ -265,6 +277,7 @@ impl LogTail {
             bytes += memory_bytes - ENTRY_OVERHEAD;
             entries.push(entry.clone());
         }
+
         TailRead {
             on_disk,
             entries,

@@ -83,6 +83,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
             .await?
             .next()
             .await;
+
         let timed_out = || {
             self.link
                 .to_rpc_error(RPCTypes::AppendEntries, timeout, TransportError::TimedOut)
@@ -120,6 +121,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         ) {
             return Ok(VoteResponse::new(request.vote, None, false));
         }
+
         self.request_vote(Body::Vote(vote_to_proto(&request)), &option)
             .await
     }

@@ -18,12 +18,12 @@ use crate::convert::peer::{ReplicaResponse, encode_message};
 use crate::type_config::{LogId, ReplicaMember, TypeConfig, Vote};
 use crate::vote_promise::VotePromise;
 
-/// How much we expect even a slow link to carry in a second, for one of many groups.
+/// The throughput expected of even a slow link, for one of many groups.
 const MIN_BYTES_PER_SECOND: u64 = 128 << 10;
 
 pub type RpcError = RPCError<TypeConfig>;
 
-/// What the senders of one replica share.
+/// The state that all senders of one replica share.
 #[derive(Clone)]
 pub struct GroupNetwork {
     pub transport: Arc<dyn RaftTransport>,
@@ -32,12 +32,12 @@ pub struct GroupNetwork {
     /// The last entry in the log of this replica.
     pub log_end: watch::Receiver<Option<LogId>>,
     pub transfers: Arc<StateTransfers>,
-    /// Of the whole node.
+    /// The node-wide rate limit for state transfers.
     pub rate: Arc<TransferRate>,
     pub promise: Arc<Mutex<VotePromise>>,
 }
 
-/// The way to one other replica of the group.
+/// A handle for sending requests to one other replica of the group.
 pub struct ReplicaLink {
     pub network: GroupNetwork,
     pub target: u64,
@@ -49,8 +49,8 @@ impl ReplicaLink {
         encode_message(self.network.group, self.target, body)
     }
 
-    /// Sends an encoded message. An invalid answer counts as a refusal, so that openraft waits
-    /// before it asks again.
+    /// Sends an encoded message and decodes the response. An invalid response counts as a refusal,
+    /// so that openraft backs off before it retries.
     pub async fn call(
         &self,
         lane: RaftLane,
@@ -62,6 +62,7 @@ impl ReplicaLink {
             address: &self.member.address,
         };
         let sent = self.network.transport.send(to, lane, message, timeout);
+
         // This limit also holds if the transport ignores it.
         let response = tokio::time::timeout(timeout, sent)
             .await
@@ -70,7 +71,7 @@ impl ReplicaLink {
             .map_err(|error| TransportError::Refused(error.to_string()))
     }
 
-    /// The replica has sent a response that does not belong to the request.
+    /// Returns the error for a response that does not match the request.
     pub fn unexpected_response(&self, response: &ReplicaResponse) -> TransportError {
         TransportError::Refused(format!(
             "replica {} of {} answered {response:?}",
@@ -78,7 +79,7 @@ impl ReplicaLink {
         ))
     }
 
-    /// The error for openraft. After `Unreachable` it waits before it tries again.
+    /// Converts a transport error for openraft, which backs off after `Unreachable`.
     pub fn to_rpc_error(
         &self,
         action: RPCTypes,
@@ -99,7 +100,7 @@ impl ReplicaLink {
         }
     }
 
-    /// Names the transfer to this replica by the leader that has `vote`.
+    /// Returns the key of the transfer to this replica by the leader that has `vote`.
     pub fn transfer_key(&self, vote: &Vote) -> TransferKey {
         TransferKey {
             term: vote.leader_id.term,
@@ -108,7 +109,7 @@ impl ReplicaLink {
     }
 }
 
-/// The time that a message gets for its own bytes, and for those in flight before it.
+/// Returns the time allowed for sending `bytes`: a message's own, and those in flight before it.
 pub fn transmission_time(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 * 1_000_000 / MIN_BYTES_PER_SECOND)
 }

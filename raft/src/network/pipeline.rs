@@ -1,17 +1,17 @@
 //! Sends the appends of a leader to one replica, several at a time. A write then waits one round
 //! trip, and not for the append before it.
 //!
-//! # When an append leaves
+//! # When an append is sent
 //!
-//! With nothing in flight, it leaves at once. Otherwise the [`SendWindow`] must have room, and a
-//! small append must be some time after the last one ([`AppendProgress::spacing`]): many small
+//! With nothing in flight, it is sent at once. Otherwise the [`SendWindow`] must have capacity, and
+//! a small append must be some time after the last one ([`AppendProgress::spacing`]): many small
 //! appends cost more than one batch. The next append is taken from openraft only then, so it has
 //! all entries up to that moment.
 //!
 //! # Order
 //!
 //! The links may reorder appends. So an append says that it is *pipelined*, and the replica then
-//! waits for the entries before it (`group/server.rs`). If those do not come, the replica answers
+//! waits for the entries before it (`group/server.rs`). If those do not come, the replica responds
 //! with a conflict. That says nothing about its log, so the pipeline only starts again. openraft
 //! gets the responses in the order of its requests.
 //!
@@ -51,39 +51,39 @@ use crate::convert::Storable;
 use crate::convert::peer::{AppendResponse, ReplicaResponse, append_to_proto};
 use crate::type_config::{LogId, TypeConfig, Vote, log_id, log_term};
 
-/// With more bytes than this in flight, appends go over [`RaftLane::Bulk`], so that heartbeats do
+/// The bytes in flight above which appends go over [`RaftLane::Bulk`], so that heartbeats do
 /// not wait for them.
 const BULK_THRESHOLD_BYTES: usize = 256 << 10;
-/// An append of this size is a whole batch: the next one need not wait. It also counts for the rate
-/// of transfers.
+/// The size from which an append counts as a full batch, so that the next one need not wait. It
+/// also counts for the rate of transfers.
 const BATCH_BYTES: usize = 32 << 10;
 /// How long a replica may take for an append, beside the time for its bytes. TCP loses nothing, and
 /// a link notices by itself that it is dead. A shorter time would only send the entries twice when
 /// the link is full. openraft has a shorter limit of its own for a heartbeat.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// A replica that answers faster than this is near. A round trip to it costs a write less than a
-/// smaller batch would.
+/// The round-trip time below which a replica counts as near. A round trip to it costs a write less
+/// than a smaller batch would.
 const NEAR_ROUND_TRIP: Duration = Duration::from_millis(3);
 /// The time between two small appends in flight to a near replica.
 const NEAR_SPACING: Duration = Duration::from_millis(20);
-/// About so many small appends leave in one round trip to a far replica.
+/// The approximate number of small appends sent per round trip to a distant replica.
 const APPENDS_PER_ROUND_TRIP: u32 = 16;
 /// How much later than the leader a follower of a partition may learn what is committed.
 const COMMIT_DELAY: Duration = Duration::from_millis(50);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
-/// What openraft gets for an append.
+/// The result of an append, as reported to openraft.
 pub type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RpcError>;
 
-/// What a leader knows of one replica, from one pipeline to the next.
+/// The leader's replication state for one replica, kept from one pipeline to the next.
 pub struct AppendProgress {
     window: SendWindow,
     /// The vote of the leader that sends the appends.
     leader: Option<Vote>,
     /// The last entry that the replica has confirmed to this leader.
     acknowledged: Option<LogId>,
-    /// The last append had no response, or was refused. The next one goes alone and has only one
-    /// entry: if the disk is full there, it is refused again.
+    /// Whether the last append had no response, or was refused. The next one goes alone and has
+    /// only one entry: if the disk is full there, it is refused again.
     has_failed: bool,
 }
 
@@ -97,7 +97,8 @@ impl AppendProgress {
         }
     }
 
-    /// How long after a small append the next one may leave, while the first has no response.
+    /// Returns the minimum delay between a small append that is still in flight and the next
+    /// append.
     fn spacing(&self) -> Duration {
         match self.window.round_trip() {
             Some(round_trip) if round_trip >= NEAR_ROUND_TRIP => {
@@ -108,7 +109,7 @@ impl AppendProgress {
     }
 }
 
-/// One stream of appends. It ends with the first response that is no success.
+/// One stream of appends. It ends with the first response that is not a success.
 pub struct AppendPipeline<'c, S> {
     link: &'c ReplicaLink,
     progress: &'c mut AppendProgress,
@@ -116,12 +117,12 @@ pub struct AppendPipeline<'c, S> {
     /// The appends in flight, and their responses, in the same order.
     sent: VecDeque<SentAppend>,
     responses: FuturesOrdered<BoxFuture<'c, Result<ReplicaResponse, TransportError>>>,
-    /// The next append waits until then if another one is in flight.
+    /// The earliest time of the next append while another one is in flight.
     spaced_until: Option<Instant>,
-    /// The next append waits until then in any case, because of the rate of transfers.
+    /// The earliest time of the next append under the transfer rate limit.
     throttled_until: Option<Instant>,
-    /// What was committed when the pipeline began. Only these entries count for the rate of
-    /// transfers.
+    /// The commit index when the pipeline began. Only entries up to it count against the transfer
+    /// rate.
     backlog_end: Option<Option<LogId>>,
     accepts_appends: bool,
 }
@@ -130,9 +131,9 @@ pub struct AppendPipeline<'c, S> {
 struct SentAppend {
     vote: Vote,
     previous: Option<LogId>,
-    /// The same as `previous` if it has no entries.
+    /// The last entry of the append, or `previous` if it has none.
     last: Option<LogId>,
-    /// What the leader had committed when it made the append.
+    /// The leader's commit index when it made the append.
     committed: Option<LogId>,
     is_pipelined: bool,
     bytes: usize,
@@ -165,17 +166,21 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             backlog_end: None,
             accepts_appends: true,
         });
+
         stream::unfold(pipeline, |mut pipeline| async move {
             Some((pipeline.next_outcome().await?, pipeline))
         })
     }
 
+    /// Sends appends and handles responses until there is an outcome for openraft, or the pipeline
+    /// has ended.
     async fn next_outcome(&mut self) -> Option<AppendOutcome> {
         loop {
             let in_flight = self.sent.back().map(|sent| sent.last);
             let has_capacity = in_flight.is_none()
                 || (self.progress.window.is_open() && !self.progress.has_failed);
             let not_before = in_flight.and(self.spaced_until).max(self.throttled_until);
+
             tokio::select! {
                 biased;
                 Some(response) = self.responses.next() => if let Some(outcome) = self.on_response(response) {
@@ -190,6 +195,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         }
     }
 
+    /// Encodes an append, and adds it to those in flight.
     fn send(&mut self, mut request: AppendRequest) {
         let now = Instant::now();
         if self.progress.leader.replace(request.vote) != Some(request.vote) {
@@ -201,6 +207,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             // openraft's next append would follow the last of all entries.
             self.accepts_appends = false;
         }
+
         let committed = request.leader_commit;
         request.leader_commit = self.source.commit_to_announce(&request, now);
         let is_pipelined = self.sent.iter().any(|sent| !sent.is_empty());
@@ -212,6 +219,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
                 request.entries.iter().map(Storable::encode).collect(),
             )
         }));
+
         let bytes = message.len();
         self.progress.window.on_sent(bytes);
         let in_flight = self.progress.window.bytes();
@@ -223,6 +231,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         };
         self.responses
             .push_back(Box::pin(self.link.call(lane, message, timeout)));
+
         let previous = request.prev_log_id;
         let last = request
             .entries
@@ -253,7 +262,8 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             .then(|| sent.sent_at + self.link.network.rate.charge(sent.bytes, sent.sent_at));
     }
 
-    /// `None`: openraft gets nothing for this response.
+    /// Handles the response to the oldest append in flight. Returns `None` if openraft gets no
+    /// outcome for it.
     fn on_response(
         &mut self,
         response: Result<ReplicaResponse, TransportError>,
@@ -270,10 +280,12 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             }
             Err(error) => return Some(self.on_failure(&sent, error)),
         };
+
         self.progress.has_failed = false;
         self.progress
             .window
             .on_response(sent.bytes, sent.sent_at, Instant::now());
+
         match response {
             AppendResponse::Success => self.on_success(&sent),
             AppendResponse::Conflict { log_end } => self.on_conflict(&sent, log_end),
@@ -284,6 +296,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
         }
     }
 
+    /// Records an acknowledged append, and withholds its outcome if an empty append follows it.
     fn on_success(&mut self, sent: &SentAppend) -> Option<AppendOutcome> {
         self.progress.acknowledged = self.progress.acknowledged.max(sent.last);
         if let Some(last) = sent.last.filter(|_| !sent.is_empty()) {
@@ -299,16 +312,19 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
                 return Some(self.on_failure(sent, TransportError::Refused(outgrown.to_string())));
             }
         }
+
         // openraft would take this response for that of the next append, and count the lease from a
         // later time. The response to that append says the same.
         let is_ambiguous = self.sent.front().is_some_and(SentAppend::is_empty);
         (!is_ambiguous).then_some(Ok(Ok(sent.last)))
     }
 
-    /// The replica lacks the entry before the append. `log_end` is the index after its last entry.
+    /// Handles a conflict: the replica is missing the entry before the append. `log_end` is the
+    /// index after its last entry.
     fn on_conflict(&mut self, sent: &SentAppend, log_end: u64) -> Option<AppendOutcome> {
         self.end();
         let previous = sent.previous.filter(|_| !sent.is_pipelined)?;
+
         if Some(previous) <= self.progress.acknowledged {
             tracing::error!(
                 group = %self.link.network.group, node = %self.link.member.node,
@@ -317,6 +333,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             );
             self.progress.acknowledged = None;
         }
+
         // openraft uses only the index. Without the end of the log, it would search for it, one
         // round trip after another.
         let conflict = log_id(log_term(&previous), previous.index.min(log_end));
@@ -332,6 +349,7 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
                 .transfers
                 .entries_refused(self.link.transfer_key(&sent.vote));
         }
+
         Err(self
             .link
             .to_rpc_error(RPCTypes::AppendEntries, sent.timeout, error))
@@ -346,13 +364,13 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
     }
 }
 
-/// The appends that openraft makes. It makes each one when it is asked for it.
+/// The stream of appends from openraft, which creates each one on demand.
 struct AppendSource<S> {
     appends: Fuse<S>,
     log_end: watch::Receiver<Option<LogId>>,
-    /// Zero for groups whose followers serve reads.
+    /// How long a new commit index may be withheld. Zero for groups whose followers serve reads.
     commit_delay: Duration,
-    /// The commit index that the replica was told last, and since when.
+    /// The commit index last announced to the replica, and since when.
     announced_commit: Option<(Instant, Option<LogId>)>,
 }
 
@@ -370,8 +388,10 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
         }
     }
 
-    /// `in_flight`: the last entry of the latest append in flight. Only with that, the future may
-    /// be dropped at any time.
+    /// Waits for the next append to send.
+    ///
+    /// `in_flight` is the last entry of the latest append in flight. The future is cancel safe only
+    /// if it is set.
     async fn next(
         &mut self,
         not_before: Option<Instant>,
@@ -380,6 +400,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
         if let Some(not_before) = not_before.filter(|at| *at > Instant::now()) {
             tokio::time::sleep_until(not_before).await;
         }
+
         let Some(last_sent) = in_flight else {
             return self.next_when_idle().await;
         };
@@ -387,8 +408,10 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
         self.appends.next().await
     }
 
-    /// An append without entries only tells the commit index. It waits for the delay, and the next
-    /// append replaces it. A heartbeat is the only append of its stream, so it does not wait.
+    /// Waits for the next append while none is in flight.
+    ///
+    /// An append without entries only announces the commit index. It waits for the delay, and the
+    /// next append replaces it. A heartbeat is the only append of its stream, so it does not wait.
     async fn next_when_idle(&mut self) -> Option<AppendRequest> {
         let mut append = self.appends.next().await?;
         let until = Instant::now() + self.commit_delay;
@@ -401,7 +424,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
         Some(append)
     }
 
-    /// In appends with entries, the commit index rises only once in the delay.
+    /// Returns the commit index to send with `append`. In appends with entries, it rises at most
+    /// once per `commit_delay`.
     fn commit_to_announce(&mut self, append: &AppendRequest, now: Instant) -> Option<LogId> {
         let announced = match self.announced_commit {
             Some((since, commit))

@@ -12,11 +12,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The bytes of this much idle time may leave at once.
+/// The burst allowance: the bytes of this much idle time may be sent at once.
 const BURST: Duration = Duration::from_millis(50);
 
-/// No sender waits longer, or its receiver would give the transfer up. The debt stays, so the mean
-/// rate holds.
+/// The maximum wait of a sender, so that its receiver does not abandon the transfer. The debt
+/// stays, so the mean rate holds.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// The rate of all state transfers that a node sends.
@@ -35,12 +35,13 @@ impl TransferRate {
         }
     }
 
-    /// Counts so many bytes. Returns how long their sender has to wait. Senders take turns in the
-    /// order of their calls.
+    /// Charges `bytes` to the rate limit, and returns how long their sender has to wait. Senders
+    /// take turns in the order of their calls.
     pub fn charge(&self, bytes: usize, now: Instant) -> Duration {
         let cost = Duration::from_nanos(
             (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second,
         );
+
         let mut paid_until = self.paid_until.lock();
         let until = paid_until.map_or(now, |until| until.max(now)) + cost;
         *paid_until = Some(until);

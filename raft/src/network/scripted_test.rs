@@ -1,4 +1,4 @@
-//! Another replica, whose responses a test gives one by one and in any order.
+//! A fake remote replica, whose responses a test supplies one by one and in any order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::type_config::{
 
 pub const TERM: u64 = 5;
 
-/// It ignores the time limit of a message.
+/// A transport that hands each message to the test. It ignores the timeout of a message.
 pub struct ScriptedReplica(mpsc::UnboundedSender<ScriptedMessage>);
 
 /// A message that waits for its response.
@@ -56,6 +56,7 @@ impl RaftTransport for ScriptedReplica {
         let Ok(PeerMessage::Request { request, .. }) = decode_message(&body) else {
             panic!("a request")
         };
+
         let (reply, response) = oneshot::channel();
         self.0
             .send(ScriptedMessage {
@@ -68,7 +69,7 @@ impl RaftTransport for ScriptedReplica {
     }
 }
 
-/// The network of replica 1 of a partition, and the end of its log.
+/// Returns the network of replica 1 of a partition, and the sender that sets the end of its log.
 pub fn network(transport: Arc<dyn RaftTransport>) -> (GroupNetwork, watch::Sender<Option<LogId>>) {
     let log_end = watch::Sender::new(None);
     let network = GroupNetwork {
@@ -93,7 +94,7 @@ pub fn vote() -> Vote {
     }
 }
 
-/// Entries of about these sizes, after the index `previous`.
+/// Builds a request that appends entries of about these sizes after the index `previous`.
 pub fn append(previous: u64, sizes: &[usize]) -> AppendEntriesRequest<TypeConfig> {
     let entry = |(size, index): (&usize, u64)| {
         let command = MetaCommand::RegisterTypes {
@@ -106,6 +107,7 @@ pub fn append(previous: u64, sizes: &[usize]) -> AppendEntriesRequest<TypeConfig
             payload: EntryPayload::Normal(LogProposal::Meta(Arc::new(command))),
         }
     };
+
     let entries = sizes.iter().zip(previous + 1..).map(entry).collect();
     AppendEntriesRequest {
         vote: vote(),

@@ -2,7 +2,7 @@
 //! receives it.
 //!
 //! As many chunks are in flight as the [`SendWindow`] allows, and all snapshots of the node share
-//! one rate. The receiver puts the chunks in order and ignores one that it has. So a chunk is
+//! one rate. The receiver puts the chunks in order and ignores duplicates. So a chunk is
 //! simply sent again if its connection is lost, and so is the end. A long transfer survives that.
 
 use std::pin::pin;
@@ -30,7 +30,7 @@ use crate::type_config::{TypeConfig, Vote};
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the receiver may take to install the rows.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before a step is repeated.
+/// The delay before a step is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 type SnapshotError = StreamingError<TypeConfig>;
@@ -41,7 +41,7 @@ pub struct SnapshotSender<'l> {
     link: &'l ReplicaLink,
     vote: Vote,
     key: TransferKey,
-    /// Names the snapshot in its messages.
+    /// The id that identifies the snapshot in its messages.
     id: u64,
     has_arrived: bool,
 }
@@ -57,11 +57,12 @@ impl<'l> SnapshotSender<'l> {
         }
     }
 
-    /// Returns the vote of the receiver. If that is higher than the sender's, it has not installed
-    /// the snapshot.
+    /// Sends the snapshot, and returns the vote of the receiver. If that is higher than the
+    /// sender's, it has not installed the snapshot.
     pub async fn send(mut self, snapshot: GroupSnapshot) -> Result<Vote, SnapshotError> {
         let network = &self.link.network;
         let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+
         network
             .transfers
             .snapshot_offered(self.key, index, Instant::now());
@@ -81,6 +82,7 @@ impl<'l> SnapshotSender<'l> {
             SnapshotReceipt::Replaces => Some(RestartCause::Interrupted),
             SnapshotReceipt::Continue => None,
         };
+
         let (bytes, chunks) =
             read_blocking(snapshot.snapshot, |chunks| chunks.estimate_bytes()).await?;
         let restarts = network
@@ -88,6 +90,7 @@ impl<'l> SnapshotSender<'l> {
             .snapshot_began(self.key, bytes, replaced, Instant::now());
         self.log_start(bytes, restarts);
         let chunks = self.send_chunks(chunks).await?;
+
         let end = self.link.encode(Body::SnapshotEnd(SnapshotEnd {
             transfer: self.id,
             chunks,
@@ -102,6 +105,7 @@ impl<'l> SnapshotSender<'l> {
                     .unexpected_response(&ReplicaResponse::Received(receipt)),
             ));
         };
+
         self.has_arrived = true;
         let log_end = network.log_end.borrow().map_or(0, |last| last.index);
         // If the log has outgrown the disk meanwhile, openraft sends another snapshot.
@@ -111,12 +115,13 @@ impl<'l> SnapshotSender<'l> {
         Ok(vote)
     }
 
-    /// Returns how many chunks there were.
+    /// Sends all chunks within the window, and returns how many there were.
     async fn send_chunks(&self, chunks: SnapshotChunks) -> Result<u64, SnapshotError> {
         let mut chunks = pin!(self.paced_chunks(chunks).fuse());
         let mut window = SendWindow::new(Instant::now());
         let mut in_flight = FuturesOrdered::new();
         let mut sequence = 0;
+
         loop {
             tokio::select! {
                 biased;
@@ -140,6 +145,7 @@ impl<'l> SnapshotSender<'l> {
         let (bytes, sent_at) = response.map_err(|error| self.to_snapshot_error(error))?;
         let now = Instant::now();
         window.on_response(bytes, sent_at, now);
+
         let advanced = self
             .link
             .network
@@ -148,7 +154,7 @@ impl<'l> SnapshotSender<'l> {
         advanced.map_err(|outgrown: LogOutgrown| Unreachable::from_string(outgrown).into())
     }
 
-    /// The chunks, each when the rate of the node allows it.
+    /// Streams the chunks as fast as the node's rate limit allows.
     fn paced_chunks(
         &self,
         chunks: SnapshotChunks,
@@ -159,6 +165,7 @@ impl<'l> SnapshotSender<'l> {
             else {
                 return Ok(None);
             };
+
             let wait = self.link.network.rate.charge(chunk.len(), Instant::now());
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
@@ -167,8 +174,8 @@ impl<'l> SnapshotSender<'l> {
         })
     }
 
-    /// Returns the size of the chunk, and when it has left. `in_flight`: its bytes, and those
-    /// before it without a response.
+    /// Sends one chunk, and returns its size and send time. `in_flight` counts its bytes and those
+    /// of earlier chunks without a response.
     async fn send_chunk(
         &self,
         sequence: u64,
@@ -181,6 +188,7 @@ impl<'l> SnapshotSender<'l> {
             sequence,
             chunk,
         }));
+
         let sent_at = Instant::now();
         match self
             .send_step_with_retry(message, STEP_TIMEOUT + transmission_time(in_flight))
@@ -193,7 +201,7 @@ impl<'l> SnapshotSender<'l> {
         }
     }
 
-    /// Sends the message again while the connection is lost.
+    /// Sends one step, and retries for up to `STEP_TIMEOUT` while the connection is lost.
     async fn send_step_with_retry(
         &self,
         message: Bytes,
@@ -255,8 +263,10 @@ impl Drop for SnapshotSender<'_> {
     }
 }
 
-/// Reads from the snapshot on a thread that may block. Damage fails only this transfer. An error of
-/// the storage would end the node, which may have the only copy, or a vote that its groups need.
+/// Reads from the snapshot on a blocking thread.
+///
+/// Corruption fails only this transfer. Reporting it as a storage error would stop the node, which
+/// may have the only replica, or a vote that its groups need.
 async fn read_blocking<T: Send + 'static>(
     mut chunks: SnapshotChunks,
     step: fn(&mut SnapshotChunks) -> Result<T, callboard_storage::Error>,
@@ -268,6 +278,7 @@ async fn read_blocking<T: Send + 'static>(
             BoxedErrorSource::from_string(error),
         ))
     };
+
     match read.await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) if error.is_corruption() => {

@@ -6,7 +6,8 @@
 //! after that. So each transfer *pins* the log at the last entry that its replica has or is
 //! getting. A pin has two limits:
 //!
-//! - It ends when the transfer has made no progress for [`STALL_TIMEOUT`], or when its snapshot has failed.
+//! - It ends when the transfer has made no progress for [`STALL_TIMEOUT`], or when its snapshot has
+//!   failed.
 //! - It ends when the log needs more disk than it may have. The transfer then starts again.
 //!
 //! Each further snapshot of a transfer counts as a restart, until the replica has caught up.
@@ -18,12 +19,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A transfer without progress for this long keeps no log.
+/// The time without progress after which a transfer stops pinning the log.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A transfer without progress for this long is forgotten, because its replica may have left the
-/// group.
+/// The time without progress after which a transfer is forgotten, because its replica may have left
+/// the group.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Entries that arrive within this time are not worth a report.
+/// The minimum duration of a log transfer that is worth reporting.
 const MIN_REPORTED_DURATION: Duration = Duration::from_secs(1);
 
 /// What a leader sends to a replica that is behind.
@@ -35,33 +36,34 @@ pub enum TransferStage {
     Log,
 }
 
-/// Why a replica has needed one more snapshot.
+/// Why a replica needed another snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartCause {
-    /// The snapshot before has not arrived: a node or a link has failed, the replica has refused
+    /// The previous snapshot did not arrive: a node or a link has failed, the replica has refused
     /// it, or the leader has changed.
     Interrupted,
-    /// The leader has purged entries that the replica needed after the snapshot before.
+    /// The leader has purged entries that the replica needed after the previous snapshot.
     LogPurged,
 }
 
-/// How far a replica has come that is behind its leader.
+/// The progress of a replica that is catching up with its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransferProgress {
-    /// What the replica gets now. This is also the unit of `done` and `total`.
+    /// The current stage, which also determines the unit of `done` and `total`.
     pub stage: TransferStage,
-    /// What the replica has acknowledged in this stage.
+    /// The amount that the replica has acknowledged in this stage.
     pub done: u64,
-    /// What it needs in this stage. Never less than `done`.
+    /// The amount that it needs in this stage. Never less than `done`.
     pub total: u64,
-    /// Of this stage, at the mean speed so far. `None`: the replica does not come closer.
+    /// The estimated time left in this stage, at the mean speed so far. `None` if the replica is
+    /// not gaining on the leader.
     pub time_left: Option<Duration>,
-    /// How many snapshots this leader has begun after the first one, and the cause of the last.
-    /// `None`: none.
+    /// The number of snapshots that this leader has begun after the first, and the cause of the
+    /// last one. `None` if there was no restart.
     pub restarts: Option<(u32, RestartCause)>,
 }
 
-/// The leader has purged entries that the transfer needs, so it cannot end.
+/// The leader has purged entries that the transfer needs, so it cannot finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the log has outgrown its share of the disk before the replica has caught up")]
 pub struct LogOutgrown;
@@ -81,15 +83,16 @@ pub struct StateTransfers {
 
 #[derive(Debug)]
 struct StateTransfer {
-    /// `None`: the replica has not accepted a snapshot yet.
+    /// The current stage, or `None` if the replica has not accepted a snapshot yet.
     stage: Option<StageProgress>,
     pin: TransferPin,
     last_progress_at: Instant,
-    /// What a further snapshot would be due to. `None`: there was no snapshot yet.
+    /// The cause to report if another snapshot is needed. `None` if there has been no snapshot yet.
     next_cause: Option<RestartCause>,
     restarts: Option<(u32, RestartCause)>,
 }
 
+/// A transfer's claim on the leader's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TransferPin {
     /// The log keeps the entries after this index.
@@ -99,7 +102,7 @@ enum TransferPin {
     Outgrown,
 }
 
-/// Positions are bytes of a snapshot, or indexes of the log.
+/// The progress within one stage. Positions are bytes of a snapshot, or indexes of the log.
 #[derive(Debug, Clone, Copy)]
 struct StageProgress {
     stage: TransferStage,
@@ -111,16 +114,18 @@ struct StageProgress {
 }
 
 impl StateTransfers {
-    /// The leader offers a snapshot of the state at `index`.
+    /// Records that the leader offers a snapshot of the state at `index`, and pins the log there.
     pub fn snapshot_offered(&self, key: TransferKey, index: u64, now: Instant) {
         self.update(key, now, |transfer| {
             transfer.pin = TransferPin::After(index)
         });
     }
 
-    /// The replica has accepted the offer of about so many `bytes`. `replaced`: why it needs this
-    /// snapshot after another one, which may be that of another leader. Returns the restarts so
-    /// far.
+    /// Records that the replica has accepted a snapshot of about `bytes`, and returns the restarts
+    /// so far.
+    ///
+    /// `replaced` says why it needs this snapshot after an earlier one, which may have come from
+    /// another leader.
     pub fn snapshot_began(
         &self,
         key: TransferKey,
@@ -142,7 +147,7 @@ impl StateTransfers {
         })
     }
 
-    /// The replica has acknowledged so many more bytes of its snapshot.
+    /// Records that the replica has acknowledged another `bytes` of its snapshot.
     pub fn snapshot_advanced(
         &self,
         key: TransferKey,
@@ -157,8 +162,8 @@ impl StateTransfers {
         })
     }
 
-    /// The replica has acknowledged the entries or the snapshot up to `index`, and needs those up
-    /// to `end`.
+    /// Records that the replica has acknowledged the entries or the snapshot up to `index`, and
+    /// needs those up to `end`.
     pub fn log_advanced(
         &self,
         key: TransferKey,
@@ -170,6 +175,7 @@ impl StateTransfers {
             self.running.lock().remove(&key);
             return Ok(());
         }
+
         self.update(key, now, |transfer| {
             transfer.next_cause = transfer.next_cause.and(Some(RestartCause::LogPurged));
             transfer.stage = Some(match transfer.stage {
@@ -182,15 +188,17 @@ impl StateTransfers {
                 }
                 Some(_) | None => StageProgress::new(TransferStage::Log, index, end, now),
             });
+
             transfer.check_pin()?;
             transfer.pin = TransferPin::After(index);
             Ok(())
         })
     }
 
-    /// The replica has refused entries, perhaps because its disk is full. Then only a snapshot
-    /// brings it the deletions that make room, and that needs a purge. But a snapshot that has just
-    /// arrived is not given up for one refusal.
+    /// Releases the pin of a replica that has refused entries, perhaps because its disk is full.
+    ///
+    /// Only a snapshot can then deliver the deletions that free space, and that needs a purge. But
+    /// a snapshot that has just arrived is not abandoned for one refusal.
     pub fn entries_refused(&self, key: TransferKey) {
         if let Some(transfer) = self
             .running
@@ -202,18 +210,19 @@ impl StateTransfers {
         }
     }
 
-    /// The snapshot has failed. The log need not wait for the replica.
+    /// Releases the pin after a failed snapshot, so that the log does not wait for the replica.
     pub fn release(&self, key: TransferKey) {
         if let Some(transfer) = self.running.lock().get_mut(&key) {
             transfer.pin = TransferPin::Released;
         }
     }
 
-    /// How far the log may be purged, if the flusher wants to purge it up to `requested`. The entries
-    /// up to `surplus` do not fit on the disk, so no transfer can keep them.
+    /// Returns how far the log may be purged, if the flusher wants to purge it up to `requested`.
+    /// The entries up to `surplus` do not fit on the disk, so no transfer can keep them.
     pub fn limit_purge(&self, requested: u64, surplus: Option<u64>, now: Instant) -> u64 {
         let mut running = self.running.lock();
         running.retain(|_, transfer| now < transfer.last_progress_at + FORGET_TIMEOUT);
+
         let mut upto = requested;
         for transfer in running
             .values_mut()
@@ -230,11 +239,12 @@ impl StateTransfers {
         upto
     }
 
-    /// The progress of the transfer. `None`: there is none that is worth a report.
+    /// Returns the progress of the transfer, or `None` if there is none worth reporting.
     pub fn progress(&self, key: TransferKey, now: Instant) -> Option<TransferProgress> {
         let running = self.running.lock();
         let transfer = running.get(&key)?;
         let stage = transfer.stage?;
+
         let is_reported = transfer.next_cause.is_some()
             || transfer.last_progress_at >= stage.began + MIN_REPORTED_DURATION;
         is_reported.then(|| TransferProgress {
@@ -248,7 +258,8 @@ impl StateTransfers {
         })
     }
 
-    /// Notes progress of a transfer, which may be a new one.
+    /// Applies `change` to a transfer, creating it if needed, and records `now` as its last
+    /// progress.
     fn update<T>(
         &self,
         key: TransferKey,
@@ -269,10 +280,12 @@ impl StateTransfers {
 }
 
 impl StateTransfer {
+    /// Fails once if the flusher has overruled the pin.
     fn check_pin(&mut self) -> Result<(), LogOutgrown> {
         if self.pin != TransferPin::Outgrown {
             return Ok(());
         }
+
         self.pin = TransferPin::Released;
         self.next_cause = Some(RestartCause::LogPurged);
         Err(LogOutgrown)
@@ -291,7 +304,8 @@ impl StageProgress {
         }
     }
 
-    /// Writes move the end, so this counts how fast the distance to it shrinks.
+    /// Estimates the remaining time. Writes move the end, so this counts how fast the distance to
+    /// it shrinks.
     fn time_left(&self, now: Instant) -> Option<Duration> {
         let remaining = self.end.saturating_sub(self.reached);
         let gained = (self.initial_end - self.first)

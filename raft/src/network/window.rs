@@ -1,8 +1,9 @@
-//! How many messages may be in flight to one replica. Pure code: the time is an argument.
+//! Decides how many messages may be in flight to one replica. Pure code: the time is an argument.
 //!
 //! A long link needs many bytes in flight, or it stands idle. On a slow link the same bytes wait in
 //! a queue, and delay the heartbeats that share the link. So the window follows the delay: it grows
-//! while answers come as fast as the fastest one, and shrinks when they come [`QUEUE_DELAY`] later.
+//! while responses come as fast as the fastest one, and shrinks when they come [`QUEUE_DELAY`]
+//! later.
 //!
 //! Source: RFC 6817 (LEDBAT) has this signal and this target. The window doubles or halves in a
 //! round trip, because TCP below it does the fine control.
@@ -11,17 +12,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The most messages in flight.
+/// The maximum number of messages in flight.
 const MAX_MESSAGES: usize = 64;
 /// The bounds of the window, in bytes. The larger one carries 200 MB/s at a round trip of 20 ms.
 const MIN_BYTES: usize = 256 << 10;
 const MAX_BYTES: usize = 4 << 20;
 /// A response that takes this much longer than the fastest one has waited in a queue.
 const QUEUE_DELAY: Duration = Duration::from_millis(100);
-/// How long the fastest answer counts as the delay of the empty link. A queue must not last that
+/// How long the fastest response counts as the delay of the empty link. A queue must not last that
 /// long.
 const BASE_PERIOD: Duration = Duration::from_secs(15);
-/// How long it counts as the current round trip.
+/// How long the fastest response counts as the current round-trip time.
 const RECENT_PERIOD: Duration = Duration::from_secs(1);
 
 /// The messages in flight to one replica, and their limit.
@@ -34,13 +35,14 @@ pub struct SendWindow {
     recent: FastestResponse,
 }
 
-/// The fastest answer of the last one or two periods. Older ones do not count, because a link can
+/// The fastest response of the last one or two periods. Older ones do not count, because a link can
 /// become slower.
 #[derive(Debug)]
 struct FastestResponse {
     period: Duration,
     period_began: Instant,
-    /// Of the period before this one, and of this one. `MAX`: there was none.
+    /// The lowest latency of the previous period and of the current one. `MAX` if there was no
+    /// response.
     min_latencies: [Duration; 2],
 }
 
@@ -81,7 +83,7 @@ impl SendWindow {
         }
     }
 
-    /// Whether one more message may leave. It may have any size.
+    /// Whether one more message, of any size, may be sent.
     pub fn is_open(&self) -> bool {
         self.messages < MAX_MESSAGES && self.bytes < self.limit
     }
@@ -91,22 +93,23 @@ impl SendWindow {
         self.bytes
     }
 
-    /// The time of the fastest recent answer. `None`: there was no response yet.
+    /// The latency of the fastest recent response, or `None` before the first response.
     pub fn round_trip(&self) -> Option<Duration> {
         self.recent.get()
     }
 
-    /// A message of so many bytes has left.
+    /// Counts a message of size `bytes` as in flight.
     pub fn on_sent(&mut self, bytes: usize) {
         self.messages += 1;
         self.bytes += bytes;
     }
 
-    /// A message of so many bytes, which has left at `sent_at`, has its response.
+    /// Records the response to a message of size `bytes`, and adjusts the window to its latency.
     pub fn on_response(&mut self, bytes: usize, sent_at: Instant, now: Instant) {
         let latency = now.saturating_duration_since(sent_at);
         self.base.record(latency, now);
         self.recent.record(latency, now);
+
         if self
             .base
             .get()
@@ -117,11 +120,12 @@ impl SendWindow {
             // A window that is hardly used says nothing about the link (RFC 7661).
             self.limit = (self.limit + bytes).min(MAX_BYTES);
         }
+
         self.messages -= 1;
         self.bytes -= bytes;
     }
 
-    /// The sender waits for none of the messages in flight any more.
+    /// Forgets all messages in flight. If there were any, the window shrinks to its minimum.
     pub fn abandon(&mut self) {
         if self.messages > 0 {
             self.limit = MIN_BYTES;

@@ -33,11 +33,13 @@ pub async fn make_only_voter(
     let (group, replica) = (state.group, state.replica);
     let start_error = |why: String| StartError::Raft { group, why };
     let applied = state.applied().last;
+
     let mut log = LogStore::open(shared.clone(), state)?;
     if let Some(lost) = log.lost_end() {
         tracing::warn!(%group, had = lost.index, "the log has lost its end: the group continues without those entries");
         log.record_truncated();
     }
+
     let stored = log
         .get_log_state()
         .await
@@ -53,6 +55,7 @@ pub async fn make_only_voter(
         };
         shared.writer.write(group, purge).await?;
     }
+
     let last = stored.max(applied);
     let last_vote = log
         .read_vote()
@@ -62,6 +65,7 @@ pub async fn make_only_voter(
         .map_or(0, |vote| vote.leader_id.term)
         .max(last.as_ref().map_or(0, log_term))
         + 1;
+
     let membership = GroupMembership::new(
         vec![BTreeSet::from([replica])],
         BTreeMap::from([(replica, member)]),
@@ -72,6 +76,7 @@ pub async fn make_only_voter(
         log_id: id,
         payload: EntryPayload::Membership(membership),
     };
+
     // The vote comes first: a log never has an entry of a term without a vote for that term.
     log.save_vote(&Vote::new(term, replica))
         .await

@@ -7,7 +7,7 @@
 //! as older than the applied ones, and it would lead but wait forever for its first entry to be
 //! applied.
 //!
-//! The mark of the log gives a lost vote back before this runs. So this is for a log whose mark is
+//! The mark of the log restores a lost vote before this runs. So this is for a log whose mark is
 //! lost, too.
 //!
 //! A replica that is the only voter continues from its state: no other replica can have relied on
@@ -29,6 +29,7 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
         group,
         why: error.to_string(),
     };
+
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(start_error)?.last_log_id;
     let is_only_voter = applied
@@ -62,6 +63,7 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
     if voted_term >= term {
         return Ok(());
     }
+
     if !is_only_voter {
         return Err(StartError::Quarantined(lost_vote_message(
             group, voted_term, term,

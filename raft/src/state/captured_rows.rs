@@ -1,5 +1,5 @@
-//! The rows that a backup has: values, reminders and the rows of the registry. They travel between
-//! nodes as the store has them, and the node that a backup asks decodes them.
+//! The rows that a backup contains: values, reminders and the rows of the registry. They travel
+//! between nodes in their stored encoding, and the node that serves the backup decodes them.
 //!
 //! Deliberately absent: the index of due times, which follows from the reminders, and all rows of
 //! [`StateTable::System`], which belong to one log.
@@ -21,13 +21,13 @@ use crate::convert::{Storable, corrupt};
 /// One row of a scan, or one change of a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CapturedRow {
-    /// A value of an actor under its key, also if it has expired. `None`: it is deleted.
+    /// A value of an actor under its key, even if it has expired. `None` marks a deletion.
     Value(ActorKey, String, Option<StateValue>),
     /// All values of an actor are deleted.
     NoValues(ActorKey),
     /// The values of a shard with these keys are deleted.
     NoValuesIn(ActorKey, Range<String>),
-    /// A reminder of an actor under its name. `None`: it is deleted.
+    /// A reminder of an actor under its name. `None` marks a deletion.
     Reminder(ActorKey, String, Option<StoredReminder>),
     /// A row of the registry, large or not.
     Registry(RegistryRow),
@@ -40,7 +40,7 @@ impl CapturedRow {
     ///
     /// # Errors
     ///
-    /// [`Error::Corrupt`]: the key or the value is damaged, or the kind is unknown.
+    /// [`Error::Corrupt`]: the key or the value is corrupt, or the kind is unknown.
     pub fn decode(log: PartitionId, write: &CapturedWrite) -> Result<Self, Error> {
         let value = write.value.as_ref();
         match write.kind() {
@@ -90,8 +90,8 @@ const SCANNED_TABLES: [(StateTable, CapturedKind); 2] = [
     (StateTable::Reminder, CapturedKind::Reminder),
 ];
 
-/// One page of the rows under `row_prefix`, from `cursor` on. The first cursor is empty. A cursor
-/// is valid at each replica of the group.
+/// Reads one page of the rows under `row_prefix`, from `cursor` on. The first cursor is empty. A
+/// cursor is valid at each replica of the group.
 pub fn scan_page(
     view: &dyn StateView,
     row_prefix: u64,
@@ -108,6 +108,7 @@ pub fn scan_page(
             range.start = keyspace::join_prefix(row_prefix, start_key)
                 .clamp(range.start.clone(), range.end.clone());
         }
+
         view.visit(table, range, &mut |key, value| {
             bytes += key.len() + value.len() + ROW_OVERHEAD;
             let (key, value) = (
@@ -121,6 +122,7 @@ pub fn scan_page(
             });
             bytes < CAPTURE_PAGE_BYTES
         })?;
+
         if let Some(last) = rows.last().filter(|_| bytes >= CAPTURE_PAGE_BYTES) {
             let next = keyspace::after(&last.key);
             let next = [[position].as_slice(), keyspace::split_prefix(&next)?.1].concat();
@@ -130,6 +132,7 @@ pub fn scan_page(
             });
         }
     }
+
     Ok(BackupRows {
         rows,
         next: Bytes::new(),

@@ -1,9 +1,9 @@
 //! The latest changes of the rows of all replicas of a node, for backups.
 //!
-//! Every replica notes what its entries write, so a backup goes on after a fail-over or a move.
-//! This happens only while a backup renews its lease. The oldest commands make room for new ones:
-//! no write waits for a reader, and nothing goes to the disk. A reader removes nothing, so there
-//! may be several.
+//! Every replica records what its entries write, so that a backup can continue after a fail-over or
+//! a move. This happens only while a backup renews its lease. New commands evict the oldest ones:
+//! no write waits for a reader, and nothing goes to the disk. Reading removes nothing, so there may
+//! be several readers.
 //!
 //! Invariant: for each log, the ring has all changes of one unbroken range of entries. So a reader
 //! gets all changes that it asks for, or none.
@@ -19,20 +19,22 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The size of the changes that a node keeps.
+/// The maximum size of the changes that a node keeps.
 const RING_BYTES: usize = 64 << 20;
-/// A larger command does not fit into a message between nodes. It counts as lost.
+/// The maximum size of one command's changes. A larger command does not fit into a message between
+/// nodes. It counts as lost.
 const MAX_CAPTURED_BYTES: usize = 24 << 20;
-/// What a row or a command needs in memory in addition to its keys and values.
+/// The memory that a row or a command uses in addition to its keys and values.
 pub const ROW_OVERHEAD: usize = 128;
-/// The row or command with which a page reaches this size is its last one.
+/// The target size of a page. The row or command that reaches it is the page's last one.
 pub const CAPTURE_PAGE_BYTES: usize = 1 << 20;
 
 /// The changes that a node keeps. All its replicas share it.
 #[derive(Default)]
 pub struct ChangeRing {
-    /// Whether `buffer` has a lease. Without a backup, a write reads only this.
+    /// Whether `buffer` has a lease. Without a backup, a write reads only this flag.
     is_enabled: AtomicBool,
+    /// The end of the lease, and the changes recorded under it.
     buffer: Mutex<Option<(Instant, ChangeBuffer)>>,
     renewed: Notify,
 }
@@ -60,7 +62,7 @@ impl ChangeRing {
         }
     }
 
-    /// Returns the end of the lease, if it still lasts.
+    /// Frees the changes if the lease has ended, and otherwise returns when it will.
     fn free_if_ended(&self) -> Option<Instant> {
         let mut buffer = self.buffer.lock();
         if buffer
@@ -76,7 +78,8 @@ impl ChangeRing {
         self.is_enabled.load(Ordering::SeqCst)
     }
 
-    /// See [`ChangeBuffer::page`].
+    /// Returns a page of the changes of the entries `after + 1 ..= until`, and the last entry that
+    /// it covers. Returns `None` if the first entry is not in the ring.
     pub fn page(
         &self,
         log: PartitionId,
@@ -93,13 +96,13 @@ impl ChangeRing {
     }
 }
 
-/// Brings the changes of one replica into the ring, batch by batch.
+/// Feeds the changes of one replica into the ring, batch by batch.
 pub struct ChangeTap {
     ring: Arc<ChangeRing>,
     log: PartitionId,
-    /// The index of the last command whose changes were not noted.
+    /// The index of the last command whose changes were not recorded.
     last_missed: u64,
-    /// Of the batch that is not stored yet. All are behind `last_missed`.
+    /// The commands of the batch that is not stored yet. All come after `last_missed`.
     commands: Vec<CapturedCommand>,
 }
 
@@ -113,12 +116,12 @@ impl ChangeTap {
         }
     }
 
-    /// Whether the writes of the next command are wanted.
+    /// Whether the writes of the next command should be captured.
     pub fn is_enabled(&self) -> bool {
         self.ring.is_enabled()
     }
 
-    /// The command at `index` was applied. `writes` is `None` if they were not noted.
+    /// Records the command applied at `index`. `writes` is `None` if they were not captured.
     pub fn on_applied(&mut self, index: u64, clock: Timestamp, writes: Option<Vec<CapturedWrite>>) {
         match writes.filter(|writes| captured_size(writes) <= MAX_CAPTURED_BYTES) {
             Some(writes) if writes.is_empty() => {}
@@ -137,7 +140,7 @@ impl ChangeTap {
         }
     }
 
-    /// The entries `after + 1 ..= upto` are stored.
+    /// Moves the batch's changes into the ring, once the entries `after + 1 ..= upto` are stored.
     pub fn on_stored(&mut self, after: u64, upto: u64) {
         let commands = std::mem::take(&mut self.commands);
         if self.ring.is_enabled() {
@@ -193,19 +196,21 @@ impl ChangeBuffer {
     fn append(&mut self, log: PartitionId, after: u64, upto: u64, commands: Vec<CapturedCommand>) {
         let range = self.logs.entry(log).or_default();
         if range.upto != after {
-            // A snapshot has replaced entries, or their changes were not noted.
+            // A snapshot has replaced entries, or their changes were not recorded.
             *range = BufferedRange {
                 after,
                 ..BufferedRange::default()
             };
         }
         range.upto = upto;
+
         for command in commands {
             let size = captured_size(&command.writes);
             self.bytes += size;
             self.order.push_back((log, command.index, size));
             range.commands.push_back(command);
         }
+
         while self.bytes > self.limit {
             let Some((log, index, size)) = self.order.pop_front() else {
                 break;
@@ -223,8 +228,8 @@ impl ChangeBuffer {
         }
     }
 
-    /// The first commands of the entries `after + 1 ..= until`, and the last entry that they cover.
-    /// `None`: the entry `after + 1` is not kept.
+    /// Returns the first commands of the entries `after + 1 ..= until`, and the last entry that
+    /// they cover. Returns `None` if the entry `after + 1` is not in the buffer.
     fn page(
         &self,
         log: PartitionId,
@@ -250,6 +255,7 @@ impl ChangeBuffer {
                 return Some((page, command.index));
             }
         }
+
         Some((page, until.min(range.upto)))
     }
 }

@@ -21,7 +21,7 @@ use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::type_config::{LogId, StoredMembership, log_id};
 
 /// Adds the child of the entry `id` to the batch. `parent` has applied that entry, and
-/// `system_prefix` is unused.
+/// `system_prefix` must not be in use yet.
 pub fn write(
     rows: &mut WriteBatch,
     (state, parent): (&GroupState, &PartitionRules),
@@ -37,6 +37,7 @@ pub fn write(
         data: state.row_prefix(),
         system: system_prefix,
     };
+
     let mut tables = PartitionTables {
         rows,
         header: &mut PartitionHeader::default(),
@@ -60,6 +61,7 @@ pub fn write(
         prefixes,
         dropped: false,
     };
+
     rows.put(
         StateTable::System,
         keyspace::applied(system_prefix),
@@ -83,8 +85,8 @@ pub fn write(
     Ok(())
 }
 
-/// Gives the child the intents of the parent, because running turns go on in both halves. The owner
-/// of each half deletes those of the other half's actors.
+/// Gives the child the intents of the parent, because running turns continue in both halves. The
+/// owner of each half deletes those of the other half's actors.
 fn copy_intents(rows: &mut WriteBatch, parent_prefix: u64, child_prefix: u64) -> Result<(), Error> {
     let all_intents =
         keyspace::intent(parent_prefix, 0, 0)..keyspace::intent(parent_prefix, u64::MAX, u64::MAX);

@@ -1,5 +1,5 @@
-//! What the parts of one replica share: the prefix of its rows, what has been applied, and how much
-//! of that is on disk.
+//! The state that the parts of one replica share: the prefix of its rows, what has been applied,
+//! and how much of that is on disk.
 //!
 //! Invariants: `durable` never passes `applied`; both only rise, except that an installed snapshot
 //! replaces them together. The log is purged up to `durable` at most, so the log still has every
@@ -20,24 +20,25 @@ use crate::convert::{ClockRecord, ReplicaPrefixes, Storable};
 use crate::error::StartError;
 use crate::type_config::{LogId, StoredMembership};
 
-/// Up to which entry a group's state machine has applied the log.
+/// The last entry that a group's state machine has applied, with the metadata as of that entry.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct AppliedState {
     pub last: Option<LogId>,
     pub membership: StoredMembership,
     /// The highest proposer clock seen; the Unix epoch if there was none.
     pub clock: Timestamp,
-    /// Only a partition of actors has another one than the default.
+    /// The history of splits. Always the default, except in a partition of actors.
     pub lineage: Arc<PartitionLineage>,
 }
 
 impl AppliedState {
-    /// Reads it from the system rows under `row_prefix`.
+    /// Reads the applied state from the system rows under `row_prefix`.
     pub fn read(view: &(impl StateView + ?Sized), row_prefix: u64) -> Result<Self, Error> {
         let last = view.get(StateTable::System, &keyspace::applied(row_prefix))?;
         let membership = view.get(StateTable::System, &keyspace::membership(row_prefix))?;
         let clock = view.get(StateTable::System, &keyspace::clock(row_prefix))?;
         let lineage = view.get(StateTable::System, &keyspace::lineage(row_prefix))?;
+
         Ok(Self {
             lineage: Arc::new(
                 lineage
@@ -61,8 +62,8 @@ impl AppliedState {
         self.last.map(|last| last.index)
     }
 
-    /// The keys that belong to `group`, which has applied this. `None`: all keys under its row
-    /// prefix do.
+    /// Returns the hash range of `group` in this state, or `None` if all keys under its row prefix
+    /// belong to it.
     pub fn range(&self, group: GroupId) -> Option<HashRange> {
         match group {
             GroupId::Meta => None,
@@ -71,6 +72,7 @@ impl AppliedState {
     }
 }
 
+/// The identity, row prefixes and apply progress of one replica.
 pub struct GroupState {
     pub group: GroupId,
     pub replica: u64,
@@ -80,16 +82,16 @@ pub struct GroupState {
     durable: Mutex<AppliedState>,
     /// Whether this node still holds the replica, so that its record may be written.
     held: Mutex<bool>,
-    /// Whether a read has met damaged data. openraft passes on only the text of an error.
+    /// Whether a read has found corrupt data. openraft passes on only the text of an error.
     found_corruption: AtomicBool,
-    /// See [`GroupState::become_witness`].
+    /// Whether the replica has stopped applying writes. See [`GroupState::become_witness`].
     is_witness: AtomicBool,
-    /// Empty unless the replica is a witness.
+    /// The writes that were not applied. Empty unless the replica is a witness.
     pub skipped: Mutex<SkippedWrites>,
 }
 
 impl GroupState {
-    /// `applied` must be on disk.
+    /// Creates the state of a replica. `applied` must be on disk.
     pub fn new(
         group: GroupId,
         replica: u64,
@@ -112,10 +114,12 @@ impl GroupState {
         }
     }
 
-    /// An entry cannot be applied, because the state is damaged. Until its next start, the replica
+    /// Turns the replica into a witness, because corrupt state keeps it from applying an entry.
+    ///
+    ///  Until its next start, the replica
     /// is a witness: it votes and keeps the log, but applies and proposes no writes. `applied`
     /// stays, so none of the later entries is purged. It can still own its partition, and then
-    /// shows the state keys that no skipped entry changes.
+    /// serves the state keys that no skipped entry changes.
     pub fn become_witness(&self, error: &Error) {
         self.is_witness.store(true, Ordering::Release);
         tracing::error!(group = %self.group, damage = %error, "this copy applies no more writes; it still votes and keeps the log");
@@ -125,14 +129,14 @@ impl GroupState {
         self.is_witness.load(Ordering::Acquire)
     }
 
-    /// An error of a store, for openraft. Remembers whether it was damage.
+    /// Converts a storage error for openraft, and remembers whether it was corruption.
     pub fn io_error(&self, error: Error) -> io::Error {
         self.found_corruption
             .fetch_or(error.is_corruption(), Ordering::AcqRel);
         io::Error::other(error)
     }
 
-    /// The error of a start that openraft has ended for this reason.
+    /// Returns the error for a start that openraft has aborted for this reason.
     pub fn start_error(&self, why: impl Display) -> StartError {
         let (group, why) = (self.group, why.to_string());
         match self.found_corruption.load(Ordering::Acquire) {
@@ -161,7 +165,7 @@ impl GroupState {
         }
     }
 
-    /// See [`AppliedState::range`].
+    /// The replica's hash range. See [`AppliedState::range`].
     pub fn range(&self) -> Option<HashRange> {
         self.applied.lock().range(self.group)
     }
@@ -183,7 +187,7 @@ impl GroupState {
         self.applied.lock().index()
     }
 
-    /// Called after the rows have been written.
+    /// Sets the applied state. Call this after the rows have been written.
     pub fn set_applied(&self, applied: AppliedState) {
         *self.applied.lock() = applied;
     }
@@ -192,7 +196,8 @@ impl GroupState {
         self.durable.lock().clone()
     }
 
-    /// Called with what was applied before a flush began, once the flush has ended.
+    /// Advances the durable state. Call this after a flush, with what had been applied before it
+    /// began.
     pub fn set_durable(&self, applied: AppliedState) {
         let mut durable = self.durable.lock();
         if applied.last >= durable.last {
@@ -200,7 +205,7 @@ impl GroupState {
         }
     }
 
-    /// A received snapshot is on disk and has become the state.
+    /// Switches to the rows of a received snapshot, which must be on disk.
     pub fn switch_to_snapshot(&self, row_prefix: u64, applied: AppliedState) {
         let mut durable = self.durable.lock();
         let mut current = self.applied.lock();

@@ -13,7 +13,8 @@ use callboard_types::{ActorKey, GroupId};
 
 use super::shared_rows;
 
-/// The places whose values take more than `limit` bytes, each with its size.
+/// Returns the actors, buckets and shards whose values take more than `limit` bytes, each with its
+/// size.
 pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
     let holds_actors =
         |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
@@ -26,6 +27,7 @@ pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Er
     )
 }
 
+/// Bisects the `pending` key ranges, and returns the actors that exceed `limit`.
 fn search(
     view: &dyn StateView,
     mut pending: Vec<Range<Bytes>>,
@@ -33,10 +35,12 @@ fn search(
 ) -> Result<Vec<(ActorKey, u64)>, Error> {
     let first_key_in = |rows| Ok::<_, Error>(view.keys(StateTable::State, rows, 1)?.pop());
     let mut found = Vec::new();
+
     while let Some(rows) = pending.pop() {
         if view.stored_bytes(StateTable::State, rows.clone())? <= limit {
             continue;
         }
+
         let last = view.scan_back(StateTable::State, rows.clone(), 1)?.pop();
         let Some((first, (last, _))) = first_key_in(rows.clone())?.zip(last) else {
             continue;
@@ -47,6 +51,7 @@ fn search(
             found.extend((bytes > limit).then_some((actor, bytes)));
             continue;
         }
+
         let middle = first_key_in(middle_key(&first, &last)..rows.end.clone())?.unwrap_or(last);
         let boundary = keyspace::parse_actor_rows(StateTable::State, &middle)?
             .1
@@ -57,7 +62,7 @@ fn search(
     Ok(found)
 }
 
-/// A key in the middle of two others, and not behind the second.
+/// Returns a key midway between `first` and `last`, and not greater than `last`.
 fn middle_key(first: &[u8], last: &[u8]) -> Bytes {
     let common = first
         .iter()

@@ -19,9 +19,10 @@ use crate::type_config::log_id;
 /// The index of a copy is stored as a log id; a node without a replica does not know the term.
 const NO_TERM: u64 = 0;
 
+/// The location and log index of the stored copy of the meta state.
 #[derive(Debug, Default)]
 pub struct MetaCopy {
-    /// The prefix of the rows; `None`: there is no copy.
+    /// The prefix of the rows, or `None` if there is no copy.
     row_prefix: Option<u64>,
     index: u64,
 }
@@ -32,6 +33,7 @@ impl MetaCopy {
         let Some(row_prefix) = row_prefix(db)? else {
             return Ok((Self::default(), MetaState::default()));
         };
+
         let index = AppliedState::read(db, row_prefix)?.index().unwrap_or(0);
         Ok((
             Self {
@@ -46,7 +48,7 @@ impl MetaCopy {
         self.index
     }
 
-    /// Whether there is a copy, and it is of `index`.
+    /// Whether there is a copy, and it is at `index`.
     pub fn is_at(&self, index: u64) -> bool {
         self.row_prefix.is_some() && self.index == index
     }
@@ -62,6 +64,7 @@ impl MetaCopy {
         let Some(row_prefix) = self.row_prefix else {
             return Err(Error::Stopped);
         };
+
         let mut batch = StateBatch::default();
         for key in dirty {
             match meta_row(state, row_prefix, key) {
@@ -74,6 +77,7 @@ impl MetaCopy {
             keyspace::applied(row_prefix),
             log_id(NO_TERM, index).encode(),
         );
+
         db.write(batch)?;
         self.index = index;
         Ok(())
@@ -92,6 +96,7 @@ impl MetaCopy {
         if let Some(former) = self.row_prefix {
             batch.delete_range(StateTable::System, keyspace::prefix_range(former));
         }
+
         for row in state.rows() {
             let (table, name, value) = encode_meta_row(&row);
             batch.put(
@@ -110,6 +115,7 @@ impl MetaCopy {
             keyspace::meta_copy(),
             CopyRecord { row_prefix }.encode(),
         );
+
         db.write(batch)?;
         *self = Self {
             row_prefix: Some(row_prefix),
@@ -119,7 +125,7 @@ impl MetaCopy {
     }
 }
 
-/// The prefix of the copy's rows.
+/// Reads the prefix of the copy's rows, if there is a copy.
 pub fn row_prefix(view: &(impl StateView + ?Sized)) -> Result<Option<u64>, Error> {
     let record = view.get(StateTable::System, &keyspace::meta_copy())?;
     record

@@ -25,11 +25,11 @@ use crate::convert::Storable;
 use crate::convert::follow::{MetaLogPosition, MetaUpdate};
 use crate::error::FeedError;
 
-/// Commands kept for followers, and their encoded size.
+/// The limits on the number and encoded size of the commands kept for followers.
 const TAIL_COMMANDS: usize = 1_024;
 const TAIL_BYTES: usize = 1 << 20;
 
-/// The meta state of this node.
+/// Holds this node's meta state, and publishes it to local watchers and to following nodes.
 #[derive(Default)]
 pub struct MetaPublisher {
     current: Mutex<KnownMeta>,
@@ -37,10 +37,12 @@ pub struct MetaPublisher {
     position: watch::Sender<MetaLogPosition>,
 }
 
+/// The meta state at a log index, with the most recent commands.
 #[derive(Default)]
 struct KnownMeta {
     state: Arc<MetaState>,
     index: u64,
+    /// The log index, command and encoded size of each recent command.
     tail: VecDeque<(u64, Arc<MetaCommand>, usize)>,
     /// The tail begins after this index.
     from: u64,
@@ -55,10 +57,12 @@ impl KnownMeta {
         }
     }
 
+    /// Appends a command to the tail, and evicts the oldest ones beyond its limits.
     fn push(&mut self, index: u64, command: Arc<MetaCommand>) {
         let bytes = command.encode().len();
         self.bytes += bytes;
         self.tail.push_back((index, command, bytes));
+
         while self.tail.len() > TAIL_COMMANDS || self.bytes > TAIL_BYTES {
             let Some((index, _, bytes)) = self.tail.pop_front() else {
                 return;
@@ -68,7 +72,7 @@ impl KnownMeta {
         }
     }
 
-    /// Replaces the state and removes the commands that are kept.
+    /// Replaces the state and clears the tail.
     fn reset(&mut self, index: u64, state: Arc<MetaState>) {
         *self = Self {
             state,
@@ -78,7 +82,7 @@ impl KnownMeta {
         };
     }
 
-    /// The changes after `after`; `None`: there are none.
+    /// Returns the changes after `after`, or `None` if there are none.
     fn update_after(&self, after: MetaLogPosition) -> Option<MetaUpdate> {
         let position = self.position();
         if after >= position {
@@ -90,6 +94,7 @@ impl KnownMeta {
                 rows: self.state.rows().collect(),
             });
         }
+
         let entries = self
             .tail
             .iter()
@@ -111,7 +116,7 @@ pub struct MetaChange {
     pub before: MetaLogPosition,
     pub position: MetaLogPosition,
     pub state: Arc<MetaState>,
-    /// `None`: every row may have changed.
+    /// The keys of the changed rows, or `None` if every row may have changed.
     pub dirty: Option<Vec<MetaKey>>,
 }
 
@@ -135,7 +140,7 @@ impl MetaPublisher {
         self.position.send_replace(current.position());
     }
 
-    /// A whole state of log `index` was read or received.
+    /// Publishes a whole state at log `index`, unless this node is already that far.
     pub fn load(&self, index: u64, state: Arc<MetaState>) {
         let mut current = self.current.lock();
         if (MetaLogPosition {
@@ -148,7 +153,8 @@ impl MetaPublisher {
         }
     }
 
-    /// The replica of this node has applied `commands`, and everything else up to `index`.
+    /// Publishes the state after the local replica has applied all entries up to `index`, including
+    /// `commands`.
     pub fn on_applied(
         &self,
         index: u64,
@@ -159,6 +165,7 @@ impl MetaPublisher {
         if index <= current.index {
             return;
         }
+
         let after = current.index;
         let fresh: Vec<_> = commands
             .into_iter()
@@ -167,6 +174,7 @@ impl MetaPublisher {
         if !fresh.is_empty() {
             current.state = state();
         }
+
         fresh
             .into_iter()
             .for_each(|(index, command)| current.push(index, command));
@@ -174,10 +182,11 @@ impl MetaPublisher {
         self.publish(&current);
     }
 
-    /// Takes an update from another node. `None`: this node knew it already.
+    /// Applies an update from another node. Returns `None` if it contains nothing new.
     pub fn feed(&self, update: MetaUpdate) -> Result<Option<MetaChange>, FeedError> {
         let mut current = self.current.lock();
         let before = current.position();
+
         let dirty = match update {
             MetaUpdate::Entries { upto, .. } if upto <= current.index => return Ok(None),
             MetaUpdate::Entries { after, .. } if after > current.index => {
@@ -202,6 +211,7 @@ impl MetaPublisher {
                         .iter()
                         .for_each(|(_, command)| dirty.extend(state.apply(command).1));
                 }
+
                 fresh
                     .into_iter()
                     .for_each(|(index, command)| current.push(index, command));
@@ -221,10 +231,12 @@ impl MetaPublisher {
                 {
                     return Ok(None);
                 }
+
                 current.reset(index, Arc::new(state));
                 None
             }
         };
+
         self.publish(&current);
         Ok(Some(MetaChange {
             before,
@@ -234,7 +246,8 @@ impl MetaPublisher {
         }))
     }
 
-    /// The changes after `after`, as soon as there are any, or an empty update after `wait`.
+    /// Returns the changes after `after`, as soon as there are any, or an empty update after
+    /// `wait`.
     pub async fn wait_for_update(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
         let mut position = self.position.subscribe();
         let next_update = async {
@@ -248,6 +261,7 @@ impl MetaPublisher {
                 }
             }
         };
+
         let empty_update = MetaUpdate::Entries {
             after: after.index,
             entries: Vec::new(),

@@ -1,4 +1,5 @@
-//! A partition's tables over its rows: the machine's reads and writes become keys and records.
+//! Implements `PartitionRows` on the state store, mapping the machine's reads and writes to keys
+//! and records.
 //!
 //! Only this file decides where a row is stored. It writes each reminder and its entry in the due
 //! index together, so that neither exists without the other. The rows that every command needs
@@ -22,11 +23,12 @@ use super::SCAN_STEP;
 use super::write_batch::WriteBatch;
 use crate::convert::{ClockRecord, DroppedCount, ReplicaPrefixes, Storable};
 
-/// The last writes of actors are kept for the current generation of this many log entries and the
-/// one before, so that their number is limited. A node repeats a write only within seconds.
+/// The number of log entries in one generation of last-write records. Only the current and the
+/// previous generation are kept, which bounds their number. A node repeats a write only within
+/// seconds.
 const WRITE_GENERATION: u64 = 1 << 20;
 
-/// The rows of which a partition has only one each.
+/// The singleton rows of a partition, decoded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionHeader {
     pub ownership: Option<PartitionOwnership>,
@@ -56,6 +58,7 @@ impl PartitionHeader {
         let lineage = row(keyspace::lineage(row_prefix))?
             .map(|row| PartitionLineage::decode(&row))
             .transpose()?;
+
         Ok(Self {
             lineage: Arc::new(lineage.unwrap_or_default()),
             hold: Arc::new(hold.unwrap_or_default()),
@@ -84,12 +87,13 @@ impl PartitionTables<'_> {
         if !self.index.is_multiple_of(WRITE_GENERATION) || generation < 2 {
             return Ok(());
         }
+
         let old = keyspace::last_writes_before(self.prefixes.system, generation - 1);
         old.into_iter()
             .try_for_each(|range| self.rows.delete_range(StateTable::System, range))
     }
 
-    /// The keys at which the last write of an actor may be, the newest first.
+    /// Returns the keys at which the last write of an actor may be, the newest first.
     fn last_write_keys(&self, actor: &ActorKey) -> impl Iterator<Item = Bytes> + use<> {
         let newest = self.index / WRITE_GENERATION;
         let generations = [Some(newest), newest.checked_sub(1)];
@@ -188,6 +192,7 @@ impl PartitionRows for PartitionTables<'_> {
             value: Bytes::new(),
         }
         .encode();
+
         self.rows.put(
             StateTable::System,
             keyspace::counter(self.prefixes.system, RowCounter::RevisionOffset),
@@ -230,6 +235,7 @@ impl PartitionRows for PartitionTables<'_> {
             value,
         }
         .encode();
+
         self.rows.put(
             StateTable::State,
             keyspace::actor_state(self.prefixes.data, actor, key),
@@ -277,6 +283,7 @@ impl PartitionRows for PartitionTables<'_> {
                 return Ok(reminders);
             };
             range.start = keyspace::after(last);
+
             for (key, row) in &rows {
                 let (_, _, name) = keyspace::parse_reminder(key)?;
                 let mut reminder = StoredReminder::decode(row)?;
@@ -378,7 +385,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 }
 
-/// The value in a row of actor state.
+/// Decodes a row of actor state.
 pub fn decode_state_value(row: &Bytes) -> Result<StateValue, Error> {
     let StoredValue {
         expires_at,

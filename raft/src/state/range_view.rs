@@ -1,5 +1,4 @@
-//! The rule "a partition shows only its own actors", for all reads that go from one actor to the
-//! next.
+//! Restricts scans over several actors to those that belong to the partition.
 //!
 //! After a split, the rows of both halves are mixed under one row prefix. Lists, the index of due
 //! times, snapshots and backups all read through a [`RangeView`]. A read of one actor needs none:
@@ -11,13 +10,14 @@ use bytes::Bytes;
 use callboard_storage::{Error, KeyValue, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, HashRange};
 
-/// A seek costs about as much as reading so many rows.
+/// The number of unwanted rows to skip before seeking past their actor. A seek costs about as much
+/// as reading this many rows.
 const MAX_SKIPPED_BEFORE_SEEK: usize = 32;
 
 /// A view whose [`StateView::visit`] leaves out the values and reminders of actors outside a range.
 pub struct RangeView<V> {
     view: V,
-    /// `None`: nothing is left out.
+    /// The range of visible actors, or `None` if all are visible.
     range: Option<HashRange>,
 }
 
@@ -50,7 +50,7 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
         }
     }
 
-    /// Only system rows are read backwards.
+    /// Scans backwards without filtering, because only system rows are read this way.
     fn scan_back(
         &self,
         table: StateTable,
@@ -60,14 +60,14 @@ impl<V: Deref<Target: StateView> + Send + Sync> StateView for RangeView<V> {
         self.view.scan_back(table, rows, limit)
     }
 
-    /// With the rows of the other actors.
+    /// Returns the size of the rows, including those of actors outside the range.
     fn stored_bytes(&self, table: StateTable, rows: Range<Bytes>) -> Result<u64, Error> {
         self.view.stored_bytes(table, rows)
     }
 }
 
-/// [`StateView::visit`] for the rows of the wanted actors. Another actor costs a few rows, however
-/// many it has.
+/// Visits the rows of the actors for which `is_wanted` holds. Skipping another actor costs only a
+/// few rows, however many it has.
 pub fn visit_actors(
     view: &(impl StateView + ?Sized),
     table: StateTable,
@@ -77,9 +77,10 @@ pub fn visit_actors(
 ) -> Result<(), Error> {
     loop {
         // The current actor: where its rows end, whether it is wanted, and how many of its rows
-        // were passed if not.
+        // were skipped if not.
         let (mut actor_end, mut is_included, mut skipped) = (Bytes::new(), false, 0);
         let mut parse_error = None;
+
         view.visit(table, rows.clone(), &mut |key, value| {
             if *key >= *actor_end {
                 match keyspace::parse_actor_rows(table, key) {
@@ -92,6 +93,7 @@ pub fn visit_actors(
                     }
                 }
             }
+
             skipped += usize::from(!is_included);
             if is_included {
                 visitor(key, value)
@@ -99,6 +101,7 @@ pub fn visit_actors(
                 skipped < MAX_SKIPPED_BEFORE_SEEK
             }
         })?;
+
         if skipped < MAX_SKIPPED_BEFORE_SEEK {
             return parse_error.map_or(Ok(()), Err);
         }

@@ -13,7 +13,7 @@
 //! little as one with few.
 //!
 //! Values may be large. So a list of rows ends not only at the caller's limit but also at
-//! [`SCAN_BYTES`]. The caller asks again from its last row, until it gets none.
+//! [`SCAN_BYTES`]. The caller continues from its last row, until it gets none.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -39,9 +39,9 @@ mod topics;
 
 use seek::ActorSeek;
 
-/// The most rows that a scan returns, even if its caller asks for more.
+/// The maximum number of rows that a scan returns, even if its caller asks for more.
 pub const MAX_SCAN: usize = 10_000;
-/// The row with which a scan reaches this size is the last one that it returns.
+/// The byte limit of a scan. The row that reaches it is the last one returned.
 pub(crate) const SCAN_BYTES: usize = 1 << 20;
 
 /// A row of actor state, as listed.
@@ -51,16 +51,16 @@ pub struct StateRow {
     pub actor: ActorKey,
     /// The state key, as the app gave it.
     pub key: String,
-    /// It was visible when it was read.
+    /// The value, which was visible when it was read.
     pub value: StateValue,
 }
 
-/// The most that a read of a whole actor returns.
+/// The limits on a read of a whole actor.
 #[derive(Debug, Clone, Copy)]
 pub struct RowLimit {
-    /// The number of state keys.
+    /// The maximum number of state keys.
     pub rows: usize,
-    /// The stored values together, each with a header of a few bytes.
+    /// The maximum total size of the stored values, each with a header of a few bytes.
     pub bytes: usize,
 }
 
@@ -71,7 +71,7 @@ pub struct DueCursor {
     pub due: Timestamp,
     /// The actor of that reminder.
     pub actor: ActorKey,
-    /// Its name within the actor.
+    /// That reminder's name within the actor.
     pub name: String,
 }
 
@@ -86,16 +86,16 @@ pub struct DueReminder {
     pub occurrence: u64,
 }
 
-/// Which actors are listed.
+/// The filter and page size for listing actors.
 #[derive(Debug, Clone)]
 pub struct ActorQuery<'a> {
-    /// A query never leaves this namespace.
+    /// The namespace to search.
     pub namespace: &'a str,
-    /// `None`: actors of every type.
+    /// The actor type, or `None` for all types.
     pub actor_type: Option<&'a str>,
-    /// The beginning of their ids.
+    /// The prefix that actor ids must have.
     pub id_prefix: &'a str,
-    /// The last actor of the page before.
+    /// The last actor of the previous page.
     pub after: Option<&'a ActorKey>,
     /// Actors per page; [`MAX_SCAN`] at most, and fewer if their keys are large.
     pub limit: usize,
@@ -106,13 +106,13 @@ pub struct ActorQuery<'a> {
 /// An actor that has state or reminders.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ActorRow {
-    /// It need not be active.
+    /// The actor, which need not be active.
     pub actor: ActorKey,
     /// The first of its visible state keys.
     pub keys: Vec<String>,
-    /// There may be more keys than `keys`.
+    /// Whether the actor may have more keys than `keys`.
     pub more_keys: bool,
-    /// Its reminders; counted up to [`MAX_SCAN`].
+    /// The number of its reminders, counted up to [`MAX_SCAN`].
     pub reminders: usize,
 }
 
@@ -122,7 +122,7 @@ pub struct PartitionReader {
     db: Arc<dyn StateDb>,
     state: Arc<GroupState>,
     live: Arc<LiveHeader>,
-    /// See [`PartitionReader::within`].
+    /// The range set by [`PartitionReader::within`].
     within: Option<HashRange>,
 }
 
@@ -136,8 +136,8 @@ impl PartitionReader {
         }
     }
 
-    /// The same reader, whose lists have only the actors of `range`, even if this copy is from
-    /// before that split.
+    /// Returns a reader that lists only the actors of `range`, even if this replica has not applied
+    /// that split yet.
     #[must_use]
     pub fn within(&self, range: HashRange) -> Self {
         Self {
@@ -146,6 +146,7 @@ impl PartitionReader {
         }
     }
 
+    /// Returns the narrower of the replica's own range and the one set by `within`.
     fn range(&self) -> Option<HashRange> {
         self.state
             .range()
@@ -158,7 +159,7 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// None: the clock is in memory.
+    /// Never fails: the clock is in memory.
     pub fn clock(&self) -> Result<Timestamp, Error> {
         Ok(self.live.clock())
     }
@@ -167,7 +168,7 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn revision(&self) -> Result<u64, Error> {
         let header = PartitionHeader::read(&*self.db.view()?, self.state.prefixes().system)?;
         Ok(header
@@ -175,11 +176,11 @@ impl PartitionReader {
             .saturating_add(self.state.applied_index().unwrap_or(0)))
     }
 
-    /// A visible value: not expired at `max(now, clock())`.
+    /// Reads a state value, unless it has expired at `max(now, clock())`.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn state(
         &self,
         actor: &ActorKey,
@@ -195,11 +196,11 @@ impl PartitionReader {
         visible_value(row, clock)
     }
 
-    /// As [`state`](Self::state), if the store has the response in memory.
+    /// Reads a value like [`state`](Self::state), but only if the store can do so from memory.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn cached_state(
         &self,
         actor: &ActorKey,
@@ -215,11 +216,12 @@ impl PartitionReader {
         row.try_map(|row| visible_value(row, clock))
     }
 
-    /// Visible rows in key order, after `(actor, key)`; only those of one actor if `only_actor` is given.
+    /// Scans visible rows in key order, after `(actor, key)`. `only_actor` restricts the scan to
+    /// one actor.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn scan_state(
         &self,
         only_actor: Option<&ActorKey>,
@@ -234,6 +236,7 @@ impl PartitionReader {
         };
         let after = after.map(|(actor, key)| keyspace::actor_state(row_prefix, actor, key));
         let clock = now.max(self.live.clock());
+
         let mut rows = Vec::new();
         self.scan(
             StateTable::State,
@@ -259,7 +262,7 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn actor_state(
         &self,
         actor: &ActorKey,
@@ -285,7 +288,7 @@ impl PartitionReader {
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn try_actor_state(
         &self,
         actor: &ActorKey,
@@ -305,11 +308,11 @@ impl PartitionReader {
         lookup.try_map(|()| rows.into_visible(clock))
     }
 
-    /// One reminder with its data; `None`: the actor has none of this name.
+    /// Reads one reminder with its data. Returns `None` if the actor has none of this name.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
         let row = self.checked_db()?.get(
             StateTable::Reminder,
@@ -318,11 +321,12 @@ impl PartitionReader {
         row.map(|row| StoredReminder::decode(&row)).transpose()
     }
 
-    /// As [`reminder`](Self::reminder), if the store has the response in memory.
+    /// Reads a reminder like [`reminder`](Self::reminder), but only if the store can do so from
+    /// memory.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn cached_reminder(
         &self,
         actor: &ActorKey,
@@ -335,11 +339,12 @@ impl PartitionReader {
         row.try_map(|row| row.map(|row| StoredReminder::decode(&row)).transpose())
     }
 
-    /// Reminders in key order, after `(actor, name)`; only those of one actor if `only_actor` is given.
+    /// Scans reminders in key order, after `(actor, name)`. `only_actor` restricts the scan to one
+    /// actor.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn scan_reminders(
         &self,
         only_actor: Option<&ActorKey>,
@@ -352,6 +357,7 @@ impl PartitionReader {
             None => keyspace::reminders_range(row_prefix),
         };
         let after = after.map(|(actor, name)| keyspace::reminder(row_prefix, actor, name));
+
         let mut rows = Vec::new();
         self.scan(
             StateTable::Reminder,
@@ -366,7 +372,7 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// How many reminders the actor has, counted up to `max`.
+    /// Counts the actor's reminders, up to `max`.
     ///
     /// # Errors
     ///
@@ -384,11 +390,11 @@ impl PartitionReader {
         Ok(count)
     }
 
-    /// Reminders by due time, strictly after `after`.
+    /// Scans reminders by due time, strictly after `after`.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, a row is damaged, or the index names a reminder that is not there.
+    /// The store cannot be read, a row is corrupt, or the index names a reminder that is not there.
     pub fn scan_due(
         &self,
         after: Option<&DueCursor>,
@@ -406,7 +412,7 @@ impl PartitionReader {
         )
     }
 
-    /// The same reminders for a list: with their actors and names, and without their data. Those of
+    /// Lists reminders by due time, with their actors and names but without their data. Those of
     /// services are left out.
     ///
     /// # Errors
@@ -426,8 +432,8 @@ impl PartitionReader {
         })
     }
 
-    /// `project` takes only a part of each row, because there are many reminders, and some have much
-    /// data.
+    /// Reads a page of the due index and its reminders. `project` keeps only a part of each row,
+    /// because there are many reminders and some have large data.
     fn read_due<R>(
         &self,
         after: Option<&DueCursor>,
@@ -442,11 +448,13 @@ impl PartitionReader {
         let after =
             after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
         let range = range_after(keyspace::due_range(row_prefix), after);
+
         let mut keys = Vec::new();
         view.visit(StateTable::Reminder, range, &mut |key, _| {
             keys.extend(is_wanted(key).then(|| Bytes::copy_from_slice(key)));
             keys.len() < limit.min(MAX_SCAN)
         })?;
+
         keys.iter()
             .take(limit)
             .map(|key| {
@@ -469,11 +477,11 @@ impl PartitionReader {
             .collect()
     }
 
-    /// Firings that were given up because of their failure policy, newest first.
+    /// Returns the firings that were dropped because of their failure policy, newest first.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn dropped(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
         let range = keyspace::dropped_range(self.state.prefixes().system);
         let rows = self
@@ -484,14 +492,15 @@ impl PartitionReader {
             .collect()
     }
 
-    /// The first intents of a range, each with its record.
+    /// Returns the first intents of a range, each with its record.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a key is damaged.
+    /// The store cannot be read, or a key is corrupt.
     pub fn intents(&self, ids: Range<IntentId>) -> Result<Vec<(IntentId, Bytes)>, Error> {
         let key =
             |id: IntentId| keyspace::intent(self.state.prefixes().system, id.epoch.0, id.number);
+
         let mut intents = Vec::new();
         for (key, record) in
             self.checked_db()?
@@ -509,11 +518,12 @@ impl PartitionReader {
         Ok(intents)
     }
 
-    /// Actors that have visible state or reminders, in key order. Those of services are left out.
+    /// Lists the actors that have visible state or reminders, in key order. Those of services are
+    /// left out.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn scan_actors(
         &self,
         query: &ActorQuery<'_>,
@@ -533,7 +543,7 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// The store, unless this replica has skipped entries.
+    /// Returns the store, or fails if this replica is a witness and has skipped entries.
     fn checked_db(&self) -> Result<&dyn StateDb, Error> {
         if self.state.is_witness() {
             Err(outdated_error())
@@ -542,7 +552,7 @@ impl PartitionReader {
         }
     }
 
-    /// The rows of the partition's own actors, at one moment.
+    /// Returns a point-in-time view of the rows of the partition's own actors.
     fn view(&self) -> Result<RangeView<Box<dyn StateView>>, Error> {
         Ok(RangeView::new(self.checked_db()?.view()?, self.range()))
     }
@@ -556,8 +566,7 @@ impl PartitionReader {
         }
     }
 
-    /// Gives the rows of `range` to `accept`, which says whether it keeps the row, until it has kept
-    /// `limit` rows or [`SCAN_BYTES`].
+    /// Passes the rows of `range` to `accept` until it has accepted `limit` rows or [`SCAN_BYTES`].
     fn scan(
         &self,
         table: StateTable,
@@ -571,6 +580,7 @@ impl PartitionReader {
             let step = self.read_step(table, range.clone())?;
             let Some((last, _)) = step.last() else { break };
             range.start = keyspace::after(last);
+
             for pair in &step {
                 if accepted < limit && bytes < SCAN_BYTES && accept(pair)? {
                     accepted += 1;
@@ -581,7 +591,7 @@ impl PartitionReader {
         Ok(())
     }
 
-    /// The first rows of `range`: [`SCAN_STEP`] of them, or as many as reach [`SCAN_BYTES`].
+    /// Reads the first rows of `range`: [`SCAN_STEP`] of them, or as many as reach [`SCAN_BYTES`].
     fn read_step(&self, table: StateTable, range: Range<Bytes>) -> Result<Vec<KeyValue>, Error> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         RangeView::new(self.checked_db()?, self.range()).visit(
@@ -627,7 +637,7 @@ impl BoundedRows {
         }
     }
 
-    /// Returns whether the scan should go on.
+    /// Adds a row if it fits, and returns whether the scan should continue.
     fn push(&mut self, key: &[u8], row: &[u8]) -> bool {
         self.bytes += row.len();
         self.is_over_limit = self.pairs.len() >= self.limit.rows || self.bytes > self.limit.bytes;
@@ -656,7 +666,7 @@ impl BoundedRows {
     }
 }
 
-/// The part of `range` after the key `after`.
+/// Returns the part of `range` after the key `after`.
 fn range_after(range: Range<Bytes>, after: Option<Bytes>) -> Range<Bytes> {
     match after {
         Some(key) => range.start.max(keyspace::after(&key))..range.end,

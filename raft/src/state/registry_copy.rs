@@ -1,5 +1,5 @@
 //! The copy of the registry's rows on a node without a replica of the registry's group, so that the
-//! node can answer after a restart even if it reaches no other node.
+//! node can serve requests after a restart even if it reaches no other node.
 //!
 //! As for [`super::meta_copy`], changes are not synced, and the rows are under a prefix of their
 //! own.
@@ -21,7 +21,7 @@ use crate::convert::registry::{RegistryRow, RegistryUpdate};
 use crate::convert::{CopyRecord, Storable};
 use crate::type_config::{log_id, log_term};
 
-/// A row that has changed: what it is now, or the key of one that is gone.
+/// A change to one row of the copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopiedChange {
     /// The row was created or replaced.
@@ -35,10 +35,10 @@ pub enum CopiedChange {
 pub struct RegistryCopy {
     db: Arc<dyn StateDb>,
     row_prefixes: Arc<RowPrefixes>,
-    /// The prefix of the rows; `None`: there is no copy.
+    /// The prefix of the rows, or `None` if there is no copy.
     row_prefix: Option<u64>,
-    /// The index of a copy is stored as a log id, which has this in place of the term, because a
-    /// node without a replica does not know the term.
+    /// The current recovery generation. The copy's index is stored as a log id with this in place
+    /// of the term, which a node without a replica does not know.
     recovery_generation: u64,
 }
 
@@ -57,12 +57,12 @@ impl RegistryCopy {
         })
     }
 
-    /// About `limit` bytes of the rows from this key on. `None`: there is no complete copy of this
-    /// recovery generation.
+    /// Reads about `limit` bytes of rows, starting at key `from`. Returns `None` if there is no
+    /// complete copy of this recovery generation.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn rows(&self, from: &[u8], limit: usize) -> Result<Option<RegistryUpdate>, Error> {
         let Some(row_prefix) = self.row_prefix else {
             return Ok(None);
@@ -85,6 +85,7 @@ impl RegistryCopy {
         let Some(row_prefix) = self.row_prefix else {
             return Err(Error::Stopped);
         };
+
         let mut batch = StateBatch::default();
         for change in changes {
             match change {
@@ -97,6 +98,7 @@ impl RegistryCopy {
                 }
             }
         }
+
         self.put_index(&mut batch, row_prefix, index);
         self.db.write(batch)
     }
@@ -109,7 +111,7 @@ impl RegistryCopy {
     ///
     /// # Errors
     ///
-    /// The keys do not rise, or the store cannot be written.
+    /// The keys are not in ascending order, or the store cannot be written.
     pub fn replace(
         self,
         rows: impl Iterator<Item = RegistryRow>,
@@ -121,6 +123,7 @@ impl RegistryCopy {
             &mut rows.map(|row| Ok(encode_row(row_prefix, row))),
         )?;
         self.db.flush()?;
+
         let mut batch = StateBatch::default();
         // The record is read again, because an earlier call may have failed after it has changed
         // the record.
@@ -135,6 +138,7 @@ impl RegistryCopy {
         self.put_index(&mut batch, row_prefix, index);
         self.db.write(batch)?;
         self.db.flush()?;
+
         Ok(Self {
             row_prefix: Some(row_prefix),
             ..self
@@ -169,7 +173,7 @@ fn encode_row(
     )
 }
 
-/// The prefix of the copy's rows.
+/// Reads the prefix of the copy's rows, if there is a copy.
 pub fn row_prefix(view: &(impl StateView + ?Sized)) -> Result<Option<u64>, Error> {
     let record = view.get(StateTable::System, &keyspace::registry_copy())?;
     record

@@ -1,4 +1,4 @@
-//! The last changes of the registry, for the nodes that follow it.
+//! The most recent changes of the registry, for the nodes that follow it.
 //!
 //! Every node keeps the registry's rows in memory, and follows a replica: its own, or one on
 //! another node. It gets the commands after its position as long as they are kept here, and else a
@@ -15,16 +15,17 @@ use callboard_machine::registry::{RegistryCommand, RowWrite, is_large};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The memory of the commands that are kept for followers, in bytes: about 7,000 registrations of
-/// instances.
+/// The memory limit for the commands that are kept for followers, in bytes: about 7,000
+/// registrations of instances.
 const TAIL_BYTES: usize = 8 << 20;
-/// What a write takes in memory beside its key and its value.
+/// The memory that a write uses besides its key and value.
 const WRITE_OVERHEAD: usize = 200;
 
+/// A bounded buffer of the registry's most recent commands, from which followers catch up.
 #[derive(Default)]
 pub struct RegistryFeed {
     tail: Mutex<RegistryTail>,
-    /// The index of the last entry that the replica here has applied.
+    /// The index of the last entry that the local replica has applied.
     index: watch::Sender<u64>,
 }
 
@@ -40,12 +41,12 @@ struct RegistryTail {
 type FeedCommands = Vec<(u64, Arc<RegistryCommand>)>;
 
 impl RegistryFeed {
-    /// Wakes when the replica here has applied further entries.
+    /// Watches the local replica's applied index.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.index.subscribe()
     }
 
-    /// The rows are now those of log `index`, read from disk or from a snapshot.
+    /// Clears the feed after the rows at log `index` were loaded from disk or from a snapshot.
     pub fn reset(&self, index: u64) {
         *self.tail.lock() = RegistryTail {
             from: index,
@@ -55,7 +56,7 @@ impl RegistryFeed {
         self.index.send_replace(index);
     }
 
-    /// These commands have changed rows, and everything up to `index` is applied.
+    /// Appends the `commands` that changed rows, after all entries up to `index` have been applied.
     pub fn on_applied(&self, index: u64, commands: FeedCommands) {
         {
             let mut tail = self.tail.lock();
@@ -67,6 +68,7 @@ impl RegistryFeed {
                 tail.bytes += memory_bytes(&command);
                 tail.commands.push_back((index, Arc::new(command)));
             }
+
             while tail.bytes > TAIL_BYTES {
                 let Some((index, command)) = tail.commands.pop_front() else {
                     break;
@@ -79,14 +81,16 @@ impl RegistryFeed {
         self.index.send_replace(index);
     }
 
-    /// The commands after log index `after` whose writes have about `limit` bytes together, and the
-    /// index up to which they reach. `None`: some of them are not kept any more, or `after` is
-    /// ahead of this replica.
+    /// Returns about `limit` bytes of the commands after log index `after`, and the index that they
+    /// reach.
+    ///
+    /// Returns `None` if some of them have been evicted, or if `after` is ahead of this replica.
     pub fn commands_after(&self, after: u64, limit: usize) -> Option<(FeedCommands, u64)> {
         let tail = self.tail.lock();
         if after < tail.from || after > tail.index {
             return None;
         }
+
         let first = tail.commands.partition_point(|(index, _)| *index <= after);
         let mut bytes = 0;
         let fits = |(_, command): &&(u64, Arc<RegistryCommand>)| {
@@ -100,6 +104,7 @@ impl RegistryFeed {
             .take_while(fits)
             .cloned()
             .collect();
+
         let reaches_end = first + commands.len() == tail.commands.len();
         let upto = if reaches_end {
             tail.index
@@ -110,8 +115,8 @@ impl RegistryFeed {
     }
 }
 
-/// The part of a command that followers need. The bytes are copied, because a slice would keep the
-/// whole request in memory.
+/// Returns the part of a command that followers need. The bytes are copied, because a slice would
+/// keep the whole request in memory.
 fn for_followers(command: &RegistryCommand) -> RegistryCommand {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     let writes = command.writes.iter().filter_map(|write| match write {
@@ -126,6 +131,7 @@ fn for_followers(command: &RegistryCommand) -> RegistryCommand {
             prefix: copy(prefix),
         }),
     });
+
     RegistryCommand {
         id: command.id,
         checks: Vec::new(),

@@ -10,8 +10,8 @@ use super::write_batch::WriteBatch;
 use crate::convert::corrupt;
 use crate::convert::registry::{RegistryRow, RegistryUpdate};
 
-/// Outcomes that each command removes: more than it adds, so that their number falls back to its
-/// limit.
+/// The maximum number of old outcomes that one command removes: more than it adds, so that their
+/// number falls back to its limit.
 const MAX_FORGOTTEN_PER_COMMAND: usize = 2;
 
 /// The registry's tables during one apply batch.
@@ -100,6 +100,7 @@ impl RegistryRows for RegistryTables<'_> {
             keyspace::outcome(self.row_prefix, id),
             outcome,
         );
+
         let id = Bytes::copy_from_slice(&id.to_be_bytes());
         self.rows.put(
             StateTable::System,
@@ -114,6 +115,7 @@ impl RegistryRows for RegistryTables<'_> {
         if *self.forgotten_before > range.start {
             range.start = self.forgotten_before.clone();
         }
+
         for (key, id) in self
             .rows
             .scan(StateTable::System, range, MAX_FORGOTTEN_PER_COMMAND)?
@@ -131,7 +133,7 @@ impl RegistryRows for RegistryTables<'_> {
     }
 }
 
-/// About `limit` bytes of the rows from key `from` on, without those from `end` on.
+/// Reads about `limit` bytes of the rows with keys in `from..end`, as one page of a copy.
 pub fn copy_rows(
     db: &dyn StateDb,
     row_prefix: u64,
@@ -145,13 +147,15 @@ pub fn copy_rows(
         range.end = keyspace::registry_row(row_prefix, end);
     }
     let (mut pairs, mut bytes) = (Vec::new(), 0);
-    // A view leaves the cache of the store alone. Each node has these rows in memory already.
+    // Reading through a view does not pollute the store's cache. Each node has these rows in memory
+    // already.
     db.view()?
         .visit(StateTable::State, range, &mut |key, row| {
             bytes += key.len() + row.len();
             pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
             bytes < limit
         })?;
+
     let decode = |(key, row): &(Bytes, Bytes)| {
         let (_, row_key) = keyspace::split_prefix(key)?;
         decode_row(key.slice_ref(row_key), row)
@@ -160,6 +164,7 @@ pub fn copy_rows(
         .iter()
         .map(decode)
         .collect::<Result<Vec<RegistryRow>, Error>>()?;
+
     let next = rows
         .last()
         .filter(|_| bytes >= limit)

@@ -1,4 +1,5 @@
-//! The prefixes under which a node stores the rows of its replicas. A node never uses one twice.
+//! Allocates the key prefixes under which a node stores the rows of its replicas. A node never
+//! reuses a prefix.
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::convert::corrupt;
 
+/// The node's allocator of row prefixes. It also signals when the users of a prefix change.
 pub struct RowPrefixes {
     db: Arc<dyn StateDb>,
     next: Mutex<u64>,
@@ -16,7 +18,8 @@ pub struct RowPrefixes {
 }
 
 impl RowPrefixes {
-    /// Begins above every prefix that has a row, and above the stored counter.
+    /// Opens the allocator. It starts at the stored counter, or above the highest prefix that has a
+    /// row if that is greater.
     pub fn open(db: Arc<dyn StateDb>) -> Result<Self, Error> {
         let stored_next = db
             .get(StateTable::System, &keyspace::next_row_prefix())?
@@ -27,6 +30,7 @@ impl RowPrefixes {
             .copied()
             .unwrap_or(keyspace::NODE_ROW_PREFIX);
         let next = stored_next.unwrap_or(1).max(highest + 1);
+
         Ok(Self {
             db,
             next: Mutex::new(next),
@@ -34,21 +38,22 @@ impl RowPrefixes {
         })
     }
 
-    /// A split has given a prefix one more user, or a replica has left one.
+    /// Signals that a split has added a user to a prefix, or that a replica has left one.
     pub fn notify_change(&self) {
         self.changes.send_replace(());
     }
 
-    /// Wakes after each [`RowPrefixes::notify_change`].
+    /// Returns a receiver that wakes after each [`RowPrefixes::notify_change`].
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// A prefix without rows. The new value of the counter is flushed together with the rows under
-    /// the prefix.
+    /// Allocates a prefix that has no rows. The new value of the counter is flushed together with
+    /// the rows under the prefix.
     pub fn allocate(&self) -> Result<u64, Error> {
         let mut next = self.next.lock();
         let row_prefix = *next;
+
         let mut batch = StateBatch::default();
         batch.put(
             StateTable::System,
@@ -56,6 +61,7 @@ impl RowPrefixes {
             encode(row_prefix + 1),
         );
         self.db.write(batch)?;
+
         *next += 1;
         Ok(row_prefix)
     }

@@ -1,12 +1,11 @@
-//! The rule "a row is deleted only when no replica uses it". The halves of a split share one row
-//! prefix.
+//! Deletes rows only once no replica uses them, since the halves of a split share one row prefix.
 //!
 //! A replica leaves a prefix when it is dropped or gets a snapshot. If it was the last user, the
 //! prefix is deleted as a whole. Otherwise a *sweep* deletes the rows of its actors, step by step.
-//! A mark in the store asks for the sweep, so it begins again after a crash.
+//! A mark in the store records the pending sweep, so it restarts after a crash.
 //!
-//! A prefix gets a new user only by a split of a present one. So a row without a user never gets
-//! one again, and an older list of the users is safe to decide by.
+//! A prefix gains a user only when an existing user splits. An unused row therefore stays unused,
+//! and it is safe to decide from an outdated list of users.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,13 +25,14 @@ use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 
 /// The tables in which replicas share a prefix.
 const SHARED_TABLES: [StateTable; 2] = [StateTable::State, StateTable::Reminder];
-/// One step of a sweep deletes this many rows, or fewer if their keys have this size.
+/// The maximum number of rows that one step of a sweep deletes.
 const SWEEP_ROWS: usize = 4_096;
+/// The total key size at which a step of a sweep ends early.
 const SWEEP_BYTES: usize = 1 << 20;
-/// The pause after a step leaves the store to the writes of apps.
+/// The delay between steps, which leaves the store free for application writes.
 const SWEEP_STEP_DELAY: Duration = Duration::from_millis(20);
 
-/// The last record of each group that this node holds or has held.
+/// Reads the latest record of each group that this node holds or has held.
 pub fn records(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
     let rows = view.scan(StateTable::System, keyspace::pointers_range(), usize::MAX)?;
     rows.iter()
@@ -40,7 +40,7 @@ pub fn records(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, Replica
         .collect()
 }
 
-/// The replicas that splits have made, and that the node has not opened yet.
+/// Reads the replicas that splits have created and that the node has not opened yet.
 pub fn forks(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
     let rows = view.scan(StateTable::System, keyspace::forks_range(), usize::MAX)?;
     rows.iter()
@@ -48,7 +48,9 @@ pub fn forks(view: &(impl StateView + ?Sized)) -> Result<Vec<(GroupId, ReplicaRe
         .collect()
 }
 
-/// All replicas that have rows. `view` must be of one moment, because a fork becomes a record.
+/// Returns all replicas that have rows.
+///
+/// `view` must be a point-in-time view, because a fork can turn into a record between two reads.
 pub fn users(view: &dyn StateView) -> Result<Vec<(GroupId, ReplicaRecord)>, Error> {
     Ok(records(view)?
         .into_iter()
@@ -57,7 +59,7 @@ pub fn users(view: &dyn StateView) -> Result<Vec<(GroupId, ReplicaRecord)>, Erro
         .collect())
 }
 
-/// The clock of each replica, by which its values expire.
+/// Returns the clock of each replica, by which its values expire.
 pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
     let read_clock = |(group, ReplicaRecord { prefixes, .. })| {
         let applied = AppliedState::read(view, prefixes.system)?;
@@ -70,8 +72,8 @@ pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
     users(view)?.into_iter().map(read_clock).collect()
 }
 
-/// About how many bytes of values and reminders a partition has on this node, on average. `None`:
-/// there is none, or a sweep runs.
+/// Estimates the mean size of a partition's values and reminders on this node, in bytes. Returns
+/// `None` if the node has no partition, or a sweep is pending.
 ///
 /// The rows of a half that has left stay in the files until a compaction. So that half still
 /// counts: otherwise a node that gives its partitions away would see the last ones grow, and split
@@ -88,6 +90,7 @@ pub fn mean_bytes(view: &dyn StateView) -> Result<Option<u64>, Error> {
         .iter()
         .filter(|(_, record)| prefixes.contains(&record.prefixes.data))
         .count() as u64;
+
     let mut bytes = 0;
     for (row_prefix, table) in prefixes
         .into_iter()
@@ -95,14 +98,15 @@ pub fn mean_bytes(view: &dyn StateView) -> Result<Option<u64>, Error> {
     {
         bytes += view.stored_bytes(table, keyspace::prefix_range(row_prefix))?;
     }
+
     let is_swept = view
         .keys(StateTable::System, keyspace::sweeps_range(), 1)?
         .is_empty();
     Ok(bytes.checked_div(replica_count).filter(|_| is_swept))
 }
 
-/// Belongs into the batch by which a replica leaves its prefixes. [`clear_unused`] follows when it
-/// writes no more.
+/// Adds a sweep mark to the batch in which a replica leaves its prefixes. Call [`clear_unused`]
+/// once the replica has stopped writing.
 pub fn mark_for_sweep(batch: &mut StateBatch, vacated: ReplicaPrefixes) {
     batch.put(
         StateTable::System,
@@ -120,6 +124,7 @@ pub fn clear_unused(db: &dyn StateDb, vacated: ReplicaPrefixes) -> Result<(), Er
             .iter()
             .all(|(_, user)| user.prefixes.for_table(table) != vacated.for_table(table))
     };
+
     let mut batch = StateBatch::default();
     for table in StateTable::ALL
         .into_iter()
@@ -133,6 +138,7 @@ pub fn clear_unused(db: &dyn StateDb, vacated: ReplicaPrefixes) -> Result<(), Er
             keyspace::sweep(vacated.data, vacated.system),
         );
     }
+
     db.write(batch)
 }
 
@@ -168,17 +174,17 @@ async fn run_blocking<T: Send + 'static>(
         .map_err(|_| Error::Stopped)?
 }
 
-/// What is left of the sweep of one prefix.
+/// The remaining work of the sweep of one prefix.
 struct PrefixSweep {
-    /// The marks that it fulfils.
+    /// The marks to delete when the sweep is complete.
     marks: Vec<Bytes>,
-    /// The range of each user. `None`: that user has all rows.
+    /// The hash range of each user, or `None` for a user that owns all rows.
     used_ranges: Vec<Option<HashRange>>,
     unread: Vec<(StateTable, Range<Bytes>)>,
 }
 
 impl PrefixSweep {
-    /// The sweep of the lowest marked prefix.
+    /// Prepares the sweep of the lowest marked prefix, if any.
     fn first(db: &dyn StateDb) -> Result<Option<Self>, Error> {
         let view = db.view()?;
         let mut marks = view.keys(StateTable::System, keyspace::sweeps_range(), usize::MAX)?;
@@ -190,6 +196,7 @@ impl PrefixSweep {
             return Ok(None);
         };
         marks.retain(|mark| keyspace::parse_sweep(mark).is_ok_and(|marked| marked == row_prefix));
+
         let mut used_ranges = Vec::new();
         for (group, user) in users(&*view)?
             .into_iter()
@@ -197,6 +204,7 @@ impl PrefixSweep {
         {
             used_ranges.push(AppliedState::read(&*view, user.prefixes.system)?.range(group));
         }
+
         Ok(Some(Self {
             marks,
             used_ranges,
@@ -206,7 +214,8 @@ impl PrefixSweep {
         }))
     }
 
-    /// Deletes some rows, and at last the marks. `None`: the sweep has ended.
+    /// Deletes the next batch of rows, or the marks if no rows remain. Returns `None` when the
+    /// sweep is complete.
     fn step(mut self, db: &dyn StateDb) -> Result<Option<Self>, Error> {
         let mut batch = StateBatch::default();
         let Some((table, rows)) = self.unread.pop() else {
@@ -215,6 +224,7 @@ impl PrefixSweep {
                 .for_each(|mark| batch.delete(StateTable::System, mark));
             return db.write(batch).map(|()| None);
         };
+
         let is_unused = |actor: &ActorKey| {
             !self
                 .used_ranges
@@ -235,6 +245,7 @@ impl PrefixSweep {
                 resume_key.is_none()
             },
         )?;
+
         self.unread
             .extend(resume_key.map(|resume_key| (table, resume_key..rows.end)));
         db.write(batch).map(|()| Some(self))

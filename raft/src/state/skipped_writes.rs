@@ -1,9 +1,9 @@
-//! The state keys whose rows a witness must not show, because an entry that it has skipped may have
-//! changed them.
+//! Tracks the state keys that a witness must not serve, because an entry that it has skipped may
+//! have changed them.
 //!
 //! Such an entry may have been acknowledged: before a crash, or by another owner. The log keeps it,
 //! so each start finds the same keys again. Other rows, such as reminders and events, are not
-//! listed. A witness shows none of them.
+//! listed. A witness serves none of them.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,10 +11,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use callboard_machine::partition::{ActorCommand, ActorOp, PartitionCommand};
 use callboard_types::{ActorKey, idempotency_storage_key, marks_storage_key};
 
-/// With more entries than this in the list, every key counts as changed.
+/// The maximum number of tracked hashes. Above it, every key counts as changed.
 const MAX_TRACKED_HASHES: usize = 100_000;
 
-/// What the skipped entries of one partition may have changed.
+/// The keys that the skipped entries of one partition may have changed.
 #[derive(Default)]
 pub struct SkippedWrites {
     /// Hashes of keys and of whole actors. A collision only hides one more row.
@@ -23,6 +23,7 @@ pub struct SkippedWrites {
 }
 
 impl SkippedWrites {
+    /// Records the keys that a skipped command may change.
     pub fn add(&mut self, command: &PartitionCommand) {
         match command {
             PartitionCommand::Claim(_)
@@ -38,7 +39,7 @@ impl SkippedWrites {
         }
     }
 
-    /// Entries are skipped whose commands are not known.
+    /// Marks every key as changed, as is needed when the skipped commands are unknown.
     pub fn add_all(&mut self) {
         *self = Self {
             hashes: HashSet::new(),
@@ -57,6 +58,7 @@ impl SkippedWrites {
         if self.covers_all {
             return;
         }
+
         self.hashes.extend(
             command
                 .ops
@@ -90,7 +92,7 @@ fn changed_hashes(actor: &ActorKey, op: &ActorOp) -> Vec<u64> {
     }
 }
 
-/// Without a key, the hash stands for all keys of the actor.
+/// Hashes a state key of an actor. Without a key, the hash stands for all keys of the actor.
 fn hash(actor: &ActorKey, key: Option<&str>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (actor, key).hash(&mut hasher);

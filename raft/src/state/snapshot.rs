@@ -1,4 +1,4 @@
-//! A group's whole state as a sequence of chunks, and back.
+//! Exports a group's whole state as a sequence of chunks, and installs such a sequence.
 //!
 //! Building a snapshot copies nothing: openraft only learns the id of the flushed state, up to
 //! which the log may be purged. The rows are read when a replica needs them, from one consistent
@@ -30,13 +30,13 @@ use super::shared_rows;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, SnapshotChunk, Storable, corrupt};
 use crate::type_config::{LogId, TypeConfig};
 
-/// A chunk gets no further row when its keys and values have this size. The sender has each chunk
+/// The size of keys and values at which a chunk is full. The sender has each chunk
 /// in memory several times, so large rows go one by one.
 const CHUNK_BYTES: usize = 128 << 10;
 /// The size of a table is estimated from this many of its first bytes.
 const SAMPLE_BYTES: u64 = 2 << 20;
-/// The most that the store is believed to compress. Rows of the sample that are only in memory look
-/// like more.
+/// The highest compression ratio that an estimate assumes. Sampled rows that are only in memory
+/// would otherwise inflate the ratio.
 const MAX_COMPRESSION: f64 = 32.0;
 
 pub type GroupSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotChunks>;
@@ -52,17 +52,17 @@ pub enum SnapshotChunks {
 }
 
 impl SnapshotChunks {
-    /// Takes encoded chunks. They are read only when the snapshot is sent or staged.
+    /// Wraps encoded chunks. They are read only when the snapshot is sent or staged.
     pub fn new(chunks: impl Iterator<Item = Result<Bytes, Error>> + Send + 'static) -> Self {
         Self::Chunks(Box::new(chunks))
     }
 
-    /// No rows, for a snapshot of which only the metadata is used.
+    /// Returns an empty sequence, for a snapshot of which only the metadata is used.
     pub fn empty() -> Self {
         Self::new(std::iter::empty())
     }
 
-    /// About how many bytes the chunks have that are still to be read from the store. Blocks.
+    /// Estimates the size of the chunks that are still to be read from the store. Blocks.
     ///
     /// # Errors
     ///
@@ -82,7 +82,8 @@ impl SnapshotChunks {
 impl Iterator for SnapshotChunks {
     type Item = Result<Bytes, Error>;
 
-    /// Staged rows are never sent to another node: an export reads the state.
+    /// Returns the next encoded chunk. Staged rows yield none: they are never sent to another node,
+    /// since an export reads the state.
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             SnapshotChunks::Rows(rows) => rows.next(),
@@ -102,7 +103,7 @@ pub struct StagedRows {
 }
 
 impl StagedRows {
-    /// The entry by which the partition has last split.
+    /// Returns the log id of the partition's latest split.
     pub fn last_split(&self) -> Result<Option<LogId>, Error> {
         let row = self
             .db
@@ -121,7 +122,8 @@ impl Drop for StagedRows {
     }
 }
 
-/// Receives a snapshot of the promised log id. Blocks. A broken snapshot leaves no rows.
+/// Writes a snapshot under a fresh prefix and checks that it has the `expected` log id. Blocks. An
+/// invalid snapshot leaves no rows.
 pub fn stage(
     db: Arc<dyn StateDb>,
     row_prefixes: &RowPrefixes,
@@ -136,6 +138,7 @@ pub fn stage(
         switched: false,
     };
     receive(&*staged.db, row_prefix, chunks)?;
+
     staged.applied = AppliedState::read(&*staged.db, row_prefix)?;
     if staged.applied.last != expected {
         let (found, expected) = (staged.applied.index(), expected.map(|id| id.index));
@@ -144,6 +147,7 @@ pub fn stage(
             format!("its rows are of log index {found:?} instead of {expected:?}"),
         ));
     }
+
     staged.db.flush()?;
     Ok(staged)
 }
@@ -154,7 +158,7 @@ pub struct SnapshotExport {
     pub chunks: SnapshotChunks,
 }
 
-/// Takes the state of a group at one moment. The rows are read when the chunks are taken.
+/// Exports a point-in-time view of a group's state. The rows are read when the chunks are taken.
 ///
 /// # Errors
 ///
@@ -195,8 +199,8 @@ impl RowChunks {
         }
     }
 
-    /// Counts the first rows, and takes the others from their size on disk. To count all would read
-    /// the table twice.
+    /// Estimates the size of `range` by measuring its first rows and extrapolating from the size on
+    /// disk. Measuring all rows would read the table twice.
     fn estimate_bytes(&self, table: StateTable, range: &Range<Bytes>) -> Result<u64, Error> {
         let mut sampled_bytes = 0;
         let mut sample_end = None;
@@ -208,6 +212,7 @@ impl RowChunks {
         let Some(sample_end) = sample_end else {
             return Ok(sampled_bytes);
         };
+
         let sample_on_disk = self
             .view
             .stored_bytes(table, range.start.clone()..sample_end.clone())?;
@@ -219,7 +224,7 @@ impl RowChunks {
         Ok(sampled_bytes + (rest_on_disk as f64 * compression) as u64)
     }
 
-    /// The next rows of the first table that has any.
+    /// Reads the next rows of the first table that has any.
     fn read_rows(&mut self) -> Result<Option<(StateTable, Vec<KeyValue>)>, Error> {
         while let Some((table, range)) = self.unread.front_mut() {
             let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -228,6 +233,7 @@ impl RowChunks {
                 rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                 bytes < CHUNK_BYTES
             })?;
+
             match rows.last() {
                 Some((key, _)) => {
                     range.start = keyspace::after(key);
@@ -239,6 +245,7 @@ impl RowChunks {
         Ok(None)
     }
 
+    /// Builds the next chunk, with the row prefix stripped from its keys.
     fn next_chunk(&mut self) -> Result<SnapshotChunk, Error> {
         let Some((table, mut rows)) = self.read_rows()? else {
             self.ended = true;
@@ -246,6 +253,7 @@ impl RowChunks {
                 rows: self.row_count,
             });
         };
+
         self.row_count += rows.len() as u64;
         for (key, _) in &mut rows {
             let (_, suffix) = keyspace::split_prefix(key)?;
@@ -262,6 +270,7 @@ impl Iterator for RowChunks {
         if self.ended {
             return None;
         }
+
         let chunk = self.next_chunk();
         self.ended |= chunk.is_err();
         Some(chunk.map(|chunk| chunk.encode()))
@@ -281,6 +290,7 @@ pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> 
         prefixes: ReplicaPrefixes::single(row_prefix),
         dropped: false,
     };
+
     // A replica that is dropped meanwhile must not come back.
     state.while_held(|| {
         let mut switch = StateBatch::default();
@@ -295,6 +305,7 @@ pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> 
         state.switch_to_snapshot(row_prefix, staged.applied.clone());
         Ok(())
     })?;
+
     staged.switched = true;
     shared_rows::clear_unused(&*db, old_prefixes)
 }
@@ -318,7 +329,7 @@ pub fn delete_rows(batch: &mut StateBatch, row_prefix: u64) {
 ///
 /// # Errors
 ///
-/// [`Error::Corrupt`]: a chunk is damaged, missing or out of order. Or the store cannot be written.
+/// [`Error::Corrupt`]: a chunk is corrupt, missing or out of order. Or the store cannot be written.
 /// Rows may be left behind: the caller deletes them.
 pub fn receive(
     db: &dyn StateDb,
@@ -333,6 +344,7 @@ pub fn receive(
         row_count: 0,
         ended: false,
     };
+
     for table in StateTable::ALL {
         let mut table_rows = std::iter::from_fn(|| rows.next_in_table(table).transpose());
         db.ingest(table, &mut table_rows)?;
@@ -352,17 +364,19 @@ struct ReceivedRows<C> {
 }
 
 impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
-    /// The next row, if it belongs to `table`.
+    /// Returns the next row, if it belongs to `table`.
     fn next_in_table(&mut self, table: StateTable) -> Result<Option<KeyValue>, Error> {
         while self.pending.is_empty() && !self.ended {
             self.read_chunk()?;
         }
+
         if self.table != Some(table) {
             return Ok(None);
         }
         let Some((key, value)) = self.pending.pop_front() else {
             return Ok(None);
         };
+
         self.row_count += 1;
         Ok(Some((keyspace::join_prefix(self.row_prefix, &key), value)))
     }
@@ -371,6 +385,7 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         let Some(chunk) = self.chunks.next() else {
             return Err(corrupt("snapshot", "its last chunk is missing"));
         };
+
         match SnapshotChunk::decode(&chunk?)? {
             SnapshotChunk::Rows { table, rows } => {
                 if self.table.is_some_and(|previous| previous > table) {
@@ -391,7 +406,8 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         }
     }
 
-    /// Within a chunk; the store checks the order between chunks.
+    /// Checks that the keys within the current chunk ascend. The store checks the order between
+    /// chunks.
     fn check_order(&self) -> Result<(), Error> {
         if self
             .pending
@@ -405,10 +421,12 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
         }
     }
 
+    /// Reads up to the end marker, and fails if any rows are left over.
     fn finish(mut self) -> Result<(), Error> {
         while self.pending.is_empty() && !self.ended {
             self.read_chunk()?;
         }
+
         if self.pending.is_empty() {
             Ok(())
         } else {

@@ -26,9 +26,9 @@ use super::write_batch::WriteBatch;
 use crate::convert::{ReplicaPrefixes, corrupt, decode_meta_row, encode_meta_key, encode_meta_row};
 use crate::type_config::{LogProposal, ProposalResponse};
 
-/// Gets the effects of every applied entry of every partition, in order. It runs on the apply path,
-/// so it must be quick and must not block. It also gets entries that a start replays, but not an
-/// installed snapshot, so an owner reads its reminders after its claim.
+/// Receives the effects of every applied entry of every partition, in order. It runs on the apply
+/// path, so it must be quick and must not block. It also receives entries that are replayed at
+/// startup, but not an installed snapshot, so an owner reads its reminders after its claim.
 pub trait ApplyObserver: Send + Sync + 'static {
     /// Called once per stored batch that has effects. The rows of the effects can be read already.
     fn on_applied(&self, partition: PartitionId, effects: &[PartitionEffect]);
@@ -45,7 +45,7 @@ pub struct LiveHeader {
 }
 
 impl LiveHeader {
-    /// The header of a partition that was never claimed. [`StateMachine::load`] fills it.
+    /// Creates the header of a partition that was never claimed. [`StateMachine::load`] fills it.
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             clock: AtomicI64::new(0),
@@ -61,17 +61,17 @@ impl LiveHeader {
         Timestamp::from_micros(self.clock.load(Ordering::Acquire))
     }
 
-    /// The revision of an entry is its index plus this number.
+    /// The offset that is added to an entry's index to get its revision.
     pub fn revision_offset(&self) -> u64 {
         self.revision_offset.load(Ordering::Acquire)
     }
 
-    /// What the latest restore holds.
+    /// The hold placed by the latest restore.
     pub fn hold(&self) -> Arc<RestoreHold> {
         self.hold.read().clone()
     }
 
-    /// The splits that the partition comes from. A witness knows them, too.
+    /// The splits that the partition comes from. A witness tracks them, too.
     pub fn lineage(&self) -> Arc<PartitionLineage> {
         self.lineage.read().clone()
     }
@@ -83,7 +83,7 @@ impl LiveHeader {
             .map_or(Epoch::NONE, |owner| owner.epoch)
     }
 
-    /// The last applied claim. Wakes when it changes.
+    /// Subscribes to the last applied claim.
     pub fn watch(&self) -> watch::Receiver<Option<PartitionOwnership>> {
         self.ownership.subscribe()
     }
@@ -95,6 +95,7 @@ impl LiveHeader {
             .store(header.revision_offset, Ordering::Release);
         self.hold.write().clone_from(&header.hold);
         self.lineage.write().clone_from(&header.lineage);
+
         self.ownership.send_if_modified(|owner| {
             let changed = *owner != header.ownership;
             *owner = header.ownership;
@@ -105,25 +106,25 @@ impl LiveHeader {
 
 /// The pure machine of one group, with what the group keeps in memory between entries.
 pub enum StateMachine {
-    /// Of a partition of actors.
+    /// The machine of a partition of actors.
     Partition(PartitionRules),
-    /// Of the meta group.
+    /// The machine of the meta group.
     Meta(Box<MetaRules>),
-    /// Of the service registry.
+    /// The machine of the service registry.
     Registry(RegistryRules),
 }
 
-/// What the registry's group keeps between entries: the commands for its followers.
+/// The in-memory state of the registry's group: the commands for its followers.
 pub struct RegistryRules {
     feed: Arc<RegistryFeed>,
-    /// From the batch that is not stored yet.
+    /// The commands of the batch that is not stored yet.
     commands: Vec<(u64, Arc<RegistryCommand>)>,
     /// See [`RegistryTables::forgotten_before`].
     forgotten: Bytes,
 }
 
 impl RegistryRules {
-    /// Applied commands go to `feed` when their batch is stored.
+    /// Creates the rules. Applied commands go to `feed` when their batch is stored.
     pub fn new(feed: Arc<RegistryFeed>) -> Self {
         Self {
             feed,
@@ -133,12 +134,12 @@ impl RegistryRules {
     }
 }
 
-/// What a partition keeps between entries: its header, and the effects of the batch that is not
+/// The in-memory state of a partition: its header, and the effects of the batch that is not
 /// stored yet.
 pub struct PartitionRules {
-    /// Whose entries these are.
+    /// The partition that the entries belong to.
     pub partition: PartitionId,
-    /// Includes the changes of the batch that is not stored yet.
+    /// The header, including the changes of the batch that is not stored yet.
     pub header: PartitionHeader,
     effects: Vec<PartitionEffect>,
     live: Arc<LiveHeader>,
@@ -146,7 +147,8 @@ pub struct PartitionRules {
 }
 
 impl PartitionRules {
-    /// When a batch is stored, its header goes to `live` and its effects to `observer`.
+    /// Creates the rules. When a batch is stored, its header goes to `live` and its effects to
+    /// `observer`.
     pub fn new(
         partition: PartitionId,
         live: Arc<LiveHeader>,
@@ -162,17 +164,17 @@ impl PartitionRules {
     }
 }
 
-/// What the meta group keeps between entries: its whole state.
+/// The in-memory state of the meta group, which is all of its state.
 pub struct MetaRules {
-    /// Includes the changes of the batch that is not stored yet.
+    /// The meta state, including the changes of the batch that is not stored yet.
     pub state: MetaState,
     publisher: Arc<MetaPublisher>,
-    /// From the batch that is not stored yet.
+    /// The commands of the batch that is not stored yet.
     commands: Vec<(u64, Arc<MetaCommand>)>,
 }
 
 impl MetaRules {
-    /// Applied commands go to `publisher` when their batch is stored.
+    /// Creates the rules. Applied commands go to `publisher` when their batch is stored.
     pub fn new(publisher: Arc<MetaPublisher>) -> Self {
         Self {
             state: MetaState::default(),
@@ -183,12 +185,12 @@ impl MetaRules {
 }
 
 impl StateMachine {
-    /// Reads the header from the system rows under `row_prefix`, which are of log `index`, at start
-    /// and after an installed snapshot.
+    /// Reads the header from the system rows under `row_prefix`, which reflect the log up to
+    /// `index`, at start and after an installed snapshot.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn load(
         &mut self,
         view: &(impl StateView + ?Sized),
@@ -224,8 +226,8 @@ impl StateMachine {
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the entry is for another kind of group. Invalid content is an
-    /// answer, not an error.
+    /// The store cannot be read, or the entry is for another kind of group. Invalid content yields
+    /// a response, not an error.
     pub fn apply(
         &mut self,
         rows: &mut WriteBatch,
@@ -249,6 +251,7 @@ impl StateMachine {
             (StateMachine::Meta(rules), LogProposal::Meta(command)) => {
                 let (response, changed) = rules.state.apply(command);
                 rules.commands.push((index, command.clone()));
+
                 for key in changed {
                     match meta_row(&rules.state, prefixes.system, &key) {
                         (key, Some(value)) => rows.put(StateTable::System, key, value),
@@ -278,13 +281,13 @@ impl StateMachine {
         }
     }
 
-    /// For a witness: answers a command that needs no rows, and changes only the header in memory.
+    /// Applies a command that needs no rows on a witness, changing only the header in memory.
     /// So a witness counts the same epochs and splits as every other replica, but it makes no
     /// child. The caller never stores `rows`.
     ///
     /// # Errors
     ///
-    /// As [`StateMachine::apply`].
+    /// The same as for [`StateMachine::apply`].
     pub fn apply_in_memory(
         &mut self,
         rows: &mut WriteBatch,
@@ -298,6 +301,7 @@ impl StateMachine {
         if !needs_no_rows(command) {
             return Ok(None);
         }
+
         let mut tables = PartitionTables {
             rows,
             header: &mut rules.header,
@@ -305,11 +309,12 @@ impl StateMachine {
             index,
         };
         let outcome = partition::apply(&mut tables, index, command)?;
+
         rules.live.publish(&rules.header);
         Ok(Some(ProposalResponse::Partition(outcome.response)))
     }
 
-    /// The batch is stored: publishes its effects, up to log `index`.
+    /// Publishes the effects of the entries up to `index`, once their batch is stored.
     pub fn committed(&mut self, index: u64) {
         match self {
             StateMachine::Partition(rules) => {
@@ -342,7 +347,7 @@ pub fn needs_no_rows(command: &PartitionCommand) -> bool {
     }
 }
 
-/// The meta state whose rows are under `row_prefix`.
+/// Reads the meta state whose rows are under `row_prefix`.
 pub fn read_meta(view: &(impl StateView + ?Sized), row_prefix: u64) -> Result<MetaState, Error> {
     let rows = view.scan(
         StateTable::System,
@@ -356,7 +361,7 @@ pub fn read_meta(view: &(impl StateView + ?Sized), row_prefix: u64) -> Result<Me
     Ok(MetaState::load(rows.collect::<Result<Vec<_>, Error>>()?))
 }
 
-/// Key and value of the row for `key`; the value is `None` if there is no row.
+/// Encodes the key and value of the row for `key`; the value is `None` if there is no row.
 pub fn meta_row(state: &MetaState, row_prefix: u64, key: &MetaKey) -> (Bytes, Option<Bytes>) {
     match state.row(key) {
         Some(row) => {

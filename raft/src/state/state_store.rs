@@ -1,10 +1,11 @@
-//! A group's state machine as openraft calls it: it gets entries and returns answers.
+//! The adapter between openraft and a group's state machine: it takes entries and returns
+//! responses.
 //!
 //! [`StateMachine`] decides what an entry does. This file collects the rows of many entries in one
 //! batch and stores them together with the id of the last entry. Nothing is synced: after a crash
-//! the log replays what the store has lost. Answers and effects go out only after the batch is
+//! the log replays what the store has lost. Responses and effects go out only after the batch is
 //! stored. The writes run on the async thread, because without a write-ahead log they take
-//! microseconds. One that must wait leaves the thread's other tasks to another thread.
+//! microseconds. A write that must wait hands the thread's other tasks to another thread.
 //!
 //! Invariants: the rows under a prefix always reflect exactly the entries up to their applied id;
 //! a response is never sent before its rows can be read.
@@ -35,18 +36,19 @@ use crate::type_config::{
 
 /// A batch is stored when its keys and values have this size, even if more entries wait.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Entries of one batch.
+/// The maximum number of entries in one batch.
 const MAX_BATCH_ENTRIES: usize = 4_096;
 
+/// The [`RaftStateMachine`] of one group, backed by the node's state database.
 pub struct StateStore {
     db: Arc<dyn StateDb>,
     row_prefixes: Arc<RowPrefixes>,
     state: Arc<GroupState>,
     rules: StateMachine,
-    /// False until there is anything to copy. If openraft finds none at a start, it asks for one,
-    /// and that needs a flush.
+    /// Whether a snapshot can be exported, which is false until there is anything to copy. If
+    /// openraft finds no snapshot at startup, it requests one, and that needs a flush.
     has_snapshot: bool,
-    /// `None` in the meta group.
+    /// Captures changes for backups. `None` in the meta group.
     tap: Option<ChangeTap>,
     /// Whether the batch that is not stored yet makes the child of a split.
     has_fork: bool,
@@ -64,6 +66,7 @@ impl StateStore {
     ) -> Result<Self, Error> {
         let applied = state.applied_index();
         rules.load(&*db, state.prefixes().system, applied.unwrap_or(0))?;
+
         Ok(Self {
             db,
             row_prefixes,
@@ -75,13 +78,15 @@ impl StateStore {
         })
     }
 
-    /// While a backup runs, `tap` gets the changes of all entries.
+    /// Sets the tap that receives the changes of all entries while a backup runs.
     pub fn capture_into(&mut self, tap: ChangeTap) {
         self.tap = Some(tap);
     }
 
-    /// Runs one step of an apply. `None`: the step has met damage, and has made the replica a
-    /// witness. An error would end the node, and its groups may need its vote.
+    /// Runs one step of an apply. If the step finds corruption, turns the replica into a witness
+    /// and returns `None`.
+    ///
+    /// An error would stop the node, and its groups may need its vote.
     fn catch_corruption<T>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, Error>,
@@ -96,7 +101,7 @@ impl StateStore {
         }
     }
 
-    /// What a witness does with an entry. A write gets no response, so its outcome is unknown.
+    /// Handles an entry on a witness. A write gets no response, so its outcome is unknown.
     fn skip_entry(&mut self, entry: &RaftEntry) -> io::Result<Option<ProposalResponse>> {
         match &entry.payload {
             EntryPayload::Blank | EntryPayload::Membership(_) => Ok(Some(ProposalResponse::Blank)),
@@ -115,7 +120,7 @@ impl StateStore {
         }
     }
 
-    /// After an error, `applied` is as before.
+    /// Applies one entry to the batch. On error, `applied` is unchanged.
     fn apply_entry(
         &mut self,
         rows: &mut WriteBatch,
@@ -136,6 +141,7 @@ impl StateStore {
                 response
             }
         };
+
         applied.last = Some(entry.log_id);
         Ok(response)
     }
@@ -156,9 +162,10 @@ impl StateStore {
         let PartitionCommand::Split(split) = &**command else {
             return Ok(());
         };
+
         if split.forks && parent.header.lineage != applied.lineage {
-            // Another thread may hold the lock of the prefixes in a stalled write, and so that of
-            // `while_held` below.
+            // Another thread may hold the allocator's lock during a stalled write. The same is true
+            // of the lock of `while_held` below.
             let system_prefix = block_in_place(|| self.row_prefixes.allocate())?;
             fork::write(
                 rows,
@@ -169,10 +176,12 @@ impl StateStore {
             )?;
             self.has_fork = true;
         }
+
         applied.lineage.clone_from(&parent.header.lineage);
         Ok(())
     }
 
+    /// Applies a proposal, and passes its writes to the backup tap.
     fn apply_command(
         &mut self,
         rows: &mut WriteBatch,
@@ -182,9 +191,11 @@ impl StateStore {
         if self.tap.as_ref().is_some_and(ChangeTap::is_enabled) {
             rows.begin_capture();
         }
+
         let response = self
             .rules
             .apply(rows, self.state.prefixes(), index, proposal)?;
+
         if let Some(tap) = &mut self.tap {
             let writes = rows.end_capture();
             let clock = match proposal {
@@ -200,7 +211,7 @@ impl StateStore {
         Ok(response)
     }
 
-    /// If the store refuses the batch because of damage, its entries count as skipped.
+    /// Stores the batch. If that fails because of corruption, its entries count as skipped.
     fn store_unless_corrupt(
         &mut self,
         rows: &mut WriteBatch,
@@ -216,6 +227,8 @@ impl StateStore {
         Ok(())
     }
 
+    /// Writes the batch with its applied log id, then publishes its effects and sends its
+    /// responses.
     fn store(
         &mut self,
         rows: &mut WriteBatch,
@@ -230,6 +243,7 @@ impl StateStore {
             );
         }
         applied.clock = self.rules.clock();
+
         if std::mem::take(&mut self.has_fork) {
             // The rows of a dropped replica may be deleted already, so it must leave no child.
             block_in_place(|| self.state.while_held(|| self.db.write(rows.take())))?;
@@ -237,6 +251,7 @@ impl StateStore {
         } else {
             self.db.write(rows.take())?;
         }
+
         if let Some(tap) = &mut self.tap {
             tap.on_stored(
                 self.state.applied_index().unwrap_or(0),
@@ -245,6 +260,7 @@ impl StateStore {
         }
         self.state.set_applied(applied.clone());
         self.rules.committed(applied.index().unwrap_or(0));
+
         for (responder, response) in responses.drain(..) {
             responder.send(response);
         }
@@ -287,6 +303,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let mut applied = self.state.applied();
         let mut responses = BatchResponses::new();
         let mut pending = 0;
+
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let bytes_before = rows.bytes();
@@ -309,6 +326,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
                 }
                 continue;
             };
+
             responses.extend(responder.map(|responder| (responder, response)));
             pending += 1;
             if rows.bytes() >= MAX_BATCH_BYTES || pending >= MAX_BATCH_ENTRIES {
@@ -318,13 +336,15 @@ impl RaftStateMachine<TypeConfig> for StateStore {
                 tokio::task::yield_now().await;
             }
         }
+
         if pending > 0 {
             self.store_unless_corrupt(&mut rows, &mut applied, &mut responses)?;
         }
         Ok(())
     }
 
-    /// `force` asks for a snapshot of everything applied, which needs a flush of its own.
+    /// Creates a builder for the durable state. `force` requests a snapshot of everything applied,
+    /// which needs a flush of its own.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         self.has_snapshot = true;
         let flushed = if force {
@@ -368,6 +388,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             .await
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;
+
         self.row_prefixes.notify_change();
         self.has_snapshot = true;
         let index = self.state.applied_index().unwrap_or(0);
@@ -376,11 +397,12 @@ impl RaftStateMachine<TypeConfig> for StateStore {
             .map_err(io::Error::other)
     }
 
-    /// The export contains the present rows, which may be newer than the last built snapshot.
+    /// Exports the current rows, which may be newer than the last built snapshot.
     async fn get_current_snapshot(&mut self) -> Result<Option<GroupSnapshot>, io::Error> {
         if !self.has_snapshot {
             return Ok(None);
         }
+
         let export = snapshot::export(&*self.db, self.state.group, self.state.prefixes());
         let export = export.map_err(|error| self.state.io_error(error))?;
         Ok(Some(GroupSnapshot {
@@ -390,7 +412,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
     }
 }
 
-/// Building a snapshot copies nothing: it only reports what is on disk.
+/// A snapshot builder that copies nothing, and only reports what is on disk.
 pub struct SnapshotBuilder {
     meta: Result<SnapshotMeta, Error>,
 }

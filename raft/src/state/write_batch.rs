@@ -18,24 +18,24 @@ use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, keyspa
 /// Up to this many keys are deleted one by one, more keys as a range. Each deleted range slows down
 /// later reads near it a little.
 const MAX_SINGLE_DELETES: usize = 64;
-/// The same for the rows of a shard, which may have 16 events each. The store gives the disk of
-/// ranges back early.
+/// The limit on single deletes for the rows of a shard, which may have 16 events each. The store
+/// reclaims the disk space of deleted ranges early.
 const MAX_SINGLE_SHARD_DELETES: usize = 4;
 
 /// Writes that are not stored yet, and reads that see them.
 pub struct WriteBatch {
     db: Arc<dyn StateDb>,
-    /// `None`: deleted.
+    /// The last write of each key. `None` is a delete.
     writes: BTreeMap<(StateTable, Bytes), Option<Bytes>>,
     /// Deleted ranges, from start to end. They are few, and may overlap.
     cleared: BTreeMap<(StateTable, Bytes), Bytes>,
     bytes: usize,
-    /// The writes of one command, in their order, while a backup wants them.
+    /// The writes of one command, in their order, while a backup captures them.
     captured: Option<Vec<CapturedWrite>>,
 }
 
 impl WriteBatch {
-    /// An empty batch on top of `db`.
+    /// Creates an empty batch on top of `db`.
     pub fn new(db: Arc<dyn StateDb>) -> Self {
         Self {
             db,
@@ -46,12 +46,13 @@ impl WriteBatch {
         }
     }
 
-    /// Notes the writes of values and reminders from now on.
+    /// Starts recording the writes of values and reminders.
     pub fn begin_capture(&mut self) {
         self.captured = Some(Vec::new());
     }
 
-    /// The writes since [`WriteBatch::begin_capture`]. `None`: that was not called.
+    /// Stops recording and returns the writes since [`WriteBatch::begin_capture`], or `None` if no
+    /// capture was started.
     pub fn end_capture(&mut self) -> Option<Vec<CapturedWrite>> {
         self.captured.take()
     }
@@ -65,6 +66,7 @@ impl WriteBatch {
             StateTable::Reminder if keyspace::is_reminder(key) => CapturedKind::Reminder,
             StateTable::Reminder | StateTable::System => return,
         };
+
         captured.push(CapturedWrite {
             kind: kind.into(),
             key: key.clone(),
@@ -77,7 +79,7 @@ impl WriteBatch {
         self.bytes
     }
 
-    /// The batch's last write of the key, or else the stored value.
+    /// Returns the batch's last write of the key, or else the stored value.
     ///
     /// # Errors
     ///
@@ -87,6 +89,7 @@ impl WriteBatch {
         if let Some(write) = self.writes.get(&table_key) {
             return Ok(write.clone());
         }
+
         let (table, key) = table_key;
         if self.is_cleared(table, &key) {
             Ok(None)
@@ -100,7 +103,7 @@ impl WriteBatch {
         earlier_ranges.any(|((cleared, _), end)| *cleared == table && key < end)
     }
 
-    /// Replaces any earlier write of the key in this batch.
+    /// Writes a value, replacing any earlier write of the key in this batch.
     pub fn put(&mut self, table: StateTable, key: Bytes, value: Bytes) {
         self.capture(table, &key, Some(&value));
         self.bytes += key.len() + value.len();
@@ -132,10 +135,11 @@ impl WriteBatch {
                 value: None,
             });
         }
+
         self.clear(table, range, MAX_SINGLE_DELETES).map(drop)
     }
 
-    /// As [`WriteBatch::delete_range`], for some of the rows of one shard.
+    /// Deletes a range of one shard's rows, like [`WriteBatch::delete_range`].
     ///
     /// # Errors
     ///
@@ -153,7 +157,8 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Deletes up to `max_singles` rows one by one, and more as a range. False: the range is empty.
+    /// Deletes up to `max_singles` rows one by one, and more as a range. Returns whether the range
+    /// had any rows.
     fn clear(
         &mut self,
         table: StateTable,
@@ -167,6 +172,7 @@ impl WriteBatch {
         let stored = self.db.keys_if_few(table, range.clone(), max_singles)?;
         let has_rows =
             !written.is_empty() || stored.as_ref().is_none_or(|stored| !stored.is_empty());
+
         self.bytes += range.start.len() + range.end.len();
         if let Some(stored) = stored.filter(|stored| stored.len() + written.len() <= max_singles) {
             let keys = stored.into_iter().chain(written);
@@ -195,8 +201,8 @@ impl WriteBatch {
             .map(|((_, key), write)| (key, write))
     }
 
-    /// The lowest key of `range`. Unlike [`Self::scan`], it copies no value, and later writes cost
-    /// nothing.
+    /// Returns the lowest key of `range`. Unlike [`Self::scan`], it copies no value, and later
+    /// writes cost nothing.
     ///
     /// # Errors
     ///
@@ -210,6 +216,8 @@ impl WriteBatch {
             .writes_in(table, &range)
             .find(|(_, write)| write.is_some())
             .map(|(key, _)| key.clone());
+
+        // A stored key may precede the first written one.
         let before = range.start..first.clone().unwrap_or(range.end);
         if !before.is_empty() {
             self.db.visit(table, before, &mut |key, _| {
@@ -225,7 +233,7 @@ impl WriteBatch {
         Ok(first)
     }
 
-    /// Pairs of `range` in key order, at most `limit`.
+    /// Returns up to `limit` rows of `range`, in key order.
     ///
     /// # Errors
     ///
@@ -240,6 +248,7 @@ impl WriteBatch {
             .writes_in(table, &range)
             .map(|(key, write)| (key.clone(), write.clone()))
             .collect();
+
         let mut merged = BTreeMap::new();
         self.db.visit(table, range, &mut |key, value| {
             let key = Bytes::copy_from_slice(key);
@@ -248,6 +257,7 @@ impl WriteBatch {
             }
             merged.len() < limit
         })?;
+
         merged.extend(written);
         Ok(merged
             .into_iter()
@@ -256,7 +266,7 @@ impl WriteBatch {
             .collect())
     }
 
-    /// Returns everything written, to be stored at once, and empties the batch.
+    /// Returns everything written, to be stored atomically, and empties the batch.
     pub fn take(&mut self) -> StateBatch {
         let mut batch = StateBatch::default();
         for ((table, start), end) in std::mem::take(&mut self.cleared) {
@@ -268,6 +278,7 @@ impl WriteBatch {
                 None => batch.delete(table, key),
             }
         }
+
         self.bytes = 0;
         batch
     }

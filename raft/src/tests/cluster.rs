@@ -1,4 +1,5 @@
-//! Several nodes over a [`TestMesh`], each with a disk of its own that can lose its power.
+//! A test cluster of several nodes over a [`TestMesh`], each with a disk of its own that can lose
+//! its power.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ pub struct RaftNode {
 pub struct Cluster {
     pub mesh: TestMesh,
     pub nodes: BTreeMap<NodeId, RaftNode>,
-    /// For nodes that start from now on.
+    /// The configuration for nodes that start later.
     pub config: GroupsConfig,
     next_replica: u64,
 }
@@ -34,7 +35,7 @@ pub fn node(number: u64) -> NodeId {
     NodeId(number)
 }
 
-/// Timeouts that are long enough for two cores that run other tests too.
+/// Returns a configuration whose timeouts are long enough for two cores that run other tests too.
 pub fn cluster_config(node: NodeId) -> GroupsConfig {
     GroupsConfig {
         node,
@@ -45,7 +46,7 @@ pub fn cluster_config(node: NodeId) -> GroupsConfig {
     }
 }
 
-/// Waits until `poll` returns something.
+/// Calls `poll` until it returns a value. Panics after `TIMEOUT`.
 pub async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
@@ -61,7 +62,7 @@ pub async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T
 }
 
 impl Cluster {
-    /// `count` nodes; the first holds a replica of every group.
+    /// Forms a cluster of `count` nodes. The first holds a replica of every group.
     pub async fn form(count: u64, partitions: u32) -> Self {
         let config = cluster_config(node(1));
         let mut cluster = Self {
@@ -70,19 +71,21 @@ impl Cluster {
             config,
             next_replica: 1_000,
         };
+
         cluster.open(node(1), MemoryDisk::new()).await;
         cluster
             .groups(1)
             .bootstrap(settings(partitions), node_record(), NOW)
             .await
             .expect("the cluster forms");
+
         for number in 2..=count {
             cluster.join(number).await;
         }
         cluster
     }
 
-    /// `count` nodes, each with a vote in partition 0.
+    /// Forms a cluster of `count` nodes that are all voters of partition 0.
     pub async fn with_voters(count: u64) -> Self {
         let mut cluster = Self::form(count, 1).await;
         cluster.spread(P0, 1..=count).await;
@@ -102,6 +105,7 @@ impl Cluster {
         };
         let opened = Groups::open_with(config, tuning, memory.open(), observer, plug.clone()).await;
         let groups = opened.expect("the groups open");
+
         self.mesh.attach(id, groups.clone());
         self.nodes.insert(
             id,
@@ -113,7 +117,7 @@ impl Cluster {
         );
     }
 
-    /// A node with an empty disk gets the cluster's state from the first node.
+    /// Adds a node with an empty disk, which gets the cluster's state from the first node.
     pub async fn join(&mut self, number: u64) {
         self.open(node(number), MemoryDisk::new()).await;
         let update = self
@@ -124,6 +128,7 @@ impl Cluster {
             .adopt(update)
             .await
             .expect("the node takes the state");
+
         let put = MetaCommand::PutNode {
             node: node(number),
             record: node_record(),
@@ -162,7 +167,7 @@ impl Cluster {
             .replica
     }
 
-    /// The node that leads and that a quorum has answered lately.
+    /// Waits for a leader that a quorum has recently acknowledged, and returns its node number.
     pub async fn leader(&self, group: GroupId) -> u64 {
         self.leader_among(group, &self.numbers()).await
     }
@@ -180,6 +185,7 @@ impl Cluster {
             (status.is_leader() && has_recent_ack && !status.transferring)
                 .then_some((status.term, *number))
         };
+
         numbers
             .iter()
             .filter_map(leader_term)
@@ -194,6 +200,7 @@ impl Cluster {
         replica
     }
 
+    /// Creates an empty replica on a node, without adding it to the group.
     pub async fn hold(&mut self, group: GroupId, number: u64) -> ReplicaId {
         let replica = ReplicaId(self.next_replica);
         self.next_replica += 1;
@@ -204,6 +211,7 @@ impl Cluster {
         replica
     }
 
+    /// Adds an existing replica to the group as a learner, and waits until it has caught up.
     pub async fn admit(&self, group: GroupId, number: u64, replica: ReplicaId) {
         let leader = self.leader(group).await;
         let address = format!("node-{number}");
@@ -223,6 +231,7 @@ impl Cluster {
             if replica != status.replica || group != P0 {
                 return (status.lag(replica)? == 0).then_some(());
             }
+
             let metrics = self.partition(leader).replica().raft.metrics();
             let synced = (*metrics
                 .borrow_watched()
@@ -234,8 +243,7 @@ impl Cluster {
         .await;
     }
 
-    /// Gives the vote to the replicas on exactly these nodes, which are created where they do not
-    /// exist.
+    /// Makes the replicas on exactly these nodes the voters. Missing replicas are created.
     pub async fn spread(&mut self, group: GroupId, numbers: impl IntoIterator<Item = u64>) {
         let mut voters = BTreeSet::new();
         for number in numbers {
@@ -265,12 +273,12 @@ impl Cluster {
         }
     }
 
-    /// A node loses its power.
+    /// Simulates a power loss on a node.
     pub fn kill(&mut self, number: u64) {
         self.stop(number, MemoryDisk::crash);
     }
 
-    /// A node ends at once. `end` says what its disk loses.
+    /// Stops a node abruptly. `end` decides what its disk loses.
     pub fn stop(&mut self, number: u64, end: fn(&MemoryDisk)) {
         let id = node(number);
         self.mesh.detach(id);
@@ -283,14 +291,14 @@ impl Cluster {
         }
     }
 
-    /// A node starts again with what its disk has.
+    /// Restarts a node from its disk.
     pub async fn restart(&mut self, number: u64) {
         let id = node(number);
         let memory = self.nodes.remove(&id).expect("the node was there").memory;
         self.open(id, memory).await;
     }
 
-    /// A node starts again as the only member of these groups.
+    /// Restarts a node as the only member of these groups.
     pub async fn restart_alone(&mut self, number: u64, groups: &[GroupId]) {
         let id = node(number);
         let memory = self.nodes.remove(&id).expect("the node was there").memory;
@@ -305,13 +313,13 @@ impl Cluster {
         .await;
     }
 
-    /// A node that was killed starts again with an older copy of its disk.
+    /// Restarts a killed node from an older copy of its disk.
     pub async fn restart_with(&mut self, number: u64, older: MemoryDisk) {
         self.nodes.remove(&node(number));
         self.open(node(number), older).await;
     }
 
-    /// A node starts again with an empty disk.
+    /// Restarts a node with an empty disk.
     pub async fn restart_wiped(&mut self, number: u64) {
         self.nodes.remove(&node(number));
         self.open(node(number), MemoryDisk::new()).await;
@@ -322,6 +330,7 @@ impl Cluster {
             self.mesh.detach(*id);
             node.plug.unplug();
         }
+
         let running = self
             .nodes
             .values_mut()
@@ -347,7 +356,7 @@ impl Cluster {
         }
     }
 
-    /// Writes `keys` under a new claim.
+    /// Writes `keys` under a new claim, and returns the leader's node number.
     pub async fn write(&self, keys: std::ops::Range<u64>) -> u64 {
         let (leader, lease) = self.claim().await;
         for key in keys {
@@ -364,7 +373,7 @@ impl Cluster {
         leader
     }
 
-    /// How many of the keys a node's replica of partition 0 has applied.
+    /// Counts the keys that a node's replica of partition 0 has applied.
     pub fn count_applied(&self, number: u64, keys: std::ops::Range<u64>) -> usize {
         let reader = self.partition(number).reader();
         let is_present = |key: &u64| {

@@ -220,8 +220,8 @@ async fn a_caller_that_waits_for_an_answer_learns_that_the_group_has_ended() {
         .inner
         .replica(GroupId::Partition(PartitionId(0)))
         .unwrap();
-    // A message that reaches the core's channel at the moment of its end gets no response, like this
-    // request.
+    // A message that reaches the core's channel at the moment of its end gets no response, like
+    // this request.
     let waiting = tokio::spawn({
         let replica = replica.clone();
         async move {

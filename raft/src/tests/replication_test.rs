@@ -230,8 +230,8 @@ async fn a_minority_commits_nothing() {
     assert_eq!(cluster.count_applied(leader, 0..1), 0);
     cluster.write(1..10).await;
     cluster.mesh.heal();
-    // The entry of the former leader is lost, and the proposer gets the response that the outcome is
-    // unknown.
+    // The entry of the former leader is lost, and the proposer gets the response that the outcome
+    // is unknown.
     let outcome = proposal.await.unwrap();
     assert!(
         matches!(

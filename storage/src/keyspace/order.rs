@@ -153,6 +153,7 @@ impl<'a> KeyParser<'a> {
         }
     }
 
+    /// Reads an escaped text, up to and including its end mark.
     pub fn text(&mut self) -> Result<String, Error> {
         let mut text = Vec::new();
         loop {
@@ -187,6 +188,7 @@ impl<'a> KeyParser<'a> {
         self.utf8(self.rest.to_vec())
     }
 
+    /// Checks that no bytes are left.
     pub fn end(self) -> Result<(), Error> {
         match self.rest {
             [] => Ok(()),

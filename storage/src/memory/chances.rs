@@ -1,4 +1,4 @@
-//! What a healthy RocksDB decides by itself, so that no caller may rely on it.
+//! Simulates the outcomes that a healthy RocksDB decides by itself, on which no caller may rely.
 //!
 //! In RocksDB these outcomes depend on the block cache, on tombstones and on the size of write
 //! buffers. A test would need much data to reach them. Here a seed decides, so a small test reaches
@@ -7,7 +7,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// A short scan that misses has first returned fewer rows than this.
+/// The exclusive upper bound on the rows that a short scan returns before it misses.
 const ROWS_BEFORE_MISS: usize = 4;
 
 /// How often a randomized state store has each outcome. The probabilities are from 0 to 1.
@@ -16,7 +16,7 @@ const ROWS_BEFORE_MISS: usize = 4;
 /// flushed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct StoreChances {
-    /// The same seed and the same calls have the same outcomes.
+    /// The random seed. The same seed and the same calls have the same outcomes.
     pub seed: u64,
     /// The probability that [`get_cached`](crate::StateDb::get_cached) or
     /// [`visit_short`](crate::StateDb::visit_short) gives up.

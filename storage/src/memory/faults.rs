@@ -38,7 +38,8 @@ enum BackgroundError {
 pub(super) struct DiskHealth {
     /// Views share it, so a scan that has begun can meet a later fault.
     fault: Arc<Mutex<Option<DiskFault>>>,
-    /// See [`StateDb::mark_corrupt`](crate::StateDb::mark_corrupt). It survives a crash.
+    /// The mark set by [`StateDb::mark_corrupt`](crate::StateDb::mark_corrupt). It survives a
+    /// crash.
     has_corruption_mark: bool,
     /// Whether this process has read corrupt data. Its views share the flag.
     has_read_corruption: Arc<AtomicBool>,
@@ -97,7 +98,7 @@ impl DiskHealth {
         }
     }
 
-    /// Reads everything.
+    /// Simulates a read of all data.
     pub fn verify(&self) -> Result<(), Error> {
         match self.fault() {
             Some(DiskFault::ReadsFail | DiskFault::CorruptRows(..) | DiskFault::CorruptLog) => {
@@ -115,6 +116,7 @@ impl DiskHealth {
         }
     }
 
+    /// Simulates a flush. After a failed one, all writes are refused.
     pub fn flush(&mut self) -> Result<(), Error> {
         if self.fault() == Some(DiskFault::FlushesFail) {
             self.background_error = Some(BackgroundError::Io);
@@ -122,7 +124,7 @@ impl DiskHealth {
         self.check_writable()
     }
 
-    /// Returns whether a compaction succeeds. A store with the damage mark begins none.
+    /// Returns whether a compaction succeeds. A store with the corruption mark begins none.
     pub fn compact(&mut self) -> bool {
         if self.has_corruption_mark {
             return false;

@@ -12,7 +12,7 @@ use super::{mark_file, verify};
 use crate::Error;
 
 /// The disk format that this program reads and writes. The next one is 7: a number that differs in
-/// one bit from an earlier one means that the file is damaged.
+/// one bit from an earlier one means that the file is corrupt.
 pub const FORMAT: u32 = 4;
 /// The formats of the builds before the first release.
 const OUTDATED_FORMATS: [u32; 2] = [1, 2];
@@ -21,9 +21,9 @@ const FORMAT_FILE: &str = "FORMAT";
 const LOCK_FILE: &str = "LOCK";
 const LOG_DIR: &str = "log";
 const STATE_DIR: &str = "state";
-/// Files that are being loaded into the state store. Otherwise empty.
+/// The directory for files that are being loaded into the state store. Otherwise empty.
 const INGEST_DIR: &str = "ingest";
-/// Exists during a check of the data.
+/// The scratch directory that exists during a check of the data.
 const CHECK_DIR: &str = "check";
 
 /// Whether stores were created in the directory.
@@ -72,6 +72,7 @@ impl LockedDirectory {
             .map_err(|error| Error::io("make the data directory", error))?;
         let lock = lock_dir(&path)?;
         let directory = Self { path, _lock: lock };
+
         directory.check_format()?;
         directory.clear_ingest_dir()?;
         directory
@@ -92,7 +93,7 @@ impl LockedDirectory {
         self.path.join(INGEST_DIR)
     }
 
-    /// For the check of the data.
+    /// The scratch directory for a check of the data.
     pub fn check_dir(&self) -> PathBuf {
         self.path.join(CHECK_DIR)
     }
@@ -102,6 +103,8 @@ impl LockedDirectory {
         sync_dir(&self.path).map_err(|error| Error::io("sync the data directory", error))
     }
 
+    /// Removes a log store whose creation was interrupted.
+    ///
     /// RocksDB creates a store in steps, and refuses one that has a manifest but no write-ahead
     /// log. A crash at the first start can leave that. Such a store never had a row: RocksDB writes
     /// `OPTIONS-*` when it has opened a store, and the state store is created after that.
@@ -109,17 +112,21 @@ impl LockedDirectory {
         if !self.log_dir().exists() || self.state_dir().try_exists()? {
             return Ok(());
         }
+
         for entry in fs::read_dir(self.log_dir())? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if name.starts_with("OPTIONS-") || name.ends_with(".log") || name.ends_with(".sst") {
                 return Ok(());
             }
         }
+
         fs::remove_dir_all(self.log_dir())
     }
 
+    /// Checks the `FORMAT` file, or writes it if the directory has no stores yet.
     fn check_format(&self) -> Result<(), Error> {
         const WHAT: &str = "data directory";
+
         let text = match fs::read(self.path.join(FORMAT_FILE)) {
             Ok(text) => String::from_utf8_lossy(&text).into_owned(),
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -133,6 +140,7 @@ impl LockedDirectory {
             }
             Err(error) => return Err(Error::io("read the format of the data directory", error)),
         };
+
         match text.trim().parse::<u32>() {
             Ok(FORMAT) => Ok(()),
             Ok(found) if OUTDATED_FORMATS.contains(&found) => Err(Error::newer(
@@ -212,6 +220,7 @@ fn sync_dir(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// Locks the directory, and writes this process's id into the lock file.
 fn lock_dir(dir: &Path) -> Result<File, Error> {
     let to_error = |error: std::io::Error| Error::io("lock the data directory", error);
     let mut file = File::options()
@@ -221,11 +230,13 @@ fn lock_dir(dir: &Path) -> Result<File, Error> {
         .truncate(false)
         .open(dir.join(LOCK_FILE))
         .map_err(to_error)?;
+
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Err(locked_error(dir, &mut file)),
         Err(TryLockError::Error(error)) => return Err(to_error(error)),
     }
+
     let write = |file: &mut File| -> std::io::Result<()> {
         file.set_len(0)?;
         file.rewind()?;
@@ -235,7 +246,7 @@ fn lock_dir(dir: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
-/// Longest text that is read from a lock file.
+/// The maximum number of bytes that are read from a lock file.
 const MAX_LOCK_FILE_BYTES: u64 = 32;
 
 fn locked_error(dir: &Path, file: &mut File) -> Error {
@@ -246,19 +257,20 @@ fn locked_error(dir: &Path, file: &mut File) -> Error {
         (Ok(_), Ok(pid)) => format!(" (pid {pid})"),
         (Ok(_), Err(_)) | (Err(_), Ok(_) | Err(_)) => String::new(),
     };
+
     Error::Locked {
         path: dir.display().to_string(),
         holder,
     }
 }
 
-/// The error for a store in `directory` that does not open. RocksDB does not always name the damaged
-/// file:
+/// Builds the error for a store in `directory` that does not open. RocksDB does not always name the
+/// corrupt file:
 ///
-/// - `CURRENT` has the name of another file. If it is damaged, RocksDB may not find that file.
-/// - If a table's description is damaged, RocksDB names the manifest, which lists the tables.
+/// - `CURRENT` has the name of another file. If it is corrupt, RocksDB may not find that file.
+/// - If a table's description is corrupt, RocksDB names the manifest, which lists the tables.
 ///
-/// The kind of the error decides whether the store is damaged. Its text only chooses the file that
+/// The kind of the error decides whether the store is corrupt. Its text only chooses the file that
 /// is named, with one exception: RocksDB has no kind of its own for a table of a newer version.
 pub(super) fn open_error(action: &'static str, directory: &Path, error: rocksdb::Error) -> Error {
     let current = directory.join("CURRENT");
@@ -275,9 +287,11 @@ pub(super) fn open_error(action: &'static str, directory: &Path, error: rocksdb:
             ),
         );
     }
+
     if error.kind() != rocksdb::ErrorKind::Corruption {
         return Error::io(action, error);
     }
+
     // The user chooses the path, so it may have any words.
     let text = error.as_ref().replace(&*directory.to_string_lossy(), "");
     let mentions = |phrase: &str| text.contains(phrase);
@@ -302,5 +316,6 @@ pub(super) fn open_error(action: &'static str, directory: &Path, error: rocksdb:
             ),
         };
     }
+
     Error::io(action, error)
 }

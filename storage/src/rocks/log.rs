@@ -1,6 +1,6 @@
 //! The log store in RocksDB.
 //!
-//! For each group this module keeps three bounds in memory: the first index that counts, the last
+//! For each group this module keeps three bounds in memory: the first valid index, the last
 //! index, and the index below which the bytes are deleted. So no iterator starts below the first
 //! index, where it would have to pass many range tombstones. A purge raises the first index, and
 //! deletes the bytes before it with one range tombstone. The first index has its own row, because
@@ -25,17 +25,18 @@ use super::preallocation::WalPreallocation;
 use super::{OpenOptions, options, reclaim, verify, wal};
 use crate::{CompactionSpace, Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
 
-/// A truncation of fewer entries deletes them one by one.
+/// The length from which a truncation uses a range tombstone. Fewer entries are deleted one by one.
 const RANGE_DELETE_THRESHOLD: u64 = 1_024;
 
+/// The RocksDB instance that holds the Raft logs of all groups.
 pub struct RocksLog {
     db: DB,
     write_options: WriteOptions,
     groups: RwLock<BTreeMap<GroupId, LogBounds>>,
-    /// `None` without syncs: batches could then reach the disk in any order, and zeros between them
-    /// are damage.
+    /// Preallocates the write-ahead log. `None` without syncs: batches could then reach the disk in
+    /// any order, and zeros between them count as corruption.
     preallocation: Option<Mutex<WalPreallocation>>,
-    /// Unlocked after the database has closed.
+    /// The data directory, unlocked after the database has closed.
     directory: Arc<LockedDirectory>,
 }
 
@@ -53,9 +54,10 @@ impl RocksLog {
 /// The bounds of a group that has rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct LogBounds {
-    /// Entries below it are purged.
+    /// The first valid index. Entries below it are purged.
     first: u64,
-    /// The bytes of entries below it were deleted since the store was opened. At most `first`.
+    /// The index below which the bytes of entries were deleted since the store was opened. At most
+    /// `first`.
     deleted: u64,
     last: Option<u64>,
     slots: MetaSlots,
@@ -82,6 +84,7 @@ impl RocksLog {
         open_options: &OpenOptions,
     ) -> Result<Self, Error> {
         wal::repair_end(&directory.log_dir())?;
+
         let families = options::log_families(memory, open_options.pauses_compactions);
         let db = DB::open_cf_descriptors(
             &options::log_db(memory, open_options.open_files),
@@ -89,6 +92,7 @@ impl RocksLog {
             families,
         )
         .map_err(|error| open_error("open the log store", &directory.log_dir(), error))?;
+
         let preallocation = open_options
             .sync
             .then(|| Mutex::new(WalPreallocation::new(directory.log_dir())));
@@ -111,7 +115,7 @@ impl RocksLog {
         self.get(self.meta_family(), &keyspace::log_pairing())
     }
 
-    /// The id is durable when this returns.
+    /// Writes the pairing id. It is durable when this returns.
     pub fn set_pairing(&self, id: &[u8]) -> Result<(), Error> {
         self.db
             .put_cf_opt(
@@ -138,7 +142,9 @@ impl RocksLog {
             rows.next();
         }
         check_status(&rows)?;
+
         self.add_groups_with_entries(&mut groups)?;
+
         for (group, bounds) in &mut groups {
             bounds.first = self.first_index(*group)?;
             bounds.last = self
@@ -185,6 +191,7 @@ impl RocksLog {
             options::bounded(&range.start, &range.end),
         );
         rows.seek_to_last();
+
         let last = rows
             .item()
             .map(|(key, value)| decode_entry(key, value))
@@ -213,7 +220,7 @@ impl RocksLog {
         Ok(row.map(Bytes::from))
     }
 
-    /// An iterator at the first row of `range`.
+    /// Returns an iterator at the first row of `range`.
     fn iterate(&self, family: &ColumnFamily, range: &Range<Bytes>) -> DBRawIterator<'_> {
         let mut rows = self
             .db
@@ -285,6 +292,7 @@ impl RocksLog {
         let Some(last) = bounds.last.filter(|last| *last >= from) else {
             return bounds;
         };
+
         if last - from < RANGE_DELETE_THRESHOLD {
             (from..=last).for_each(|index| {
                 batch.delete_cf(self.log_family(), keyspace::log_entry(group, index))
@@ -293,6 +301,7 @@ impl RocksLog {
             let range = keyspace::log_range_from(group, from);
             batch.delete_range_cf(self.log_family(), range.start, range.end);
         }
+
         bounds.last = from.checked_sub(1).filter(|last| *last >= bounds.first);
         bounds
     }
@@ -310,6 +319,7 @@ impl RocksLog {
             keyspace::log_slot(group, LogSlot::Purged),
             marker,
         );
+
         let first = up_to.saturating_add(1).max(bounds.first);
         bounds.first = first;
         bounds.slots = MetaSlots::Some;
@@ -319,6 +329,7 @@ impl RocksLog {
             keyspace::log_first_index(group),
             first.to_be_bytes(),
         );
+
         if first > bounds.deleted {
             let range = keyspace::log_range(group, bounds.deleted..first);
             batch.delete_range_cf(self.log_family(), range.start, range.end);
@@ -341,6 +352,7 @@ impl LogDb for RocksLog {
             appended.clone().map(|entry| entry.bytes.len()).sum(),
             appended.count(),
         );
+
         let mut new_bounds: BTreeMap<GroupId, Option<LogBounds>> = BTreeMap::new();
         for (group, write) in writes {
             let old_bounds = match new_bounds.get(group) {
@@ -352,6 +364,7 @@ impl LogDb for RocksLog {
                 self.add_write(&mut batch, *group, old_bounds, write),
             );
         }
+
         let bytes = batch.size_in_bytes();
         self.db
             .write_opt(batch, &self.write_options)
@@ -359,6 +372,8 @@ impl LogDb for RocksLog {
         if let Some(preallocation) = &self.preallocation {
             preallocation.lock().record_write(bytes);
         }
+
+        // The bounds may change only now that the batch is on disk.
         let mut groups = self.groups.write();
         for (group, bounds) in new_bounds {
             match bounds {
@@ -385,6 +400,7 @@ impl LogDb for RocksLog {
         if start >= end {
             return Ok(found);
         }
+
         let mut bytes = 0;
         let mut rows = self.iterate(self.log_family(), &keyspace::log_range(group, start..end));
         while let Some((key, value)) = rows.item() {
@@ -395,6 +411,7 @@ impl LogDb for RocksLog {
             }
             rows.next();
         }
+
         check_status(&rows)?;
         Ok(found)
     }
@@ -404,6 +421,7 @@ impl LogDb for RocksLog {
         let Some(index) = bounds.last else {
             return Ok(None);
         };
+
         match self.get(self.log_family(), &keyspace::log_entry(group, index))? {
             Some(bytes) => Ok(Some(LogEntry { index, bytes })),
             // A commit has just removed the entry and has not updated the bounds yet.

@@ -22,10 +22,11 @@ use crate::{Error, MarkDb, MarkWords};
 pub const MARK_FILE: &str = "MARKS";
 
 const SLOT_BYTES: usize = 64;
-/// A slot has the group before the mark, and the checksum after it.
+/// The offset of the mark in a slot. A slot has the group before the mark, and the checksum after
+/// it.
 const WORDS_OFFSET: usize = 4;
 const CHECKSUM_OFFSET: usize = SLOT_BYTES - 4;
-/// A larger file is damaged: no node has this many groups.
+/// The maximum size of the file. A larger one is corrupt: no node has this many groups.
 const MAX_BYTES: u64 = 16 << 20;
 
 type MarkSlot = [u8; SLOT_BYTES];
@@ -35,7 +36,7 @@ struct MarkFile {
     content: Mutex<MarkFileContent>,
 }
 
-/// What the file has.
+/// The in-memory copy of the file.
 #[derive(Default)]
 struct MarkFileContent {
     slots: Vec<MarkSlot>,
@@ -54,11 +55,13 @@ pub fn open(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
         .truncate(false)
         .open(&path)
         .map_err(to_error)?;
+
     let mut bytes = Vec::new();
     (&file)
         .take(MAX_BYTES)
         .read_to_end(&mut bytes)
         .map_err(to_error)?;
+
     let mut content = MarkFileContent::default();
     for (index, slot) in bytes.as_chunks::<SLOT_BYTES>().0.iter().enumerate() {
         if let Some((group, _)) = decode(slot) {
@@ -66,19 +69,22 @@ pub fn open(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
             content.slots.push(*slot);
             continue;
         }
+
         if *slot != [0; SLOT_BYTES] {
             tracing::warn!(file = %path.display(), at = index * SLOT_BYTES, "a mark of the log is damaged and is made again");
         }
         content.free_slots.push(index);
         content.slots.push([0; SLOT_BYTES]);
     }
+
     Ok(Arc::new(MarkFile {
         file,
         content: Mutex::new(content),
     }))
 }
 
-/// For a log that is not synced. It may lose its end at each power cut, so it has no marks.
+/// Removes the marks, and returns a store that keeps none. A log that is not synced may lose its
+/// end at each power cut, so it has no marks.
 pub fn without_marks(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
     remove(directory).map_err(|error| Error::io("remove the marks of the log", error))?;
     Ok(Arc::new(NoMarks))
@@ -102,7 +108,7 @@ impl MarkDb for MarkFile {
             .collect())
     }
 
-    /// Makes one system call, from the first changed slot to the last one.
+    /// Writes the marks with one system call, from the first changed slot to the last one.
     fn write_marks(&self, marks: &[(GroupId, Option<MarkWords>)]) -> Result<(), Error> {
         let mut content = self.content.lock();
         let changed: Vec<usize> = marks
@@ -112,6 +118,7 @@ impl MarkDb for MarkFile {
         let (Some(&first), Some(&last)) = (changed.iter().min(), changed.iter().max()) else {
             return Ok(());
         };
+
         let written = self.file.write_all_at(
             content.slots[first..=last].as_flattened(),
             (first * SLOT_BYTES) as u64,
@@ -127,14 +134,15 @@ impl MarkDb for MarkFile {
 }
 
 impl MarkFileContent {
-    /// Returns the place of the slot that has changed.
+    /// Sets or clears the mark of a group, and returns the index of the changed slot.
     fn set(&mut self, group: GroupId, words: Option<MarkWords>) -> Option<usize> {
         let Some(words) = words else {
-            // The place stays with the group. So no power cut can leave two slots of one group.
+            // The slot stays with the group. So no power cut can leave two slots of one group.
             let index = *self.slot_by_group.get(&group)?;
             self.slots[index] = [0; SLOT_BYTES];
             return Some(index);
         };
+
         let existing = self.slot_by_group.get(&group).copied();
         let index = existing
             .or_else(|| self.free_slots.pop())
@@ -142,6 +150,7 @@ impl MarkFileContent {
         if index == self.slots.len() {
             self.slots.push([0; SLOT_BYTES]);
         }
+
         self.slot_by_group.insert(group, index);
         self.slots[index] = encode(group, words);
         Some(index)
@@ -157,11 +166,12 @@ fn encode(group: GroupId, words: MarkWords) -> MarkSlot {
     slot
 }
 
-/// `None`: the slot is free or damaged. The checksum of zeros is not zero.
+/// Decodes a slot. Returns `None` if it is free or corrupt: the checksum of zeros is not zero.
 fn decode(slot: &MarkSlot) -> Option<(GroupId, MarkWords)> {
     if slot[CHECKSUM_OFFSET..] != crc32c::crc32c(&slot[..CHECKSUM_OFFSET]).to_be_bytes() {
         return None;
     }
+
     let group = GroupId::from_u32(u32::from_be_bytes(*slot.first_chunk::<WORDS_OFFSET>()?));
     let (words, _) = slot[WORDS_OFFSET..CHECKSUM_OFFSET].as_chunks::<8>();
     Some((

@@ -2,7 +2,7 @@
 //!
 //! *Log*: the write-ahead log is on, and each commit syncs it. After a crash, [`wal`](super::wal)
 //! cuts off an incomplete last record before the store is opened. So anything that RocksDB cannot
-//! read is damage. There is no compression, because entries are soon deleted.
+//! read is corruption. There is no compression, because entries are soon deleted.
 //!
 //! *State*: there is no write-ahead log, so rows are durable after a flush. The flush is atomic
 //! over all column families, because one batch can write to several. It uses LZ4 and bloom filters.
@@ -28,10 +28,12 @@ pub const REMINDERS: &str = "reminders";
 pub const SYSTEM: &str = "sys";
 
 const MIB: usize = 1 << 20;
-/// One flush and one compaction. The log store needs no more, because its entries are soon deleted.
+/// The minimum number of background jobs: one flush and one compaction. The log store needs no
+/// more, because its entries are soon deleted.
 const MIN_BACKGROUND_JOBS: i32 = 2;
 const LOG_WRITE_BUFFERS: i32 = 3;
-/// There are few slots, and they are overwritten all the time.
+/// The size of the write buffer of `meta`. There are few slots, and they are overwritten all the
+/// time.
 const META_WRITE_BUFFER: usize = 4 * MIB;
 const STATE_WRITE_BUFFERS: i32 = 4;
 const BYTES_PER_SYNC: u64 = MIB as u64;
@@ -39,8 +41,8 @@ const BYTES_PER_SYNC: u64 = MIB as u64;
 const TEXT_LOGS: usize = 4;
 const TEXT_LOG_BYTES: usize = MIB;
 const BLOCK_BYTES: usize = 16 << 10;
-/// Rows of the state store are read one at a time, and each cache miss reads and unpacks a whole
-/// block.
+/// The block size of the state store. Its rows are read one at a time, and each cache miss reads
+/// and unpacks a whole block.
 const STATE_BLOCK_BYTES: usize = 4 << 10;
 const BLOOM_BITS: f64 = 10.0;
 
@@ -51,7 +53,7 @@ const BLOOM_BITS: f64 = 10.0;
 pub struct StoreMemory {
     blocks: Cache,
     rows: WriteBufferManager,
-    /// On a small disk, rows are flushed earlier.
+    /// The plan of the disk. On a small disk, rows are flushed earlier.
     disk: DiskPlan,
 }
 
@@ -67,17 +69,21 @@ impl StoreMemory {
     }
 }
 
+/// Options that both instances share. `extra` has further ones in RocksDB's text form, each ending
+/// with `;`.
 fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) -> Options {
     // With `fallocate`, RocksDB would reserve 79 MB for an idle node.
     let text = format!("{extra}allow_fallocate=false");
     let mut options = Options::default()
         .get_options_from_string(text)
         .expect("the options of this version are valid");
+
     options.set_write_buffer_manager(&memory.rows);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(MIN_BACKGROUND_JOBS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
+
     // Each of the two instances gets half.
     options.set_max_open_files(
         open_files
@@ -88,6 +94,7 @@ fn common_options(memory: &StoreMemory, open_files: Option<usize>, extra: &str) 
         // Each shard of the cache keeps at least one file open, and there are 64 by default.
         options.set_table_cache_num_shard_bits(2);
     }
+
     options.set_keep_log_file_num(TEXT_LOGS);
     options.set_max_log_file_size(TEXT_LOG_BYTES);
     options.set_paranoid_checks(true);
@@ -132,6 +139,7 @@ pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDe
         options.set_block_based_table_factory(&block_options(memory));
         ColumnFamilyDescriptor::new(name, options)
     };
+
     vec![
         family(LOG, memory.disk.write_buffer() as usize, LOG_WRITE_BUFFERS),
         family(META, META_WRITE_BUFFER, 2),
@@ -174,6 +182,7 @@ pub fn state_family(memory: &StoreMemory) -> Options {
     // load it again.
     blocks.set_partition_filters(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+
     let mut options = sized_family(memory.disk);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_write_buffer_number(STATE_WRITE_BUFFERS);
@@ -191,6 +200,7 @@ pub fn state_families(
         options.set_disable_auto_compactions(is_paused);
         options
     };
+
     let mut state = family();
     let expiry = expiry.clone();
     state.set_compaction_filter(
@@ -200,6 +210,7 @@ pub fn state_families(
             false => CompactionDecision::Keep,
         },
     );
+
     vec![
         ColumnFamilyDescriptor::new(STATE, state),
         ColumnFamilyDescriptor::new(REMINDERS, family()),
@@ -207,8 +218,8 @@ pub fn state_families(
     ]
 }
 
-/// A batch with room for so many keys and values, which have `bytes` together. One that grows
-/// copies all that it has.
+/// Creates a batch with capacity for `rows` keys and values of `bytes` in total. A batch that has
+/// to grow copies all its content.
 pub fn write_batch(bytes: usize, rows: usize) -> WriteBatch {
     const ROW_OVERHEAD: usize = 32;
     WriteBatch::with_capacity_bytes(bytes + (rows + 1) * ROW_OVERHEAD)
@@ -228,7 +239,7 @@ pub fn state_write() -> WriteOptions {
     options
 }
 
-/// The same for a write that fails as `Incomplete` instead.
+/// Options for a write of the state store that fails as `Incomplete` instead of waiting.
 pub fn immediate_state_write() -> WriteOptions {
     let mut options = state_write();
     options.set_no_slowdown(true);

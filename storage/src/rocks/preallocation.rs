@@ -2,7 +2,7 @@
 //!
 //! The sync of a file that has grown must also store its new length. That is one more wait for the
 //! disk, or a commit of the file system's journal. A write that replaces zeros needs neither.
-//! `fallocate` is not enough, because the file system must still note the first write to each
+//! `fallocate` is not enough, because the file system must still record the first write to each
 //! block. PostgreSQL does the same (`wal_init_zero` in its manual).
 //!
 //! RocksDB writes at its own position in the file, and cuts the file there when it closes it. After
@@ -17,18 +17,19 @@ use std::path::PathBuf;
 
 use super::wal;
 
-/// So many zeros are added at a time. The next commit syncs them.
+/// The number of zeros that are added at a time. The next commit syncs them.
 pub const STEP_BYTES: usize = 256 << 10;
-/// No zeros follow a larger batch: writing its bytes twice would cost more than it saves.
+/// The largest batch after which zeros are added. None follow a larger batch: writing its bytes
+/// twice would cost more than it saves.
 const SMALL_BATCH_BYTES: usize = STEP_BYTES / 16;
-/// A larger write gets a larger page of the kernel's cache, which makes each later sync of it
-/// slower.
+/// The zeros of one write call. A larger write gets a larger page of the kernel's cache, which
+/// makes each later sync of it slower.
 const PAGE: [u8; 4_096] = [0; _];
 
 /// The zeros at the end of the write-ahead log in one directory.
 pub struct WalPreallocation {
     directory: PathBuf,
-    /// At most so many are left. A new file has none until this count ends.
+    /// An upper bound on the zeros that are left. A new file has none until this count reaches 0.
     remaining_zeros: usize,
 }
 
@@ -40,7 +41,7 @@ impl WalPreallocation {
         }
     }
 
-    /// RocksDB has written a batch of `bytes`. Adds zeros if none are left.
+    /// Records that RocksDB has written a batch of `bytes`, and adds zeros if none are left.
     pub fn record_write(&mut self, bytes: usize) {
         self.remaining_zeros = self
             .remaining_zeros

@@ -1,11 +1,11 @@
-//! Gives the disk of deleted rows back.
+//! Reclaims the disk space of deleted rows.
 //!
 //! A deleted range frees its bytes only when a compaction meets it, and RocksDB compacts only while
 //! it gets writes. So a store that has just worked off a large backlog would keep it for as long as
-//! it is idle. The store notes deleted ranges of shards, and compacts them when they have enough
+//! it is idle. The store records deleted ranges of shards, and compacts them when they have enough
 //! bytes on disk. A restart forgets them.
 //!
-//! A node whose disk is short gets no writes either. It compacts whole column families
+//! A node that is short of disk space gets no writes either. It compacts whole column families
 //! ([`compact_family`]).
 //!
 //! See the page "Manual Compaction" of RocksDB's wiki.
@@ -20,13 +20,13 @@ use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, ReadO
 
 use crate::{CompactionSpace, keyspace};
 
-/// The ranges are compacted when they have this many bytes on disk together.
+/// The total bytes on disk from which the deleted ranges are compacted.
 const MIN_TOTAL_BYTES: u64 = 32 << 20;
-/// A range with fewer bytes is left to the compactions of RocksDB.
+/// The minimum size of a range to compact. A smaller one is left to RocksDB's own compactions.
 const MIN_RANGE_BYTES: u64 = 256 << 10;
-/// Ranges that are noted. Beyond that, some are left to the compactions of RocksDB.
+/// The maximum number of recorded ranges. Beyond that, some are left to the compactions of RocksDB.
 const MAX_RANGES: usize = 4_096;
-/// One step of [`compact_family`] covers about this many files.
+/// The approximate number of files in one step of [`compact_family`].
 const FILES_PER_STEP: usize = 8;
 
 /// The first key of a shard, and the letter of a kind of its rows.
@@ -39,7 +39,7 @@ pub struct DeletedRanges {
 }
 
 impl DeletedRanges {
-    /// Notes a deleted range of state rows, if it belongs to a shard.
+    /// Records a deleted range of state rows, if it belongs to a shard.
     pub fn record(&self, range: &Range<Bytes>) {
         let Ok((row_prefix, shard, key)) = keyspace::parse_actor_state(&range.start) else {
             return;
@@ -47,6 +47,7 @@ impl DeletedRanges {
         if !is_topic_namespace(&shard.namespace) {
             return;
         }
+
         let name = (
             keyspace::actor_range(row_prefix, &shard).start,
             key.chars().next(),
@@ -55,12 +56,13 @@ impl DeletedRanges {
         if ranges.len() >= MAX_RANGES && !ranges.contains_key(&name) {
             ranges.pop_first();
         }
+
         let merged = ranges.entry(name).or_insert_with(|| range.clone());
         *merged = merged.start.clone().min(range.start.clone())
             ..merged.end.clone().max(range.end.clone());
     }
 
-    /// Compacts the noted ranges if that is worth it. It blocks until the files are replaced.
+    /// Compacts the recorded ranges if that is worth it. It blocks until the files are replaced.
     pub fn compact(&self, db: &DB, family: &ColumnFamily) {
         let recorded = self.ranges.lock().clone();
         let size = |range: &Range<Bytes>| bytes_in_files(db, family, range);
@@ -68,10 +70,12 @@ impl DeletedRanges {
         if sizes.iter().sum::<u64>() < MIN_TOTAL_BYTES {
             return;
         }
+
         // A range that has grown meanwhile stays.
         self.ranges
             .lock()
             .retain(|name, range| recorded.get(name) != Some(&*range));
+
         for (range, _) in recorded
             .values()
             .zip(sizes)
@@ -82,7 +86,7 @@ impl DeletedRanges {
     }
 }
 
-/// About how many bytes the keys of `range` take in the files of a column family.
+/// Estimates how many bytes the keys of `range` take in the files of a column family.
 pub fn bytes_in_files(db: &DB, family: &ColumnFamily, range: &Range<Bytes>) -> u64 {
     db.get_approximate_sizes_cf(family, &[rocksdb::Range::new(&range.start, &range.end)])
         .into_iter()
@@ -90,8 +94,8 @@ pub fn bytes_in_files(db: &DB, family: &ColumnFamily, range: &Range<Bytes>) -> u
 }
 
 /// Merges all levels of a column family into the last one, which drops deleted and replaced rows.
-/// It works in steps, and ends early if `should_continue` returns `false`. `last_level` says whether files
-/// without such rows are written again, too.
+/// It works in steps, and ends early if `should_continue` returns `false`. `last_level` says
+/// whether files without such rows are written again, too.
 ///
 /// RocksDB reports no error here. A step that fails leaves the old files.
 pub fn compact_family(
@@ -107,6 +111,7 @@ pub fn compact_family(
     else {
         return;
     };
+
     let files = db
         .live_files()
         .unwrap_or_default()
@@ -114,6 +119,7 @@ pub fn compact_family(
         .filter(|file| file.column_family_name == name);
     let mut ends: Vec<Vec<u8>> = files.filter_map(|file| file.end_key).collect();
     ends.sort();
+
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(last_level);
     let mut start = None;
@@ -132,8 +138,8 @@ pub fn compact_family(
     }
 }
 
-/// About how many bytes the next compaction of level 0 writes: that level, the rows that are not
-/// flushed yet, and the level below. No option of RocksDB limits this compaction. Under load we
+/// Estimates how many bytes the next compaction of level 0 writes: that level, the rows that are
+/// not flushed yet, and the level below. No option of RocksDB limits this compaction. Under load we
 /// measured seven times the planned size.
 pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
     let int_property = |name: &str| {
@@ -143,6 +149,7 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
             .unwrap_or(0)
     };
     let base_level = int_property("rocksdb.base-level");
+
     // After its head, the table has a line for each level: its number, its files, and their MiB.
     let table = db
         .property_value_cf(family, "rocksdb.levelstats")
@@ -158,6 +165,7 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
             .filter(|level| [0, base_level].contains(level))?;
         cells.nth(1)
     };
+
     (table.lines().filter_map(merged_mib).sum::<u64>() << 20)
         + int_property("rocksdb.cur-size-all-mem-tables")
 }
@@ -170,8 +178,10 @@ pub fn live_bytes(db: &DB, family: &ColumnFamily) -> u64 {
         .unwrap_or(0)
 }
 
-/// Whether the largest step of a compaction is expected to fit. It writes only live rows. If that
-/// decides, this counts them, and assumes that all files have the same share of them.
+/// Whether the largest step of a compaction is expected to fit on the disk.
+///
+/// A compaction writes only live rows. If the result depends on their share, this counts them, and
+/// assumes that all files have the same share.
 fn compaction_fits(
     db: &DB,
     family: &ColumnFamily,
@@ -184,11 +194,13 @@ fn compaction_fits(
     if step <= usable {
         return true;
     }
+
     let mut allowed = u128::from(on_disk.max(step)) * u128::from(usable) / u128::from(step);
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     let mut rows = db.raw_iterator_cf_opt(family, options);
     rows.seek_to_first();
+
     while let Some((key, value)) = rows.item() {
         let Some(remaining) = allowed
             .checked_sub((key.len() + value.len()) as u128)

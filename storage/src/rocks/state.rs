@@ -36,13 +36,14 @@ use crate::{
     StateTable, StateView, block_in_place, keyspace,
 };
 
-/// Up to this number of keys, a range is deleted key by key.
+/// The maximum number of keys for which a range is deleted key by key.
 const MAX_POINT_DELETES: usize = 256;
 /// Size of one file for an ingest.
 const INGEST_FILE_BYTES: u64 = 64 << 20;
-/// This file, among those of RocksDB, is the mark of [`StateDb::mark_corrupt`].
+/// The file, among those of RocksDB, that is the mark of [`StateDb::mark_corrupt`].
 const CORRUPTION_MARK_FILE: &str = "DAMAGED";
 
+/// The RocksDB instance that holds the applied rows of all groups.
 pub struct RocksState {
     inner: Arc<RocksStateInner>,
     memory: options::StoreMemory,
@@ -52,14 +53,15 @@ pub struct RocksState {
     /// Allows only one flush at a time, so that each subtracts only its own bytes.
     flushing: Mutex<()>,
     ingests: AtomicU64,
-    /// An ingest holds it for writing. RocksDB makes all writes wait for an ingest, even those that
-    /// may not wait.
+    /// The lock that an ingest holds for writing. RocksDB makes all writes wait for an ingest, even
+    /// those that may not wait.
     ingesting: RwLock<()>,
     /// The bytes that all compactions but one may write at the same time.
     parallel_compaction_bytes: u64,
     deleted: DeletedRanges,
     has_corruption_mark: AtomicBool,
-    /// See [`StateDb::pause_compactions`]. The lock also orders the changes of that option.
+    /// Whether compactions are paused by [`StateDb::pause_compactions`]. The lock also orders the
+    /// changes of that option.
     is_paused: Mutex<bool>,
     immediate_write: WriteOptions,
 }
@@ -100,6 +102,7 @@ impl RocksState {
         );
         let jobs @ (_, compactions) =
             options::state_jobs(open_options.background_jobs, open_options.disk);
+
         let db = DB::open_cf_descriptors(
             &options::state_db(memory, open_options.open_files, jobs),
             directory.state_dir(),
@@ -136,6 +139,8 @@ impl RocksState {
         Ok(pointers.is_empty() && keyspace::row_prefixes(self)?.is_empty())
     }
 
+    /// Turns automatic compactions off while they are paused or the store is marked as corrupt, and
+    /// on otherwise.
     fn update_auto_compactions(&self) {
         let is_paused = self.is_paused.lock();
         let families = [options::STATE, options::REMINDERS, options::SYSTEM];
@@ -146,6 +151,7 @@ impl RocksState {
         );
     }
 
+    /// Adds the deletion of a range to the batch: key by key if it has few, else as one tombstone.
     fn delete_range(
         &self,
         batch: &mut WriteBatch,
@@ -155,6 +161,7 @@ impl RocksState {
         if range.is_empty() {
             return Ok(());
         }
+
         let family = self.inner.family(table);
         match self.keys_if_few(table, range.clone(), MAX_POINT_DELETES)? {
             Some(keys) => keys.iter().for_each(|key| batch.delete_cf(family, key)),
@@ -172,6 +179,7 @@ impl RocksState {
             }
             self.delete_range(&mut writes, *table, range.clone())?;
         }
+
         let [state, reminder, system] = StateTable::ALL.map(|table| self.inner.family(table));
         let family = |table: &StateTable| match table {
             StateTable::State => state,
@@ -187,7 +195,8 @@ impl RocksState {
         Ok(writes)
     }
 
-    /// `None`: nothing is written, because the write would have to wait.
+    /// Writes the batch without waiting. Returns `None`, with nothing written, if it would have to
+    /// wait.
     fn try_write(&self, writes: WriteBatch) -> Option<Result<(), rocksdb::Error>> {
         let _no_ingest = self.ingesting.try_read()?;
         match self.inner.db.write_opt(writes, &self.immediate_write) {
@@ -207,10 +216,12 @@ impl RocksState {
         let mut files = Vec::new();
         let mut last: Option<Bytes> = None;
         let mut pairs = pairs.peekable();
+
         while pairs.peek().is_some() {
             let path = dir.join(format!("{}.sst", files.len()));
             let mut file = SstFileWriter::create(&format);
             file.open(&path).map_err(to_error)?;
+
             while file.file_size() < INGEST_FILE_BYTES
                 && let Some(pair) = pairs.next()
             {
@@ -221,6 +232,7 @@ impl RocksState {
                 file.put(&key, &value).map_err(to_error)?;
                 last = Some(key);
             }
+
             file.finish().map_err(to_error)?;
             files.push(path);
         }
@@ -281,6 +293,7 @@ impl StateDb for RocksState {
             }
         };
         written.map_err(|error| Error::io("write state", error))?;
+
         self.unflushed.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -293,6 +306,7 @@ impl StateDb for RocksState {
             .db
             .flush_cfs_opt(&families, &options::flush())
             .map_err(|error| Error::io("flush the state store", error))?;
+
         // Subtract only the bytes that were written before. A write during the flush may be part of
         // the next one.
         self.unflushed.fetch_sub(before, Ordering::Relaxed);
@@ -303,6 +317,7 @@ impl StateDb for RocksState {
         if self.has_corruption_mark.swap(is_corrupt, Ordering::AcqRel) == is_corrupt {
             return;
         }
+
         let mark = self.directory.state_dir().join(CORRUPTION_MARK_FILE);
         let written = if is_corrupt {
             fs::File::create(mark).and_then(|file| file.sync_all())
@@ -312,6 +327,7 @@ impl StateDb for RocksState {
         if let Err(error) = written {
             tracing::warn!(%error, "the next start will not know whether the data is damaged");
         }
+
         self.update_auto_compactions();
     }
 
@@ -357,6 +373,7 @@ impl StateDb for RocksState {
         } else {
             BottommostLevelCompaction::Skip
         };
+
         for name in [options::STATE, options::REMINDERS, options::SYSTEM] {
             compact_family(&self.inner.db, name, last_level, space, &should_continue);
         }
@@ -384,6 +401,7 @@ impl StateDb for RocksState {
             .ingest_dir()
             .join(self.ingests.fetch_add(1, Ordering::Relaxed).to_string());
         fs::create_dir_all(&dir).map_err(|error| Error::io("make the ingest directory", error))?;
+
         let loaded = self
             .write_files(&dir, pairs)
             .and_then(|files| match files.is_empty() {
@@ -399,6 +417,7 @@ impl StateDb for RocksState {
                     ingested.map_err(|error| Error::io("ingest state", error))
                 }
             });
+
         // If this fails, the next start removes the files.
         if let Err(error) = fs::remove_dir_all(&dir) {
             tracing::warn!(%error, dir = %dir.display(), "could not remove an ingest directory");
@@ -435,6 +454,7 @@ impl RocksState {
             .db
             .set_options_cf(self.inner.family(StateTable::State), &options)
             .unwrap();
+
         let is_stopped = self
             .inner
             .db

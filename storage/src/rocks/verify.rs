@@ -1,8 +1,8 @@
 //! Reads everything that a store has on disk. RocksDB compares each block that it reads with its
 //! checksum.
 //!
-//! The running store has blocks in memory, so it may not notice damage on disk. This module opens
-//! the files again.
+//! The running store has blocks in memory, so it may not notice corruption on disk. This module
+//! opens the files again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,15 @@ use rocksdb::{BlockBasedOptions, ColumnFamilyDescriptor, DB, Options, ReadOption
 
 use crate::Error;
 
-/// How much is read between two calls of `go_on`.
+/// The number of bytes that are read between two calls of `should_continue`.
 const PART_BYTES: u64 = 4 << 20;
 const READ_AHEAD: usize = 1 << 20;
 /// How often the files are opened at most, until the same error occurs twice.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Reads all rows in the files of the store in `directory`. Calls `should_continue` with the number of bytes
-/// after each part, and ends if it returns `false`. RocksDB writes its own files to `scratch`.
+/// Reads all rows in the files of the store in `directory`. Calls `should_continue` with the number
+/// of bytes after each part, and ends if it returns `false`. RocksDB writes its own files to
+/// `scratch`.
 pub fn read_all(
     directory: &Path,
     families: &[&str],
@@ -33,8 +34,10 @@ pub fn read_all(
     result.map_err(|error| Error::io("check the data on disk", error))
 }
 
+/// Repeats `read` until it succeeds, or fails twice in a row with the same error.
+///
 /// The running store replaces files all the time, and RocksDB reports a file that is gone as
-/// damage. So only an error that occurs twice in a row counts.
+/// corruption. So a single error does not count.
 fn read_with_retries(
     mut read: impl FnMut() -> Result<(), rocksdb::Error>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
@@ -49,8 +52,9 @@ fn read_with_retries(
     Err("the files were replaced while they were read".into())
 }
 
-/// The table in `directory` that is the reason for `error`, with which the store there does not open.
-/// RocksDB does not name a table whose description is damaged, so this function loads each table
+/// Finds the table in `directory` that has caused `error` when the store was opened.
+///
+/// RocksDB does not name a table whose description is corrupt, so this function loads each table
 /// into a new store in `scratch`. RocksDB may refuse intact tables as well, but with another error.
 pub fn find_corrupt_table(
     directory: &Path,
@@ -60,6 +64,7 @@ pub fn find_corrupt_table(
     let mut options = Options::default();
     options.create_if_missing(true);
     let store = DB::open(&options, scratch).ok()?;
+
     let mut files = fs::read_dir(directory)
         .ok()?
         .filter_map(|entry| Some(entry.ok()?.path()));
@@ -69,6 +74,7 @@ pub fn find_corrupt_table(
                 .ingest_external_file(vec![file])
                 .is_err_and(|found| error.as_ref().contains(found.as_ref()))
     });
+
     drop(store);
     remove_scratch(scratch);
     found
@@ -99,6 +105,7 @@ fn read_families(
     };
     let db =
         DB::open_cf_descriptors_read_only(&options, directory, families.iter().map(family), false)?;
+
     for name in families {
         let mut read_options = ReadOptions::default();
         read_options.set_verify_checksums(true);
@@ -106,6 +113,7 @@ fn read_families(
         let family = db.cf_handle(name).expect("it has just been opened");
         let mut rows = db.raw_iterator_cf_opt(family, read_options);
         rows.seek_to_first();
+
         let mut bytes_read = 0;
         while let Some((key, value)) = rows.item() {
             bytes_read += (key.len() + value.len()) as u64;

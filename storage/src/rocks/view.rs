@@ -161,6 +161,7 @@ fn iterate<'a>(
     if range.is_empty() {
         return Ok(());
     }
+
     let mut rows = open(options::bounded(&range.start, &range.end));
     rows.seek(&range.start);
     while let Some((key, value)) = rows.item()
@@ -179,6 +180,7 @@ fn scan_back<'a>(
     if range.is_empty() {
         return Ok(Vec::new());
     }
+
     let mut rows = open(options::bounded(&range.start, &range.end));
     rows.seek_to_last();
     let mut pairs = Vec::new();
@@ -190,6 +192,7 @@ fn scan_back<'a>(
             rows.prev();
         }
     }
+
     rows.status()
         .map_err(|error| Error::io("scan state", error))?;
     Ok(pairs)

@@ -2,10 +2,10 @@
 //!
 //! Each commit is synced before the next one begins. So after a crash, only the last batch can be
 //! incomplete. The node has not acknowledged it, so it is cut off. Anything else that cannot be
-//! read is damage, because acknowledged batches follow it. No recovery mode of RocksDB makes this
-//! difference: a damaged length looks like an incomplete batch.
+//! read is corruption, because acknowledged batches follow it. No recovery mode of RocksDB makes
+//! this distinction: a corrupt length looks like an incomplete batch.
 //!
-//! The manifest lists the files of a store, and has the same format. If RocksDB takes a damaged
+//! The manifest lists the files of a store, and has the same format. If RocksDB takes a corrupt
 //! length there for the end, it deletes the files that later records name.
 //!
 //! The format is that of RocksDB's `db/log_format.h`: blocks of 32 KiB with fragments, each with a
@@ -13,7 +13,7 @@
 //! middle and a last one.
 //!
 //! Sources: the pages "Write Ahead Log File Format", "WAL Recovery Modes" and "MANIFEST" of
-//! RocksDB's wiki. Why a log must not take damage for the trace of a crash: Alagappan et al.,
+//! RocksDB's wiki. Why a log must not take corruption for the trace of a crash: Alagappan et al.,
 //! "Protocol-Aware Recovery for Consensus-Based Storage", 2018.
 
 use std::fs::{self, File};
@@ -23,14 +23,15 @@ use std::path::{Path, PathBuf};
 use crate::Error;
 
 const BLOCK_BYTES: usize = 32 << 10;
-/// Checksum, length and type of a fragment.
+/// The size of a fragment's header: checksum, length and type.
 pub const HEADER_BYTES: usize = 7;
 
+// The types of the fragments of a batch that has several.
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// What a file of the log has.
+/// The result of scanning one file of the log.
 #[derive(Debug, PartialEq, Eq)]
 enum WalContent {
     /// Complete batches up to `end`, then an incomplete one of `rest` bytes, and then any number of
@@ -47,10 +48,11 @@ enum WalContent {
 ///
 /// # Errors
 ///
-/// A file cannot be read or changed, or is damaged.
+/// A file cannot be read or changed, or is corrupt.
 pub fn repair_end(directory: &Path) -> Result<(), Error> {
     let to_error = |error: io::Error| Error::io("read the write-ahead log", error);
     let files = list_files(directory).map_err(to_error)?;
+
     for (index, file) in files.iter().enumerate() {
         let bytes = fs::read(file).map_err(to_error)?;
         let (end, rest) = match scan_batches(&bytes) {
@@ -60,6 +62,7 @@ pub fn repair_end(directory: &Path) -> Result<(), Error> {
         if end == bytes.len() {
             continue;
         }
+
         if rest > 0 {
             // Later commits are in the next file, so this one was complete.
             if index + 1 < files.len() {
@@ -71,6 +74,7 @@ pub fn repair_end(directory: &Path) -> Result<(), Error> {
                  it, or the disk has changed it"
             );
         }
+
         let truncate = || -> io::Result<()> {
             let file = File::options().write(true).open(file)?;
             file.set_len(end as u64)?;
@@ -81,12 +85,12 @@ pub fn repair_end(directory: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a damaged manifest of the store in `directory`. Changes nothing: RocksDB itself ignores an
-/// incomplete last record, and reports a manifest that is missing.
+/// Refuses a corrupt manifest of the store in `directory`. Changes nothing: RocksDB itself ignores
+/// an incomplete last record, and reports a manifest that is missing.
 ///
 /// # Errors
 ///
-/// The manifest is damaged.
+/// The manifest is corrupt.
 pub fn check_manifest(directory: &Path) -> Result<(), Error> {
     let Ok(current) = fs::read_to_string(directory.join("CURRENT")) else {
         return Ok(());
@@ -95,6 +99,7 @@ pub fn check_manifest(directory: &Path) -> Result<(), Error> {
     let Ok(bytes) = fs::read(&file) else {
         return Ok(());
     };
+
     let offset = match scan_batches(&bytes) {
         WalContent::Intact { end, .. } if !has_wrong_length(&bytes, end) => return Ok(()),
         WalContent::Intact { end: offset, .. } | WalContent::Corrupt { offset } => offset,
@@ -105,8 +110,8 @@ pub fn check_manifest(directory: &Path) -> Result<(), Error> {
     ))
 }
 
-/// Whether the batch from `offset` to the end of the file is complete, and only the length of its last
-/// fragment is wrong.
+/// Whether the batch from `offset` to the end of the file is complete, and only the length of its
+/// last fragment is wrong.
 fn has_wrong_length(bytes: &[u8], mut offset: usize) -> bool {
     while let Some((_, end)) = parse_fragment(bytes, offset) {
         offset = end;
@@ -123,7 +128,7 @@ fn corruption_error(file: &Path, offset: usize) -> Error {
     Error::corrupt("write-ahead log", reason)
 }
 
-/// The files of the log, the oldest first.
+/// Lists the files of the log, the oldest first.
 pub fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -131,6 +136,7 @@ pub fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let paths: io::Result<Vec<PathBuf>> = entries.map(|entry| Ok(entry?.path())).collect();
     let number = |path: &PathBuf| path.file_stem()?.to_str()?.parse::<u64>().ok();
+
     let mut files: Vec<(u64, PathBuf)> = paths?
         .into_iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
@@ -140,6 +146,7 @@ pub fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
+/// Finds the end of the complete batches, and classifies what follows them.
 fn scan_batches(bytes: &[u8]) -> WalContent {
     let mut end = 0;
     while let Some(next) = batch_end(bytes, end) {
@@ -149,20 +156,23 @@ fn scan_batches(bytes: &[u8]) -> WalContent {
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |last| last + 1);
-    // Inside a block, a damaged length hides where the next fragment begins.
+
+    // Inside a block, a corrupt length hides where the next fragment begins.
     match (end + 1..end + rest).any(|offset| batch_end(bytes, offset).is_some()) {
         true => WalContent::Corrupt { offset: end },
         false => WalContent::Intact { end, rest },
     }
 }
 
-/// The end of the batch that begins at `offset`. `None`: no complete batch begins there.
+/// Returns the end of the batch that begins at `offset`, or `None` if no complete batch begins
+/// there.
 fn batch_end(bytes: &[u8], offset: usize) -> Option<usize> {
     let (mut kind, mut end) = parse_fragment(bytes, offset)?;
     if kind != FIRST {
         // A fragment that is not a part of a batch is complete by itself.
         return (kind != MIDDLE && kind != LAST).then_some(end);
     }
+
     while kind != LAST {
         (kind, end) = parse_fragment(bytes, end)?;
         if kind != MIDDLE && kind != LAST {
@@ -172,8 +182,8 @@ fn batch_end(bytes: &[u8], offset: usize) -> Option<usize> {
     Some(end)
 }
 
-/// Type and end of the fragment that begins at `offset`, or at the next block if this one has no room
-/// for it.
+/// Returns the type and the end of the fragment that begins at `offset`, or at the next block if
+/// this one has no space for its header.
 fn parse_fragment(bytes: &[u8], offset: usize) -> Option<(u8, usize)> {
     let offset = fragment_start(offset);
     let header = bytes.get(offset..offset + HEADER_BYTES)?;
@@ -181,6 +191,7 @@ fn parse_fragment(bytes: &[u8], offset: usize) -> Option<(u8, usize)> {
         usize::from(u16::from_le_bytes([header[4], header[5]])),
         header[6],
     );
+
     let end = offset + HEADER_BYTES + length;
     if kind == 0 || end > offset - offset % BLOCK_BYTES + BLOCK_BYTES || end > bytes.len() {
         return None;
@@ -197,7 +208,7 @@ fn fragment_start(offset: usize) -> usize {
     }
 }
 
-/// The checksum of a fragment covers its type and its data, but not its length.
+/// Whether a fragment matches its checksum, which covers its type and its data, but not its length.
 fn has_valid_checksum(fragment: &[u8]) -> bool {
     let checksum = crc32c::crc32c(&fragment[HEADER_BYTES - 1..]);
     fragment[..4]

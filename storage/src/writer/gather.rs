@@ -1,4 +1,4 @@
-//! When a batch waits for more writes. Pure code.
+//! Decides when a batch waits for more writes. Pure code.
 //!
 //! A sync costs as much CPU time as a whole turn, for any number of writes. On a disk that
 //! syncs in 0.2 ms the batches would stay small, and a busy node would spend much of its time on
@@ -10,27 +10,27 @@
 
 use std::time::Duration;
 
-/// Under load, the writer spends one of so many parts of its time on syncs.
+/// The length of a period, in sync times. Under load, the writer spends one of them on the sync.
 const SYNCS_PER_PERIOD: u32 = 6;
-/// A disk that takes this long for a sync collects enough writes meanwhile.
+/// The maximum period. A disk that takes this long for a sync collects enough writes meanwhile.
 const MAX_PERIOD: Duration = Duration::from_millis(4);
-/// After a batch with at least this many writes, the next one waits for more.
+/// The number of writes in a batch from which the next batch waits for more.
 const LOAD_THRESHOLD: usize = 4;
-/// After a wait that was of no use, so many batches do not wait.
+/// The number of batches that do not wait after a wait that was of no use.
 const COOLDOWN_BATCHES: u32 = 2;
 
-/// What the last batches have shown.
+/// Derives the wait of the next batch from the size and duration of recent ones.
 #[derive(Debug, Default)]
 pub(super) struct GatherPolicy {
     /// The moving average of the time of a commit.
     average_sync: Duration,
     is_loaded: bool,
-    /// So many more batches do not wait.
+    /// The number of further batches that do not wait.
     cooldown: u32,
 }
 
 impl GatherPolicy {
-    /// The least time between the beginning of the last batch and that of the next one.
+    /// The minimum time between the beginning of the last batch and that of the next one.
     pub fn period(&self) -> Duration {
         if self.is_loaded && self.cooldown == 0 {
             MAX_PERIOD.min(self.average_sync * SYNCS_PER_PERIOD)
@@ -39,11 +39,12 @@ impl GatherPolicy {
         }
     }
 
-    /// A batch of `writes` is on disk. `late_writes`: how many of them came in the second half of its
-    /// wait, if it waited.
+    /// Records that a batch of `writes` is on disk. `late_writes` is how many of them arrived in
+    /// the second half of its wait, if it waited.
     pub fn record_commit(&mut self, writes: usize, late_writes: Option<usize>, elapsed: Duration) {
         self.average_sync = (self.average_sync * 7 + elapsed.min(MAX_PERIOD)) / 8;
         self.is_loaded = writes >= LOAD_THRESHOLD;
+
         // A few clients that all wait for this batch send nothing more. The wait only slows them
         // down.
         self.cooldown = if late_writes == Some(0) {

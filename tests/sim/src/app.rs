@@ -1,10 +1,10 @@
-//! The app beside a node, as an SDK runs it: one instance for each actor, which remembers what it
+//! The app beside a node, as an SDK runs it: one instance for each actor, which caches what it
 //! has read and written.
 //!
 //! When its node is killed, the app keeps its instances and handlers, and a handler whose caller is
 //! gone runs to its end. Fences, tokens and epochs exist for these cases.
 //!
-//! Such an orphan repeats its write until the node's next process takes it. Without a context it
+//! Such an orphan retries its write until the node's next process accepts it. Without a context it
 //! gives up before `--orphan-timeout` is over: `callboard help turns` names this limit.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,26 +37,27 @@ pub const APP_PORT: u16 = 3000;
 pub const ACTOR_TYPE: &str = "cat";
 /// The id of the actor that gets events.
 pub const TALLY: &str = "tally";
-/// `--orphan-timeout`.
+/// The value of `--orphan-timeout`.
 pub const ORPHAN_TIMEOUT: Duration = Duration::from_secs(4);
-/// An orphan with a context goes on for this long after the restart of its node.
+/// How long an orphan with a context keeps retrying after the restart of its node.
 const MAX_ORPHAN_LIFETIME: Duration = Duration::from_secs(12);
 /// A long turn works for up to this time before each of its nested calls.
 const MAX_STEP_MILLIS: u64 = 3_000;
 const TRACEPARENT: &str = "traceparent";
 const REENTRANCY_ID: &str = "dapr-reentrancy-id";
 
-/// What an instance believes to be stored.
+/// An actor instance's cache of its stored value.
 type CachedValue = Arc<Mutex<Option<WriteId>>>;
-/// What an instance of [`TALLY`] believes to be stored, by the number of the request.
+/// The [`TALLY`] instance's cache of its stored counts, keyed by request number.
 type CachedCounts = Arc<Mutex<BTreeMap<usize, u64>>>;
 
+/// The simulated app on one machine.
 pub struct SimApp {
     world: Arc<World>,
     host: Host,
     instances: Mutex<BTreeMap<String, CachedValue>>,
     tally: Mutex<CachedCounts>,
-    /// The actors that have a handler, with the start of the node that has called it.
+    /// The actors with a running handler, each with the incarnation of the node that called it.
     busy: Mutex<BTreeSet<(String, usize)>>,
     pub paused_until: Mutex<Duration>,
     /// Cancelled to kill the app.
@@ -77,6 +78,7 @@ impl SimApp {
             killed,
         });
         app.spawn(app.clone().listen());
+
         if let Some(load) = &app.world.workflows {
             let worker = load.worker(
                 request::task_hub(host),
@@ -90,6 +92,7 @@ impl SimApp {
         app
     }
 
+    /// Spawns a task that is cancelled when the app is killed.
     fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -118,10 +121,12 @@ impl SimApp {
         }
     }
 
+    /// Returns how many times the app's node has been started.
     fn node_incarnation(&self) -> usize {
         self.world.starts.lock().get(&self.host).map_or(0, Vec::len)
     }
 
+    /// Routes one request from the node. An error breaks the connection.
     async fn handle_request(
         self: Arc<Self>,
         request: Request<Incoming>,
@@ -177,6 +182,7 @@ impl SimApp {
             None if head.uri.path() == "/dapr/config" => Some(self.config()),
             None => Some(json!([])),
         };
+
         let mut response =
             http::Response::new(Full::from(reply.as_ref().unwrap_or_default().to_string()));
         if reply.is_none() {
@@ -194,7 +200,7 @@ impl SimApp {
         }
     }
 
-    /// The handler of a group. `None`: it has failed.
+    /// Handles an order for a consumer group. Returns `None` if the handler fails.
     async fn handle_order(self: Arc<Self>, group: String, event: Value) -> Option<Value> {
         let (world, data) = (&self.world, &event["data"]);
         let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64())
@@ -202,15 +208,18 @@ impl SimApp {
             world.events.lock().running.insert(group);
             return Some(json!({}));
         };
+
         let order = NumberedOrder { publisher, number };
         tracing::debug!("app {} begins {order:?} for {group}", self.host);
         let verdict = world.events.lock().check_delivery(&group, order);
         verdict.unwrap_or_else(|violation| world.fail(violation));
+
         self.simulate_work().await;
         let fails_one_in = world.plan.events?.fails_one_in;
         if world.with_rng(|rng| rng.one_in(fails_one_in)) {
             return None;
         }
+
         world.events.lock().record_handled(&group, order);
         Some(json!({}))
     }
@@ -228,7 +237,7 @@ impl SimApp {
         })
     }
 
-    /// A step of a handler: mostly short, sometimes longer than any lease.
+    /// Sleeps for one step of a handler: mostly short, sometimes longer than any lease.
     async fn simulate_work(&self) {
         let max_millis = self.world.with_rng(|rng| match rng.below(400) {
             0 if self.world.is_rough() => 4_000,
@@ -236,6 +245,7 @@ impl SimApp {
             _ => 1,
         });
         sleep(self.world.with_rng(|rng| rng.millis(0, max_millis))).await;
+
         let paused = self.paused_until.lock().saturating_sub(now());
         if !paused.is_zero() {
             sleep(paused).await;
@@ -243,7 +253,8 @@ impl SimApp {
     }
 }
 
-/// Each app is in both groups of the orders. The ones go to the actor that they name.
+/// Returns the app's subscriptions: `orders` in both consumer groups, and `ones`, whose events go
+/// to the actor that they name.
 fn subscriptions() -> Value {
     let for_group = |group: &str| {
         let (route, metadata) = (format!("/orders/{group}"), json!({ "consumerID": group }));
@@ -255,7 +266,7 @@ fn subscriptions() -> Value {
     GROUPS.into_iter().map(for_group).chain([ones]).collect()
 }
 
-/// One request of the node for an actor.
+/// The handler of one request from the node to an actor.
 struct ActorHandler {
     app: Arc<SimApp>,
     incarnation: usize,
@@ -265,8 +276,8 @@ struct ActorHandler {
 }
 
 impl ActorHandler {
-    /// One process of a node never lets two handlers of an actor run at once in its app, unless
-    /// they are reentrant.
+    /// Runs the handler, and checks that no other handler of the actor runs for the same node
+    /// process, unless the actor is reentrant.
     async fn run_exclusive(self, method: String) -> Option<Value> {
         let (app, key) = (self.app.clone(), (self.actor.clone(), self.incarnation));
         let is_alone = app.busy.lock().insert(key.clone());
@@ -276,12 +287,14 @@ impl ActorHandler {
                 app.host, self.actor
             ));
         }
+
         let response = self.run(method).await;
         app.busy.lock().remove(&key);
         response
     }
 
-    /// An empty `method` is a `DELETE`. `None`: the handler has failed, perhaps after a write.
+    /// Runs `method`; an empty one stands for a `DELETE`. Returns `None` if the handler fails,
+    /// which may be after a write.
     async fn run(self, method: String) -> Option<Value> {
         let (app, world) = (&self.app, &self.app.world);
         // The request may wait before the app reads it.
@@ -295,6 +308,7 @@ impl ActorHandler {
         if method.is_empty() {
             return self.deactivate().await;
         }
+
         let instance = app
             .instances
             .lock()
@@ -336,7 +350,8 @@ impl ActorHandler {
         Some(())
     }
 
-    /// A long turn that writes at its beginning and at its end, and calls other actors in between.
+    /// Runs a long turn that writes at its beginning and at its end, and calls other actors in
+    /// between.
     async fn pay(&self, instance: &CachedValue) -> Option<WriteId> {
         self.record_begin()?;
         let world = &self.app.world;
@@ -387,7 +402,7 @@ impl ActorHandler {
         Some(())
     }
 
-    /// The handler of a `DELETE` may save the instance's state.
+    /// Handles a `DELETE`: drops the instance, and sometimes writes its state once more.
     async fn deactivate(&self) -> Option<Value> {
         let instance = self.app.instances.lock().remove(&self.actor);
         if self.actor == TALLY {
@@ -413,6 +428,7 @@ impl ActorHandler {
                 now()
             ));
         }
+
         let cached = instance.lock().get(&request).copied();
         let new = 1 + match cached {
             Some(old) => old,
@@ -422,6 +438,7 @@ impl ActorHandler {
                     .await?,
             )?,
         };
+
         let operations = json!([{ "operation": "upsert", "request": { "key": request.to_string(), "value": new } }]);
         self.save(operations)
             .await
@@ -430,6 +447,7 @@ impl ActorHandler {
         if let Some(batch) = world.events.lock().increments.get_mut(request) {
             batch.written = batch.written.max(new);
         }
+
         self.app.simulate_work().await;
         (!world.is_rough() || !world.with_rng(|rng| rng.one_in(30))).then_some(Value::Null)
     }
@@ -438,6 +456,7 @@ impl ActorHandler {
         if let Some(value) = *instance.lock() {
             return Some(value);
         }
+
         let min_depth = self
             .app
             .world
@@ -459,12 +478,14 @@ impl ActorHandler {
             self.app.host,
             self.actor
         );
+
         response.filter(|response| response.status == 204)?;
         self.observe(0, new);
         Some(new)
     }
 
-    /// A turn that commits at its end sees values that a crash may take back.
+    /// Records an observed value in the history, unless turns commit at their end. Such a turn sees
+    /// values that a crash may roll back.
     fn observe(&self, min_depth: usize, value: WriteId) {
         if !self.app.world.plan.commits_at_turn_end {
             self.app
@@ -486,6 +507,7 @@ impl ActorHandler {
             fired,
         };
         world.history(|history| history.plan_reminder(&name, schedule));
+
         let reminder =
             json!({ "dueTime": format!("{due}ms"), "period": format!("R{repeats}/PT{period}S") });
         self.call_node("POST", &format!("reminders/{name}"), None, reminder)
@@ -509,7 +531,7 @@ impl ActorHandler {
         Some((TRACEPARENT, context))
     }
 
-    /// Sends a transaction. If the node has ended, it tries again and again.
+    /// Sends a state transaction, and keeps retrying it if the node has ended.
     async fn save(&self, operations: Value) -> Option<Response> {
         loop {
             let response = self
@@ -525,7 +547,7 @@ impl ActorHandler {
         }
     }
 
-    /// When the process after that of the handler's node has started.
+    /// Returns the time of the node's first restart since it called this handler, if any.
     fn orphaned_at(&self) -> Option<Duration> {
         self.app
             .world
@@ -547,6 +569,7 @@ impl ActorHandler {
             .is_some_and(|since| now() >= since + max_lifetime)
     }
 
+    /// Sends a request about this actor to the app's node, unless the handler has given up.
     async fn call_node(
         &self,
         method: &str,
@@ -563,7 +586,7 @@ impl ActorHandler {
     }
 }
 
-/// The value in the response to a read of the state.
+/// Parses the response to a state read. A missing key counts as 0.
 pub fn stored_value(response: &Response) -> Option<WriteId> {
     match response.status {
         200 => response.json().as_u64(),

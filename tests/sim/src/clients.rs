@@ -1,4 +1,5 @@
-//! Callers at all nodes. A call that fails is not repeated: it may have had an effect or not.
+//! Clients that call actors through all nodes. A failed call is not retried, because it may or may
+//! not have had an effect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,9 +14,9 @@ use crate::machine::{Host, now};
 use crate::request;
 use crate::world::World;
 
-/// How long a client waits that does not leave early.
+/// The timeout of a client that does not give up early.
 pub const TIMEOUT: Duration = Duration::from_secs(12);
-/// The same for a long turn.
+/// The timeout of a long turn.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,11 +29,12 @@ pub enum Operation {
     Read,
 }
 
+/// The state that all clients of a run share.
 pub struct Clients {
     world: Arc<World>,
     calls: AtomicU64,
     pub succeeded: AtomicU64,
-    /// What has gone wrong with the calls that failed.
+    /// Descriptions of the failed calls.
     pub failures: Mutex<Vec<String>>,
     pub is_stopping: AtomicBool,
 }
@@ -49,7 +51,7 @@ impl Clients {
         })
     }
 
-    /// One client, until all have to stop.
+    /// Runs one client until `is_stopping` is set.
     pub async fn run(self: Arc<Self>) {
         let (world, plan) = (&self.world, &self.world.plan);
         while !self.is_stopping.load(Ordering::Relaxed) {
@@ -67,6 +69,7 @@ impl Clients {
             } else {
                 TIMEOUT
             };
+
             let (host, actor) = world.with_rng(|rng| (rng.pick(&hosts), rng.pick(&plan.actors)));
             if let Some((host, actor)) = host.zip(actor) {
                 self.record_result(self.perform(*host, actor, operation, limit).await);
@@ -75,8 +78,8 @@ impl Clients {
         }
     }
 
-    /// A client whose actor always has a long turn, until all have to stop. That turn calls two of
-    /// the other actors.
+    /// Runs one long turn after another on `actor` until `is_stopping` is set. Each turn calls two
+    /// of the other actors.
     pub async fn run_long_turns(self: Arc<Self>, actor: String) {
         let world = &self.world;
         while !self.is_stopping.load(Ordering::Relaxed) {
@@ -102,7 +105,8 @@ impl Clients {
         self.calls.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// One operation through the node of `host`. The history checks its response.
+    /// Performs one operation through the node of `host`, and checks the response against the
+    /// history.
     pub async fn perform(
         &self,
         host: Host,
@@ -134,8 +138,10 @@ impl Clients {
                 )
             }
         };
+
         let response = timeout(limit, request::send(host, &request_line, None, body)).await;
         tracing::debug!("call {call} at {host} since {began:?}: {request_line}: {response:?}");
+
         match response {
             Ok(Some(response)) if matches!(response.status, 200 | 204) => {
                 let commits_at_turn_end = self.world.plan.commits_at_turn_end;
@@ -143,6 +149,7 @@ impl Clients {
                     self.world
                         .history(|history| history.confirm_reminder(&format!("r{call}")));
                 }
+
                 // During a turn, a read at the node of the actor's app counts as one of that turn.
                 let value = stored_value(&response)
                     .filter(|_| !commits_at_turn_end || operation != Operation::Read);

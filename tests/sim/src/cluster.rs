@@ -25,31 +25,34 @@ use crate::request::{self, API_PORT, Response};
 use crate::world::World;
 
 const PEER_PORT: u16 = 50_002;
-/// How long one attempt of a probe, or a request of an operator, may take.
+/// The timeout of one attempt of a probe, without network delays.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The simulated machines of one run, and the clients that use them.
 pub struct SimCluster {
     pub world: Arc<World>,
     pub clients: Arc<Clients>,
-    /// One more than [`Plan::nodes`](crate::plan::Plan::nodes), and then those of the gateways.
+    /// The machines of the [`Plan::nodes`](crate::plan::Plan::nodes) initial nodes, then a spare
+    /// one, then those of the gateways.
     pub machines: Vec<Machine>,
     /// Runs apps, clients and operators.
     outside: Process<()>,
 }
 
+/// A simulated machine with at most one node and one app.
 #[derive(Default)]
 pub struct Machine {
-    /// Flags of its node beside the usual ones.
+    /// Flags for the node in addition to the default ones.
     pub flags: Vec<String>,
     pub clock: ClockError,
     pub app: Option<Arc<SimApp>>,
-    /// As by SIGSTOP.
+    /// Whether the node is suspended, as by SIGSTOP.
     pub is_paused: bool,
-    /// Its node may end with an error.
+    /// Whether the node is allowed to exit with an error.
     pub may_refuse: bool,
-    /// Its log has lost its end. The node may restart by itself, also after the faults, to replace
-    /// its data.
+    /// Whether the node's log has lost its tail. The node may then restart by itself, also after
+    /// the faults, to replace its data.
     pub may_reset: bool,
     node: Option<NodeProcess>,
 }
@@ -67,7 +70,8 @@ pub enum ProcessEnd {
     PowerCut,
 }
 
-/// Writes a pub/sub Component with this retention time, and returns the flag that names its directory.
+/// Writes a pub/sub Component with this retention time, and returns the flag that names its
+/// directory.
 fn resources_flag(retention: Duration) -> String {
     let settings =
         serde_json::json!([{ "name": "retention", "value": format!("{}s", retention.as_secs()) }]);
@@ -75,6 +79,7 @@ fn resources_flag(retention: Duration) -> String {
         "apiVersion": "dapr.io/v1alpha1", "kind": "Component", "metadata": { "name": "pubsub" },
         "spec": { "type": "pubsub.callboard", "version": "v1", "metadata": settings },
     });
+
     if std::fs::create_dir("resources").is_ok() {
         std::fs::write("resources/pubsub.yaml", component.to_string()).expect("write a file");
     }
@@ -85,6 +90,7 @@ impl SimCluster {
     pub fn new(world: Arc<World>) -> Self {
         disk::KEPT_ENTRIES.store(world.plan.kept_entries, Ordering::Relaxed);
         disk::STORE_CHANCES.get_or_init(|| world.plan.store);
+
         let drift = || {
             world.with_rng(|rng| rng.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks)
         };
@@ -98,6 +104,7 @@ impl SimCluster {
         let machines = (0..=world.plan.nodes + world.plan.gateways)
             .map(machine)
             .collect();
+
         let outside = Process::start(std::future::pending());
         Self {
             clients: Clients::new(world.clone()),
@@ -107,7 +114,7 @@ impl SimCluster {
         }
     }
 
-    /// `--join` with the addresses of the first nodes.
+    /// Returns a `--join` flag with the addresses of the initial nodes.
     pub fn join_flag(&self) -> String {
         let addresses =
             (0..self.world.plan.nodes).map(|host| format!("{}:{PEER_PORT}", network::ip(host)));
@@ -118,11 +125,12 @@ impl SimCluster {
         format!("node-{host}").into()
     }
 
-    /// Starts the node of a machine, unless it runs.
+    /// Starts the node of a machine, unless it is already running.
     pub fn start(&mut self, host: Host) {
         if self.is_running(host) {
             return;
         }
+
         tracing::info!("node {host} starts");
         let (plan, ip) = (&self.world.plan, network::ip(host));
         let role = if host > plan.nodes || host == plan.nodes && plan.joins_as_gateway {
@@ -143,6 +151,7 @@ impl SimCluster {
             plan.replicas,
             plan.reads,
         );
+
         let flags = self.machines[host].flags.iter().map(String::as_str);
         let commits = plan
             .commits_at_turn_end
@@ -151,7 +160,7 @@ impl SimCluster {
         // Corrupt data that no request reads is found only by this check.
         let data_check =
             (plan.scenario == Scenario::FailingDisk).then_some("--data-check-interval=10s");
-        // That of the Helm chart.
+        // The grace period of the Helm chart.
         let grace = plan
             .has_long_turns
             .then_some("--dapr-graceful-shutdown-seconds=30");
@@ -171,6 +180,7 @@ impl SimCluster {
             .or_default()
             .push(now());
         network::state().powered_off.remove(&host);
+
         let shutdown = ShutdownSignal::default();
         let node = callboard::run_node(argv, shutdown.clone())
             .map(|end| end.map_err(|error| format!("{error:#}")));
@@ -182,10 +192,10 @@ impl SimCluster {
         machine::enter(OUTSIDE, ClockError::default());
     }
 
-    /// Starts the app of a machine, unless it runs.
+    /// Starts the app of a machine, unless it is already running.
     pub fn start_app(&mut self, host: Host) {
         if self.machines[host].app.is_none() {
-            // The port of the last one closes.
+            // Let the previous app close its port.
             self.outside.run();
             let _entered = self.outside.handle().enter();
             self.machines[host].app = Some(SimApp::start(self.world.clone(), host));
@@ -199,7 +209,7 @@ impl SimCluster {
         }
     }
 
-    /// SIGTERM.
+    /// Requests a graceful stop of a node, as SIGTERM does.
     pub fn terminate(&mut self, host: Host) {
         tracing::info!("node {host} gets SIGTERM");
         self.machines[host]
@@ -208,19 +218,23 @@ impl SimCluster {
             .for_each(|node| node.shutdown.graceful.cancel());
     }
 
+    /// Ends a node's process, and leaves its connections and disk as `ending` would.
     pub fn end(&mut self, host: Host, ending: ProcessEnd) {
         let Some(node) = self.machines[host].node.take() else {
             return;
         };
+
         tracing::info!("node {host} ends: {ending:?}");
         self.machines[host].is_paused = false;
         if ending == ProcessEnd::PowerCut {
             network::state().powered_off.insert(host);
             self.kill_app(host);
         }
+
         machine::enter(host, self.machines[host].clock);
         network::state().close_all(host);
         drop(node);
+
         disk::with(host, |disk| {
             match ending {
                 ProcessEnd::Exit => {
@@ -236,6 +250,7 @@ impl SimCluster {
                 }
                 ProcessEnd::Kill | ProcessEnd::PowerCut => {}
             }
+
             disk.release();
             match ending {
                 ProcessEnd::Exit | ProcessEnd::Kill => disk.stores.kill(),
@@ -262,10 +277,11 @@ impl SimCluster {
             .collect()
     }
 
-    /// Lets a millisecond pass.
+    /// Advances the simulation by one millisecond.
     pub fn step(&mut self) -> Verdict {
         machine::advance();
         network::state().deliver();
+
         for host in 0..self.machines.len() {
             let Machine {
                 node: Some(node),
@@ -276,6 +292,7 @@ impl SimCluster {
             else {
                 continue;
             };
+
             machine::enter(host, *clock);
             disk::with(host, disk::Disk::end_sync);
             let ended = node.process.run();
@@ -285,6 +302,7 @@ impl SimCluster {
                 self.on_exit(host, result, restarts)?;
             }
         }
+
         machine::enter(OUTSIDE, ClockError::default());
         self.outside.run();
         self.world.verdict()
@@ -298,6 +316,7 @@ impl SimCluster {
         if restarts {
             self.start(host);
         }
+
         if is_expected {
             Ok(())
         } else {
@@ -309,7 +328,7 @@ impl SimCluster {
         self.run_until(time, |_| false).map(drop)
     }
 
-    /// Lets time pass until `condition` is true, `limit` at most. Returns whether it is.
+    /// Advances time until `condition` holds, for at most `limit`. Returns whether it holds.
     pub fn run_until(
         &mut self,
         limit: Duration,
@@ -332,7 +351,7 @@ impl SimCluster {
         self.outside.handle().spawn(work)
     }
 
-    /// Lets time pass until `work` is done.
+    /// Advances time until `work` is done, and returns its output.
     pub fn block_on<T: Send + 'static>(
         &mut self,
         work: impl Future<Output = T> + Send + 'static,
@@ -346,7 +365,7 @@ impl SimCluster {
             .ok_or_else(|| "a task of the simulation has panicked".to_owned())
     }
 
-    /// A request of an operator: a method, and a path below `/cluster/v1/`.
+    /// Sends a request with the operator's token. `path` is relative to `/cluster/v1/`.
     pub fn operator_request(
         host: Host,
         method: &str,
@@ -368,7 +387,7 @@ impl SimCluster {
         }
     }
 
-    /// The status, as the node of `host` tells it. `Null`: it does not answer.
+    /// Fetches the cluster status from the node of `host`. Returns `Null` if it does not respond.
     pub fn status(&mut self, host: Host) -> Verdict<Value> {
         Ok(self
             .block_on(Self::operator_request(host, "GET", "status"))?
@@ -376,7 +395,7 @@ impl SimCluster {
             .unwrap_or_default())
     }
 
-    /// Asks for the status until `condition` is true of it.
+    /// Polls the status until it satisfies `condition`, and fails after `limit`.
     pub fn await_status(
         &mut self,
         host: Host,
@@ -399,8 +418,8 @@ impl SimCluster {
         }
     }
 
-    /// Each actor must take a write within `limit`, through each of the `host_groups`. Any node of a way
-    /// may answer.
+    /// Checks that each actor accepts a write within `limit` through each of `host_groups`. Any
+    /// node of a group may serve it.
     pub fn expect_service(
         &mut self,
         host_groups: &[Vec<Host>],
@@ -411,6 +430,7 @@ impl SimCluster {
         // turns of all clients may come before that of the probe.
         let transit_time = 20 * self.world.plan.delay * (self.world.plan.clients as u32 + 1);
         let end = now() + limit + 2 * transit_time;
+
         let actors = &self.world.plan.actors;
         let probes = host_groups.iter().flat_map(|group| {
             actors
@@ -434,6 +454,7 @@ impl SimCluster {
                 last
             }
         });
+
         let all = futures_util::future::try_join_all(probes.collect::<Vec<_>>());
         self.block_on(all)?
             .map(drop)
@@ -441,7 +462,7 @@ impl SimCluster {
     }
 }
 
-/// A way for each of these nodes.
+/// Puts each host into a group of its own, so that `expect_service` probes all of them.
 pub fn singleton_groups(hosts: &[Host]) -> Vec<Vec<Host>> {
     hosts.iter().map(|host| vec![*host]).collect()
 }

@@ -1,13 +1,13 @@
-//! Checks what publishers have sent against what subscribers have got.
+//! Checks what publishers have sent against what subscribers have received.
 //!
-//! **Orders.** A publisher numbers them from 0 and deals them to its keys in turn. It sends a
-//! request again until it gets 204. So an order may come twice. But a handler may begin only when
-//! the earlier orders of its key are handled.
+//! **Orders.** A publisher numbers them from 0 and assigns them to its keys round robin. It retries
+//! a request until it gets 204, so an order may arrive twice. But a handler may begin only when the
+//! earlier orders of its key are handled.
 //!
-//! **Ones.** Each adds 1 to the count of its request, in the state of one actor. No such request is
-//! sent again. So each count must end as the size of its request. Only a request that has got no
-//! 204 may leave 0. Some of these requests are delayed: later events overtake them, and no turn for
-//! them may begin before they are due.
+//! **Increments** (the topic `ones`). Each adds 1 to the count of its request, in the state of one
+//! actor. These requests are never retried, so each count must end as the size of its request. Only
+//! a request without a 204 may leave 0. Some of the requests are delayed: later events overtake
+//! them, and no turn for them may begin before they are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::Verdict;
 
 /// The consumer groups of the orders.
 pub const GROUPS: [&str; 2] = ["billing", "audit"];
-/// The keys of one publisher.
+/// The number of partition keys per publisher.
 const KEYS: u64 = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,18 +25,18 @@ pub struct NumberedOrder {
 }
 
 impl NumberedOrder {
-    /// Its `partitionKey`.
+    /// Returns the order's `partitionKey`.
     pub fn key(self) -> String {
         format!("{}-{}", self.publisher, self.number % KEYS)
     }
 
-    /// How many orders of its key are before it.
+    /// Returns the number of earlier orders with the same key.
     fn rank(self) -> u64 {
         self.number / KEYS
     }
 }
 
-/// One request with ones.
+/// One publish request of `size` increments.
 #[derive(Debug, Clone, Copy)]
 pub struct IncrementBatch {
     pub size: u64,
@@ -46,7 +46,7 @@ pub struct IncrementBatch {
 }
 
 impl IncrementBatch {
-    /// Whether the stored `count` is final. An error if an event has had two effects.
+    /// Returns whether the stored `count` is final. Fails if an event has taken effect twice.
     pub fn is_counted(self, count: u64) -> Verdict<bool> {
         if count > self.size {
             return Err(format!(
@@ -60,26 +60,28 @@ impl IncrementBatch {
 
 #[derive(Default)]
 pub struct EventHistory {
-    /// The groups that have got an event.
+    /// The groups that have received an event.
     pub running: BTreeSet<String>,
-    /// By publisher: how many orders it has sent.
+    /// The number of orders that each publisher has sent.
     pub sent: BTreeMap<u64, u64>,
-    /// The orders that have got 204.
+    /// The number of orders acknowledged with 204.
     pub acknowledged: u64,
     /// How often a group has handled an order again.
     pub duplicates: u64,
-    /// The index is the number of the request.
+    /// The batches of increments, indexed by request number.
     pub increments: Vec<IncrementBatch>,
-    /// By group and key: how many different orders are handled.
+    /// The number of distinct orders handled, per group and key.
     handled: BTreeMap<(String, String), u64>,
 }
 
 impl EventHistory {
-    /// A handler begins.
+    /// Checks that a handler may begin: the order was sent, and the earlier orders of its key are
+    /// handled.
     pub fn check_delivery(&self, group: &str, order: NumberedOrder) -> Verdict {
         if order.number >= self.sent.get(&order.publisher).copied().unwrap_or(0) {
             return Err(format!("{group} gets {order:?}, which was never sent"));
         }
+
         let handled = self
             .handled
             .get(&(group.to_owned(), order.key()))
@@ -94,7 +96,7 @@ impl EventHistory {
         Ok(())
     }
 
-    /// A handler has succeeded. Its response may be lost.
+    /// Records that a handler has succeeded. Its response may be lost.
     pub fn record_handled(&mut self, group: &str, order: NumberedOrder) {
         let handled = self
             .handled
@@ -107,7 +109,8 @@ impl EventHistory {
         }
     }
 
-    /// How many orders the groups lack together, and how many acknowledged ones no turn has added.
+    /// Returns the number of unhandled orders over all groups, and the number of acknowledged
+    /// increments that no turn has written.
     pub fn missing(&self) -> (u64, u64) {
         let orders = GROUPS.len() as u64 * self.sent.values().sum::<u64>()
             - self.handled.values().sum::<u64>();
@@ -123,7 +126,7 @@ impl EventHistory {
         )
     }
 
-    /// The ones that have got 204.
+    /// Returns the number of increments acknowledged with 204.
     pub fn acknowledged_increments(&self) -> u64 {
         self.increments
             .iter()

@@ -1,4 +1,4 @@
-//! What breaks, and how it ends.
+//! The faults that the simulation injects, and how each is healed.
 
 use std::time::Duration;
 
@@ -8,26 +8,28 @@ use crate::machine::{Host, disk, now};
 use crate::plan::MAX_CLOCK_OFFSET;
 use crate::random::Random;
 
+/// A fault that lasts from [`Fault::begin`] to [`Fault::end`].
 #[derive(Debug, Clone)]
 pub enum Fault {
+    /// The node processes of these machines end.
     Crash(Vec<Host>, ProcessEnd),
-    /// SIGTERM.
+    /// The node gets SIGTERM.
     Terminate(Host),
-    /// SIGSTOP.
+    /// The node gets SIGSTOP.
     Pause(Host),
     KillApp(Host),
     PauseApp(Host),
-    /// It replaces the rules that there are.
+    /// These rules replace the current firewall.
     Firewall(Firewall),
     Jitter(Duration),
-    /// `Duration::MAX`: the disk hangs.
+    /// Each sync takes this much longer. With `Duration::MAX`, the disk hangs.
     SlowDisk(Host, Duration),
-    /// Milliseconds.
+    /// The wall clock jumps to this offset from the true time, in milliseconds.
     ClockJump(Host, i64),
 }
 
 impl Fault {
-    /// Any fault, on one of these machines.
+    /// Picks a random fault of any kind among `hosts`.
     pub fn random(rng: &mut Random, hosts: &[Host], has_bad_clocks: bool) -> Self {
         let host = *rng.pick(hosts).expect("a machine");
         match rng.below(20) {
@@ -52,7 +54,7 @@ impl Fault {
         }
     }
 
-    /// A fault that the status must notice.
+    /// Picks a random fault that the cluster status must report.
     pub fn random_node_fault(rng: &mut Random, hosts: &[Host]) -> Self {
         let host = *rng.pick(hosts).expect("a machine");
         match rng.below(12) {
@@ -101,8 +103,8 @@ impl Fault {
     }
 }
 
-/// Starts what does not run on a machine. A node that takes too long to stop is killed, as by its
-/// supervisor.
+/// Starts the node and the app of a machine, unless they are running. A node that takes too long to
+/// stop is killed, as by its supervisor.
 pub fn restart(cluster: &mut SimCluster, host: Host) {
     if cluster.is_stopping(host) {
         cluster.end(host, ProcessEnd::Kill);
@@ -111,8 +113,8 @@ pub fn restart(cluster: &mut SimCluster, host: Host) {
     cluster.start_app(host);
 }
 
-/// The duration of a fault: too short to be noticed, about as long as a lease, or long enough for a
-/// fail-over.
+/// Picks the duration of a fault: too short to be noticed, about as long as a lease, or long enough
+/// for a fail-over.
 pub fn random_duration(rng: &mut Random) -> Duration {
     match rng.below(3) {
         0 => rng.millis(1, 300),
@@ -121,7 +123,7 @@ pub fn random_duration(rng: &mut Random) -> Duration {
     }
 }
 
-/// Each machine with each other one, in both orders.
+/// Returns all ordered pairs of distinct hosts.
 pub fn pairs(hosts: &[Host]) -> impl Iterator<Item = (Host, Host)> {
     hosts
         .iter()
@@ -129,6 +131,7 @@ pub fn pairs(hosts: &[Host]) -> impl Iterator<Item = (Host, Host)> {
         .filter(|(from, to)| from != to)
 }
 
+/// Returns a firewall that blocks all traffic between `host` and the other `hosts`.
 fn isolation(host: Host, hosts: &[Host]) -> Firewall {
     let closed = || {
         pairs(hosts)
@@ -142,14 +145,15 @@ fn isolation(host: Host, hosts: &[Host]) -> Firewall {
     }
 }
 
-/// Closes random directions, for TCP and UDP apart or alike.
+/// Returns a firewall that blocks random directions, either separately for TCP and UDP or for both.
 pub fn partial_partition(rng: &mut Random, hosts: &[Host]) -> Firewall {
     let [tcp, udp] = [rng.between(2, 5), rng.below(4)].map(|one_in| {
         let closed = pairs(hosts).filter(|_| rng.one_in(one_in));
         closed.collect::<std::collections::BTreeSet<_>>()
     });
+
     if rng.one_in(3) {
-        // Cables are cut.
+        // Simulate cut cables, which block both protocols in both directions.
         let both = || {
             tcp.iter()
                 .flat_map(|(from, to)| [(*from, *to), (*to, *from)])
@@ -161,6 +165,7 @@ pub fn partial_partition(rng: &mut Random, hosts: &[Host]) -> Firewall {
             ..Firewall::default()
         };
     }
+
     Firewall {
         tcp,
         udp,

@@ -1,4 +1,5 @@
-//! Many sidecars: the gateways stay members, and take calls, whatever happens to their home nodes.
+//! A scenario with many gateways, which must stay members and serve calls whatever happens to their
+//! home nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,13 +11,13 @@ use crate::machine::Host;
 use crate::machine::network::{self, Firewall};
 use crate::scenarios::{RECOVERY_TIMEOUT, settle};
 
-/// Gateways that start at the same moment.
+/// The number of gateways that start at the same time.
 const START_BATCH_SIZE: usize = 50;
-/// Longer than a host pings an owner of which it has no actors.
+/// A time after which a host has stopped pinging the owners for which it hosts no actors.
 const SESSION_IDLE_TIME: Duration = Duration::from_secs(21);
 
-/// The gateways join. A firewall comes between the storage nodes. Then one of them fails, one
-/// gateway, and all of them.
+/// Joins the gateways and puts a firewall between the storage nodes. Then fails one storage node,
+/// one gateway, and finally all storage nodes.
 pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let gateways: Vec<Host> = (storage.len() + 1..cluster.machines.len()).collect();
@@ -26,6 +27,7 @@ pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     }
     settle(cluster)?;
     world.client_hosts.lock().extend(&gateways);
+
     let sample: Vec<Host> = gateways
         .iter()
         .copied()
@@ -34,6 +36,7 @@ pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     if gateways.len() < START_BATCH_SIZE {
         cluster.run_for(SESSION_IDLE_TIME)?;
     }
+
     // Only the gateways connect the storage nodes.
     let closed: BTreeSet<_> = faults::pairs(storage).collect();
     network::state().firewall = Firewall {
@@ -48,6 +51,7 @@ pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
         "while the storage nodes need gateways to reach each other",
     )?;
     network::state().firewall = Firewall::default();
+
     let rounds = world.with_rng(|rng| {
         [
             Fault::random_node_fault(rng, storage),

@@ -10,11 +10,12 @@ use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{self, Fault, restart};
 use crate::machine::Host;
 
-/// With this many, a partition hardly ever has a moment without a long turn.
+/// The number of clients with long turns. With this many, a partition is hardly ever without a long
+/// turn.
 const LONG_TURN_CLIENTS: usize = 8;
-/// A node that is told to stop begins its hand-overs after this time.
+/// The time from SIGTERM until a node begins its handovers.
 const HANDOVER_DELAY: Duration = Duration::from_millis(250);
-/// It has ended within this time.
+/// The time within which a stopping node must exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Starts the clients with long turns. Each has an actor of its own.
@@ -30,7 +31,8 @@ pub fn start_long_turns(cluster: &SimCluster) -> Vec<JoinHandle<()>> {
     (0..LONG_TURN_CLIENTS).map(start).collect()
 }
 
-/// A node stops, and any node fails meanwhile: the old owner, the next one, or a host.
+/// Stops a node gracefully, and meanwhile fails a random node: the old owner, the next one, or a
+/// host.
 ///
 /// One series of steps begins with the hand-over: offer, notice, transfer, claim, seal, new tokens.
 /// Another one begins when a handler ends: outcome, commit, verdict. A short random time after one

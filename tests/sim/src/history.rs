@@ -1,19 +1,22 @@
-//! Checks what apps and clients have seen.
+//! Checks that the values and reminders observed by apps and clients are consistent.
 //!
-//! Each write stores a new number, and the app notes which number it believed to be stored before.
-//! So the writes of an actor form a tree, and all values that were ever acknowledged or read must
-//! lie on one path of it. Overlapping turns, an instance with an old cache, a write of a superseded
-//! owner and a lost write all make a second path. The idea is that of list appends in Kingsbury and
-//! Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations", 2020.
+//! Each write stores a new number, and the app records which number it believed to be stored
+//! before. So the writes of an actor form a tree, and all values that were ever acknowledged or
+//! read must lie on one path of it. Overlapping turns, an instance with an old cache, a write of a
+//! superseded owner and a lost write all make a second path. The idea is that of list appends in
+//! Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental
+//! Observations", 2020.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::Verdict;
 
-/// The number of a write, from 1. 0: the actor has no value.
+/// The id of a write, counted from 1, which is also the value that it stores. 0 means that the
+/// actor has no value.
 pub type WriteId = u64;
 
+/// The writes, calls and reminders that were observed in a run.
 #[derive(Default)]
 pub struct History {
     /// The wall clocks of two machines differ by at most this much.
@@ -32,6 +35,7 @@ struct Write {
     depth: usize,
 }
 
+/// When a reminder is due, and which of its occurrences have fired.
 pub struct Schedule {
     pub first_due: Duration,
     pub period: Duration,
@@ -48,8 +52,8 @@ impl History {
         }
     }
 
-    /// A handler begins. No client repeats a call, so Callboard must not either, whatever has
-    /// happened.
+    /// Records that the handler of `call` begins, and fails if it has run before. No client retries
+    /// a call, so Callboard must never repeat one either.
     pub fn record_call(&mut self, call: u64) -> Verdict {
         if self.begun.insert(call) {
             Ok(())
@@ -58,7 +62,7 @@ impl History {
         }
     }
 
-    /// An app is about to write. Returns the new value.
+    /// Records that an app is about to write. Returns the new value.
     pub fn begin_write(&mut self, replaces: WriteId) -> WriteId {
         self.writes.push(Write {
             replaces,
@@ -67,23 +71,27 @@ impl History {
         self.writes.len() as WriteId
     }
 
-    /// How many values of the actor are known. An operation that begins now must not answer with an
-    /// earlier one.
+    /// Returns the number of the actor's values that are known to have been stored. An operation
+    /// that begins now must not return an earlier value than the last of them.
     pub fn confirmed_count(&self, actor: &str) -> usize {
         self.paths.get(actor).map_or(0, Vec::len)
     }
 
-    /// `value` was acknowledged or read, by an operation that began when `min_depth` values were known.
+    /// Records that an operation acknowledged or read `value`, and fails if that forks the history
+    /// or is stale. `min_depth` is the [`Self::confirmed_count`] at the start of the operation.
     pub fn observe(&mut self, actor: &str, min_depth: usize, value: WriteId) -> Verdict {
         if value > self.writes.len() as WriteId {
             return Err(format!("{actor}: {value} was read, and never written"));
         }
+
+        // Walk back from `value` until it reaches the length of the confirmed path.
         let length = self.confirmed_count(actor);
         let (mut extension, mut base) = (Vec::new(), value);
         while self.depth(base) > length {
             extension.push(base);
             base = self.writes[base as usize - 1].replaces;
         }
+
         let depth = self.depth(base);
         let path = self.paths.entry(actor.to_owned()).or_default();
         if let Some(other) = depth
@@ -100,6 +108,7 @@ impl History {
                 "{actor}: value number {depth} was answered after number {min_depth} had been seen"
             ));
         }
+
         path.extend(extension.iter().rev());
         Ok(())
     }
@@ -110,7 +119,7 @@ impl History {
             .map_or(0, |index| self.writes[index as usize].depth)
     }
 
-    /// An app is about to register a reminder. No name is used twice.
+    /// Records that an app is about to register a reminder. No name is used twice.
     pub fn plan_reminder(&mut self, name: &str, schedule: Schedule) {
         self.reminders.entry(name.to_owned()).or_insert(schedule);
     }
@@ -122,7 +131,8 @@ impl History {
             .is_acknowledged = true;
     }
 
-    /// A reminder is never early. Its occurrences count from 1.
+    /// Records an occurrence of a reminder, counted from 1. Fails if it is early or was not
+    /// scheduled.
     pub fn record_firing(&mut self, name: &str, occurrence: u64, now: Duration) -> Verdict {
         let schedule = self
             .reminders
@@ -132,6 +142,7 @@ impl History {
             "the reminder {name} has no occurrence {occurrence}"
         ))?;
         schedule.fired.insert(occurrence);
+
         let due = schedule.first_due + schedule.period * (occurrence as u32 - 1);
         match due
             .checked_sub(now + self.clock_error)
@@ -144,7 +155,8 @@ impl History {
         }
     }
 
-    /// A reminder that was acknowledged, and has not fired as often as it should.
+    /// Describes an acknowledged reminder that has not fired as often as it should, if there is
+    /// one.
     pub fn missing_reminder(&self) -> Option<String> {
         let is_missing = |schedule: &Schedule| {
             schedule.is_acknowledged && (schedule.fired.len() as u64) < schedule.repeats
@@ -159,7 +171,7 @@ impl History {
         ))
     }
 
-    /// The numbers of stored values and of occurrences of reminders.
+    /// Returns the numbers of stored values and of occurrences of reminders.
     pub fn counts(&self) -> (usize, usize) {
         (
             self.paths.values().map(Vec::len).sum(),

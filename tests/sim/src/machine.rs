@@ -1,7 +1,7 @@
-//! What the operating system gives to the processes of a machine.
+//! The simulated operating system of each machine: clocks, random numbers, network and disk.
 //!
-//! One process runs at a time. [`enter`] says which one, and so whose clocks, ports and disk the
-//! product gets.
+//! One process runs at a time. [`enter`] selects it, and thereby the clocks, ports and disk that
+//! the product sees.
 
 pub mod disk;
 mod libc;
@@ -23,7 +23,7 @@ use futures_util::future::BoxFuture;
 /// The number of a machine, from 0.
 pub type Host = usize;
 
-/// Stands for apps, clients and operators, whose clock is always right.
+/// The pseudo-host of apps, clients and operators, whose clock is always right.
 pub const OUTSIDE: Host = 60_000;
 /// The wall clock at the start of a run, since 1970.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
@@ -48,6 +48,7 @@ pub fn install(seed: u64) {
     network::state().seed(seed);
     callboard_base::simulated::install(&CurrentMachine);
     callboard_storage::simulated::install(&disk::CurrentDisk);
+
     // The product counts from its first reading, which all nodes share.
     callboard_base::clock::monotonic();
     callboard_base::clock::steady();
@@ -58,12 +59,12 @@ pub fn now() -> Duration {
     Duration::from_millis(NOW.load(Ordering::Relaxed))
 }
 
-/// What a correct wall clock shows at this time of the run.
+/// Returns what a correct wall clock shows at `time` into the run.
 pub fn wall_at(time: Duration) -> Timestamp {
     Timestamp::default().saturating_add(EPOCH + time)
 }
 
-/// Lets one millisecond pass.
+/// Advances the true time by one millisecond.
 pub fn advance() {
     NOW.fetch_add(1, Ordering::Relaxed);
 }
@@ -72,9 +73,10 @@ pub fn current() -> Host {
     CURRENT.load(Ordering::Relaxed)
 }
 
-/// From now on, the code that runs is on this machine.
+/// Makes `host` the current machine, and sets the clocks as that machine sees them.
 pub fn enter(host: Host, error: ClockError) {
     CURRENT.store(host, Ordering::Relaxed);
+
     let millis = NOW.load(Ordering::Relaxed);
     let monotonic = Duration::from_micros(millis * 1_000_u64.saturating_add_signed(error.drift));
     let wall = EPOCH + Duration::from_millis(millis);

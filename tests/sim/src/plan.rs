@@ -1,4 +1,5 @@
-//! What a seed decides before the run begins: the scenario, the cluster, its settings and the load.
+//! The parameters that a seed determines before the run begins: the scenario, the cluster, its
+//! settings and the load.
 
 use std::time::Duration;
 
@@ -8,11 +9,11 @@ use callboard_types::{ActorKey, PartitionId, PartitionMap};
 use crate::app::ACTOR_TYPE;
 use crate::random::Random;
 
-/// The most by which a fault sets a wall clock, in milliseconds.
+/// The maximum offset that a fault gives a wall clock, in milliseconds.
 pub const MAX_CLOCK_OFFSET: u64 = 450;
 
-/// See the function of the same name in [`crate::scenarios`], [`crate::splits`],
-/// [`crate::gateways`], [`crate::handovers`] or [`crate::workflows`].
+/// The course of events in a run. See the function of the same name in [`crate::scenarios`],
+/// [`crate::splits`], [`crate::gateways`], [`crate::handovers`] or [`crate::workflows`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     PlannedMoves,
@@ -31,8 +32,8 @@ pub enum Scenario {
     SleepThroughSplits,
     HandoverCrashes,
     Gateways,
-    /// Of three nodes; a bit for each direction that is closed: six for TCP, and six for UDP above
-    /// them.
+    /// Three nodes with blocked ports. Each bit blocks one direction: the low six for TCP, the next
+    /// six for UDP.
     ClosedPorts(u16),
 }
 
@@ -51,16 +52,16 @@ pub const SPLITS: u64 = 3_000_000_000;
 /// Seeds from here on have workflows and no events. In about half of them, partitions split.
 pub const WORKFLOWS: u64 = 4_000_000_000;
 
-/// What the publishers of a run send. [`crate::event_history`] describes orders and ones.
+/// What the publishers of a run send. [`crate::event_history`] describes orders and increments.
 #[derive(Debug, Clone, Copy)]
 pub struct EventLoad {
     pub orders: u64,
     pub increments: u64,
-    /// The largest request with orders.
+    /// The maximum number of orders in one request.
     pub max_orders: u64,
-    /// The largest request with ones.
+    /// The maximum number of increments in one request.
     pub max_increments: u64,
-    /// One of so many deliveries of an order fails.
+    /// On average, one in this many deliveries of an order fails.
     pub fails_one_in: u64,
 }
 
@@ -73,7 +74,7 @@ impl EventLoad {
         max_increments: 2,
         fails_one_in: 50,
     };
-    /// It takes about 100 seconds.
+    /// A fixed load that takes about 100 seconds.
     const LARGE: Self = Self {
         orders: 100_000,
         increments: 10_000,
@@ -83,13 +84,13 @@ impl EventLoad {
     };
 }
 
-/// In milliseconds and in one direction: one building, one region, and two continents. Their number
-/// has no common factor with that of the scenarios.
+/// One-way latencies in milliseconds: within a building, within a region, and between continents.
+/// The length is coprime with the number of scenarios.
 const DELAYS: [u64; 11] = [0, 0, 0, 10, 0, 0, 0, 75, 0, 0, 30];
 
 /// The probabilities of a miss and of a background flush: see [`StoreChances`]. A store that always
-/// misses is one whose rows are all behind many tombstones. Their number has no common factor with
-/// that of the scenarios or the delays.
+/// misses is one whose rows are all behind many tombstones. The length is coprime with the numbers
+/// of scenarios and delays.
 const STORE_CHANCES: [(f64, f64); 13] = [
     (0.02, 0.01),
     (0.0, 0.0),
@@ -106,7 +107,7 @@ const STORE_CHANCES: [(f64, f64); 13] = [
     (0.02, 0.0),
 ];
 
-/// Any so many seeds in a row have all scenarios.
+/// The default scenarios, which consecutive seeds cycle through.
 const SCENARIOS: [Scenario; 16] = {
     use Scenario::*;
     [
@@ -129,29 +130,30 @@ const SCENARIOS: [Scenario; 16] = {
     ]
 };
 
+/// The parameters of one run.
 #[derive(Debug)]
 pub struct Plan {
     pub scenario: Scenario,
-    /// Nodes that run from the beginning. One more may join later.
+    /// The number of nodes that run from the beginning. One more may join later.
     pub nodes: usize,
-    /// Further nodes, which hold no data and have an app.
+    /// The number of further nodes, which hold no data and have an app.
     pub gateways: usize,
-    /// At the start.
+    /// The initial number of partitions.
     pub partitions: u32,
-    /// `--auto-split`.
+    /// The value of `--auto-split`.
     pub auto_split: bool,
     /// Whether an operator doubles the partitions twice, beside the scenario.
     pub has_splits: bool,
     pub replicas: u32,
-    /// `--reads`.
+    /// The value of `--reads`.
     pub reads: &'static str,
-    /// Logs keep this many applied entries; 0: as many as usual.
+    /// The number of applied entries that logs keep, or 0 for the default.
     pub kept_entries: u64,
     /// What the state stores do at random. Each machine adds its number to the seed.
     pub store: StoreChances,
-    /// What each message between two nodes takes at least, for the whole run.
+    /// The minimum latency of each message between two nodes, for the whole run.
     pub delay: Duration,
-    /// Each partition has one at least, and so has each half after the first two doublings.
+    /// The actor ids. Each partition has at least one, even after the first two doublings.
     pub actors: Vec<String>,
     pub clients: u64,
     /// The mean pause between two calls of a client.
@@ -161,7 +163,8 @@ pub struct Plan {
     /// Whether the node that may join later holds no data.
     pub joins_as_gateway: bool,
     pub is_reentrant: bool,
-    /// `--commit-at-turn-end`. Only the response to a client then shows that a value is stored.
+    /// Whether `--commit-at-turn-end` is set. Only the response to a client then shows that a value
+    /// is stored.
     pub commits_at_turn_end: bool,
     /// Whether handlers send the `traceparent` of their turn.
     pub passes_context: bool,
@@ -169,7 +172,7 @@ pub struct Plan {
     pub keeps_alive: bool,
     /// Whether clocks drift, and faults set them.
     pub has_bad_clocks: bool,
-    /// `None`: the cluster does not use pub/sub.
+    /// The pub/sub load, or `None` if the run does not use pub/sub.
     pub events: Option<EventLoad>,
     /// The `retention` of delivered events, short enough to end within the run. `None`: the
     /// default.
@@ -182,6 +185,7 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Derives the plan of a run. Reordering the draws from `rng` changes the run of every seed.
     pub fn from_seed(seed: u64, rng: &mut Random) -> Self {
         let default_scenario = SCENARIOS[seed as usize % SCENARIOS.len()];
         let scenario = match seed {
@@ -258,6 +262,7 @@ impl Plan {
                 .filter(is_in)
                 .take(per_partition)
         });
+
         let (miss, background_flush) = STORE_CHANCES[seed as usize % STORE_CHANCES.len()];
         let plan = Self {
             scenario,
@@ -312,18 +317,19 @@ impl Plan {
             has_workflows: seed >= WORKFLOWS,
             has_long_turns: (LONG_TURNS..EVENTS).contains(&seed),
         };
+
         Self {
             commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3),
             ..plan
         }
     }
 
-    /// Whether anything happens but planned changes.
+    /// Whether the run has faults, rather than only planned changes.
     pub fn has_faults(&self) -> bool {
         self.scenario != Scenario::PlannedMoves
     }
 
-    /// By how much the wall clocks of two machines may differ.
+    /// Returns the maximum difference between the wall clocks of two machines.
     pub fn clock_error(&self) -> Duration {
         Duration::from_millis(if self.has_bad_clocks {
             2 * MAX_CLOCK_OFFSET

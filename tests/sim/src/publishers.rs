@@ -22,28 +22,30 @@ use crate::{Verdict, request};
 
 const ORDER_PUBLISHERS: u64 = 4;
 const INCREMENT_PUBLISHERS: u64 = 2;
-/// The requests with ones take these delays in turn, in milliseconds. The longest outlasts a change
-/// of the owner.
+/// The delays that batches of increments cycle through, in milliseconds. The longest outlasts a
+/// change of the owner.
 const DELAYS: [Option<u64>; 6] = [None, Some(5), None, Some(900), None, Some(8_000)];
 /// The metadata that delays an event.
 const DUE_AT: &str = "ScheduledEnqueueTimeUtc";
-/// Longer than the longest pause between two attempts, which is a minute.
+/// How long to wait for progress. It exceeds the maximum retry backoff, which is a minute.
 const STALL_TIMEOUT: Duration = Duration::from_secs(70);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The counts must be right twice, with this time between. A turn that failed runs again within it.
+/// The time between the two checks of the counts. A failed turn is retried within it.
 const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// The publishers of a run. They end when their load is sent, or when the clients stop.
 pub struct RunningPublishers(Vec<JoinHandle<()>>);
 
 impl RunningPublishers {
-    /// Starts them when both groups run, because events are kept only for the groups that exist.
+    /// Starts the publishers once both consumer groups run, because events are kept only for the
+    /// groups that exist.
     pub fn start(cluster: &mut SimCluster, load: EventLoad) -> Verdict<Self> {
         let publisher = SimPublisher {
             world: cluster.world.clone(),
             clients: cluster.clients.clone(),
             load,
         };
+
         let deadline = now() + STALL_TIMEOUT;
         while cluster.world.events.lock().running.len() < GROUPS.len() {
             if now() >= deadline {
@@ -53,6 +55,7 @@ impl RunningPublishers {
             cluster
                 .block_on(async move { prober.send("orders", vec![(None, json!({}))]).await })?;
         }
+
         let orders = (0..ORDER_PUBLISHERS)
             .map(|number| cluster.spawn(publisher.clone().publish_orders(number)));
         let increments = (0..INCREMENT_PUBLISHERS)
@@ -60,13 +63,15 @@ impl RunningPublishers {
         Ok(Self(orders.chain(increments).collect()))
     }
 
-    /// Waits until each group has every order, and until the actor has added each one exactly once.
+    /// Waits until each group has every order, and until the actor has applied each increment
+    /// exactly once.
     pub fn expect_all(self, cluster: &mut SimCluster) -> Verdict {
         if !cluster.run_until(STALL_TIMEOUT, |_| {
             self.0.iter().all(JoinHandle::is_finished)
         })? {
             return Err("a publisher gets no 204 after the faults".to_owned());
         }
+
         let world = cluster.world.clone();
         let missing = || world.events.lock().missing();
         let (mut last, mut since) = (missing(), now());
@@ -81,9 +86,11 @@ impl RunningPublishers {
                 ));
             }
         }
+
         expect_counts(cluster)?;
         cluster.run_for(RECHECK_DELAY)?;
         expect_counts(cluster)?;
+
         let duplicates = world.events.lock().duplicates;
         if world.plan.scenario == Scenario::PlannedMoves && duplicates > 0 {
             return Err(format!(
@@ -94,8 +101,8 @@ impl RunningPublishers {
     }
 }
 
-/// After the last delivery, all orders are retained. With a short retention time, all are deleted.
-/// None is dropped.
+/// Checks that the topic retains all delivered orders, or none if the retention time is short, and
+/// that it has dropped none.
 fn expect_retention(cluster: &mut SimCluster) -> Verdict {
     let host = cluster.running()[0];
     let deadline = now() + STALL_TIMEOUT + cluster.world.plan.clock_error();
@@ -105,6 +112,7 @@ fn expect_retention(cluster: &mut SimCluster) -> Verdict {
     } else {
         published..=u64::MAX
     };
+
     loop {
         let response = cluster.block_on(SimCluster::operator_request(
             host,
@@ -119,6 +127,7 @@ fn expect_retention(cluster: &mut SimCluster) -> Verdict {
         if is_expected && topic["events"] == topic["retained"] && topic["dropped"] == 0 {
             return Ok(());
         }
+
         if now() >= deadline {
             return Err(format!(
                 "the topic must retain {expected:?} of {published} orders: {topic}"
@@ -128,9 +137,11 @@ fn expect_retention(cluster: &mut SimCluster) -> Verdict {
     }
 }
 
+/// Waits until the tally actor has stored the final count of each batch of increments.
 fn expect_counts(cluster: &mut SimCluster) -> Verdict {
     let (host, deadline) = (cluster.running()[0], now() + STALL_TIMEOUT);
     let requests = cluster.world.events.lock().increments.clone();
+
     cluster.block_on(async move {
         for (number, request) in requests.into_iter().enumerate() {
             let request_line = format!("GET /v1.0/actors/{ACTOR_TYPE}/{TALLY}/state/{number}");
@@ -171,6 +182,7 @@ impl SimPublisher {
                 .lock()
                 .sent
                 .insert(publisher, first + size);
+
             let event = |number: u64| {
                 (
                     Some(NumberedOrder { publisher, number }.key()),
@@ -178,14 +190,15 @@ impl SimPublisher {
                 )
             };
             let events: Vec<_> = (first..first + size).map(event).collect();
+
             while !self.send("orders", events.clone()).await {}
             self.world.events.lock().acknowledged += size;
             first += size;
         }
     }
 
-    /// The first publisher gives no key. The others change theirs, so the events of the actor are
-    /// in many shards.
+    /// Publishes batches of increments, without retries. The first publisher sets no key. The
+    /// others vary theirs, so the events of the actor are in many shards.
     async fn publish_increments(self, publisher: u64) {
         let mut remaining = self.load.increments / INCREMENT_PUBLISHERS;
         while let Some(size) = self.next_size(remaining, self.load.max_increments) {
@@ -198,6 +211,7 @@ impl SimPublisher {
                 });
                 history.increments.len() - 1
             };
+
             let key = (publisher > 0).then(|| format!("key-{}", number % 5));
             let delay = DELAYS[number % DELAYS.len()];
             let event = (
@@ -211,7 +225,7 @@ impl SimPublisher {
         }
     }
 
-    /// The number of events in the next request. `None`: the publisher ends.
+    /// Picks the number of events in the next request. Returns `None` when the publisher is done.
     fn next_size(&self, remaining: u64, max: u64) -> Option<u64> {
         let has_more = remaining > 0 && !self.clients.is_stopping.load(Ordering::Relaxed);
         has_more.then(|| {
@@ -220,7 +234,8 @@ impl SimPublisher {
         })
     }
 
-    /// One request with these keys and data, after a pause. Returns whether it has got 204.
+    /// Publishes pairs of key and data in one request, after a random delay. Returns whether the
+    /// response was 204.
     async fn send(&self, topic: &str, events: Vec<(Option<String>, Value)>) -> bool {
         let world = &self.world;
         sleep(world.with_rng(|rng| rng.millis(1, 400))).await;
@@ -228,6 +243,7 @@ impl SimPublisher {
         let Some(host) = world.with_rng(|rng| rng.pick(&hosts).copied()) else {
             return false;
         };
+
         let (request_line, body) = publish_request(topic, events);
         let may_crash = world.is_rough() || world.plan.scenario == Scenario::EventCrashes;
         let crashes = may_crash && world.with_rng(|rng| rng.one_in(10));
@@ -236,6 +252,7 @@ impl SimPublisher {
         } else {
             clients::TIMEOUT
         };
+
         let response = timeout(limit, request::send(host, &request_line, None, body)).await;
         tracing::debug!("{request_line} at {host}: {response:?}");
         let is_acknowledged = matches!(&response, Ok(Some(response)) if response.status == 204);
@@ -249,8 +266,8 @@ impl SimPublisher {
     }
 }
 
-/// The metadata and the data of an event. Data with `delayMillis` gets `dueMillis`, which the
-/// subscriber checks.
+/// Returns the metadata and the data of an event. Data with `delayMillis` gets `dueMillis`, which
+/// the subscriber checks.
 fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str, String>, Value) {
     let mut metadata = BTreeMap::new();
     metadata.extend(key.map(|key| ("partitionKey", key)));
@@ -262,12 +279,13 @@ fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str
     (metadata, data)
 }
 
-/// Method, path and body. Several events are a bulk.
+/// Builds the request line and the body. Several events use the bulk API.
 fn publish_request(topic: &str, events: Vec<(Option<String>, Value)>) -> (String, Value) {
     let events: Vec<_> = events
         .into_iter()
         .map(|(key, data)| with_metadata(key, data))
         .collect();
+
     if let [(metadata, data)] = events.as_slice() {
         let pairs: Vec<_> = metadata
             .iter()
@@ -283,6 +301,7 @@ fn publish_request(topic: &str, events: Vec<(Option<String>, Value)>) -> (String
             data.clone(),
         );
     }
+
     let entries = events.into_iter().enumerate().map(|(index, (metadata, data))| {
         json!({ "entryId": index.to_string(), "event": data, "contentType": "application/json", "metadata": metadata })
     });

@@ -19,27 +19,27 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// From 0 to `end` - 1; 0 if `end` is 0.
+    /// Returns a number in `0..end`, or 0 if `end` is 0.
     pub const fn below(&mut self, end: u64) -> u64 {
         if end == 0 { 0 } else { self.next() % end }
     }
 
-    /// One of `from..=to`.
+    /// Returns a number in `from..=to`.
     pub const fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.below(to - from + 1)
     }
 
-    /// True once in `times` on average; never for 0.
+    /// Returns true once in `times` on average; never for 0.
     pub const fn one_in(&mut self, times: u64) -> bool {
         times > 0 && self.below(times) == 0
     }
 
-    /// A time of `from` to `to` milliseconds.
+    /// Returns a duration of `from` to `to` milliseconds.
     pub const fn millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_millis(self.between(from, to))
     }
 
-    /// One of the items.
+    /// Picks one of `items`, or returns `None` if there are none.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len() as u64) as usize)
     }

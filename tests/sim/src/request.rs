@@ -24,14 +24,15 @@ pub struct Response {
 }
 
 impl Response {
-    /// `Null` if the body is not JSON.
+    /// Parses the body, or returns `Null` if it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 }
 
-/// `line` is a method and a path. `None`: the connection was refused or lost. Dropping the future
-/// closes it.
+/// Sends a request to the node of `host` on a new connection. `line` is a method and a path.
+///
+/// Returns `None` if the connection was refused or lost. Dropping the future closes it.
 pub async fn send(
     host: Host,
     line: &str,
@@ -55,6 +56,7 @@ pub async fn send(
         .header("content-type", "application/json")
         .body(Full::new(body))
         .expect("a valid request");
+
     let stream = TokioIo::new(network::connect_local(host, API_PORT)?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
     let response = async move {
@@ -64,11 +66,12 @@ pub async fn send(
             body: body.collect().await.ok()?.to_bytes(),
         })
     };
+
     // The connection ends when `sender` is dropped.
     tokio::join!(response, connection).0
 }
 
-/// A gRPC client for workflows, with a connection of its own.
+/// Returns a gRPC client for workflows, with a connection of its own.
 pub fn task_hub(host: Host) -> TaskHub {
     let address = ([127, 0, 0, 1], GRPC_PORT).into();
     TaskHub::with_connector(address, |endpoint| {

@@ -1,7 +1,9 @@
-//! What happens in a run. The cluster forms, gets its load, and goes through one scenario. Then
-//! every node must serve every actor with all acknowledged writes, every reminder must have fired,
-//! and the status must allow a failure again. If the run has publishers, all their events must have
-//! come. If it has workflows, all must have ended.
+//! The scenarios of the simulation, and the checks that end every run.
+//!
+//! The cluster forms, gets its load, and goes through one scenario. Then every node must serve
+//! every actor with all acknowledged writes, every reminder must have fired, and the status must
+//! report again that a node may fail. All published events must have arrived, and all workflows
+//! must have ended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -19,23 +21,27 @@ use crate::publishers::RunningPublishers;
 use crate::workflows::{WorkflowClients, workflow_crashes};
 use crate::{Verdict, gateways, handovers, splits};
 
-/// After a fault has begun or ended, every actor is served again within this time.
+/// The time within which every actor must be served again after a fault has begun or ended.
 pub const RECOVERY_TIMEOUT: Duration = seconds(10);
-/// The status knows of a fault after this time.
+/// The time after which the status must reflect a fault.
 const DETECTION_TIME: Duration = seconds(4);
-/// Replicas are where they belong within this time.
+/// The time within which replicas must reach their planned nodes.
 const SETTLE_TIMEOUT: Duration = seconds(40);
-/// The probes of more nodes would wait too long for each other at one actor.
+/// The maximum number of nodes to probe. More probes would wait too long for each other at one
+/// actor.
 const MAX_PROBED: usize = 8;
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+/// Runs the whole plan: forms the cluster, starts the load, runs the scenario and checks the
+/// outcome.
 pub fn run(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let hosts: Vec<Host> = (0..world.plan.nodes).collect();
     form_cluster(cluster, &hosts)?;
+
     let publishers = world
         .plan
         .events
@@ -52,6 +58,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         clients.extend(handovers::start_long_turns(cluster));
     }
     cluster.run_for(world.with_rng(|rng| rng.millis(200, 1_000)))?;
+
     let operator = world
         .plan
         .has_splits
@@ -85,6 +92,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     }?;
     cluster.block_on(futures_util::future::join_all(operator))?;
     tracing::info!("the faults are over");
+
     let running: Vec<_> = cluster.running().into_iter().take(MAX_PROBED).collect();
     cluster.expect_service(
         &singleton_groups(&running),
@@ -93,6 +101,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     )?;
     cluster.clients.is_stopping.store(true, Ordering::Relaxed);
     cluster.block_on(futures_util::future::join_all(clients))?;
+
     if !world.plan.has_faults() {
         expect_no_failed_call(cluster)?;
     }
@@ -104,6 +113,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     missing(cluster).map_or(Ok(()), Err)?;
     publishers.map_or(Ok(()), |publishers| publishers.expect_all(cluster))?;
     workflows.map_or(Ok(()), |workflows| workflows.expect_all(cluster))?;
+
     let has_lost_nodes = matches!(
         world.plan.scenario,
         Scenario::EmptyFounder | Scenario::LostMajority
@@ -115,7 +125,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     }
 }
 
-/// The first node founds the cluster, or all start together.
+/// Forms the cluster. Either the first node bootstraps it alone, or all bootstrap it together.
 fn form_cluster(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let first_bootstraps = hosts.len() < 3
         || cluster.world.plan.scenario == Scenario::EmptyFounder
@@ -130,6 +140,7 @@ fn form_cluster(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             ],
         };
     }
+
     hosts.iter().for_each(|host| restart(cluster, *host));
     settle(cluster)?;
     cluster.expect_service(
@@ -137,6 +148,7 @@ fn form_cluster(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         RECOVERY_TIMEOUT,
         "after the start",
     )?;
+
     cluster.world.client_hosts.lock().extend(hosts);
     tracing::info!("the cluster is formed");
     Ok(())
@@ -188,6 +200,7 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
                 ))?;
                 tracing::info!("node {host} is drained: {drained:?}");
             }
+
             cluster.await_status(host, SETTLE_TIMEOUT, "a node may be stopped", may_fail)?;
             world.client_hosts.lock().remove(&host);
             cluster.run_for(Duration::from_millis(5))?;
@@ -197,10 +210,12 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
             }
             cluster.run_for(world.with_rng(faults::random_duration) / 2)?;
         }
+
         restart(cluster, host);
         cluster.expect_service(&[vec![host]], SETTLE_TIMEOUT, "after a planned start")?;
         world.client_hosts.lock().insert(host);
     }
+
     expect_no_failed_call(cluster)
 }
 
@@ -227,6 +242,7 @@ fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {
 fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     planned_moves(cluster)?;
+
     let single_crashes = hosts.iter().flat_map(|host| {
         [
             Fault::Crash(vec![*host], ProcessEnd::Kill),
@@ -236,6 +252,7 @@ fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let cluster_crashes = [ProcessEnd::Kill, ProcessEnd::PowerCut]
         .map(|ending| Fault::Crash(cluster.running(), ending));
     let crashes: Vec<_> = cluster_crashes.into_iter().chain(single_crashes).collect();
+
     let is_published = || {
         let history = world.events.lock();
         let published = (history.acknowledged, history.acknowledged_increments());
@@ -244,6 +261,7 @@ fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             .events
             .is_none_or(|load| published == (load.orders, load.increments))
     };
+
     let end = now() + seconds(400);
     for (count, crash) in crashes.iter().cycle().enumerate() {
         if is_published() {
@@ -256,6 +274,7 @@ fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         if now() >= end {
             break;
         }
+
         crash.begin(cluster);
         cluster.run_for(world.with_rng(faults::random_duration))?;
         crash.end(cluster);
@@ -265,7 +284,7 @@ fn event_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     Err("the publishers do not get their events acknowledged".to_owned())
 }
 
-/// Faults of all kinds overlap, apps are slow, clients leave, and a node may join.
+/// Faults of all kinds overlap, apps are slow, clients give up early, and a node may join.
 fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
     let world = cluster.world.clone();
     let set_rough = |is_rough| {
@@ -273,6 +292,7 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
         network::state().has_slow_apps = is_rough;
     };
     set_rough(true);
+
     let (end, mean_interval) =
         world.with_rng(|rng| (now() + rng.millis(6_000, 16_000), rng.between(400, 2_500)));
     let (mut next_fault_at, mut active_faults) = (now(), BTreeMap::<_, Fault>::new());
@@ -283,6 +303,7 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
         {
             expired.remove().end(cluster);
         }
+
         if now() >= next_fault_at && now() < end {
             next_fault_at = now() + world.with_rng(|rng| rng.millis(1, 2 * mean_interval));
             if hosts.len() == world.plan.nodes && world.with_rng(|rng| rng.one_in(12)) {
@@ -301,20 +322,23 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
         }
         cluster.step()?;
     }
+
     set_rough(false);
-    // The last slow handlers end.
+    // Let the last slow handlers finish.
     cluster.run_for(seconds(1))
 }
 
 /// Whenever the status says that one node may fail, any node is killed, and the others must serve
 /// every actor.
 ///
-/// The status is asked while a fault lasts, and right after its end, when copies still catch up.
+/// The status is queried while a fault lasts, and right after its end, when replicas are still
+/// catching up.
 fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let fault = world.with_rng(|rng| Fault::random_node_fault(rng, hosts));
     fault.begin(cluster);
     cluster.run_for(DETECTION_TIME + world.with_rng(|rng| rng.millis(0, 2_000)))?;
+
     let mut is_proven = false;
     for host in hosts {
         if !is_proven && !cluster.machines[*host].is_paused && may_fail(&cluster.status(*host)?) {
@@ -322,6 +346,7 @@ fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             is_proven = true;
         }
     }
+
     fault.end(cluster);
     if !is_proven {
         let observer = *world.with_rng(|rng| rng.pick(hosts)).expect("a node");
@@ -336,6 +361,7 @@ fn one_may_fail(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     Ok(())
 }
 
+/// Kills a random node, and checks that the others serve every actor.
 fn expect_survives_node_loss(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let (victim, ending) = cluster.world.with_rng(|rng| {
         (
@@ -347,6 +373,7 @@ fn expect_survives_node_loss(cluster: &mut SimCluster, hosts: &[Host]) -> Verdic
             },
         )
     });
+
     let was_running = cluster.is_running(victim);
     cluster.end(victim, ending);
     let others = cluster
@@ -356,6 +383,7 @@ fn expect_survives_node_loss(cluster: &mut SimCluster, hosts: &[Host]) -> Verdic
         .collect();
     let when = format!("without node {victim}, although the status said that one may fail");
     cluster.expect_service(&[others], RECOVERY_TIMEOUT + DETECTION_TIME, &when)?;
+
     if was_running {
         restart(cluster, victim);
     }
@@ -372,6 +400,7 @@ fn closed_peer_port(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         .iter()
         .find(|host| owner == format!("node-{host}"))
         .unwrap_or(&hosts[0]);
+
     let tcp = faults::pairs(hosts)
         .filter(|(_, to)| to == closed)
         .collect();
@@ -387,6 +416,7 @@ fn closed_peer_port(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     )
 }
 
+/// Builds the firewall that the bits of [`Scenario::ClosedPorts`] describe.
 fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) -> Firewall {
     let closed_by = |bits: u16| {
         faults::pairs(hosts)
@@ -403,9 +433,8 @@ fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) -> Firewall {
     }
 }
 
-/// While the firewall stands, all nodes of a connected majority serve. Two nodes are connected if
-/// one can open a connection to the other, or if both are connected with a third. The status names
-/// what is closed.
+/// Raises `firewall`, and checks that all nodes of a connected majority serve and that the status
+/// names what is blocked.
 fn network_partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Verdict {
     let is_linked =
         |a: Host, b: Host| !firewall.tcp.contains(&(a, b)) || !firewall.tcp.contains(&(b, a));
@@ -435,6 +464,7 @@ fn network_partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewal
         RECOVERY_TIMEOUT - detection_time,
         &format!("behind {firewall:?}"),
     )?;
+
     if let Some(host) = served.first() {
         let status = cluster.status(*host)?;
         let problems = status["problems"].to_string();
@@ -455,11 +485,13 @@ fn network_partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewal
             return Err(format!("behind {firewall:?}, node {host} says {status}"));
         }
     }
+
     fault.end(cluster);
     Ok(())
 }
 
-/// The sync of one node never returns. The others serve, and the status does not count its copies.
+/// The sync of one node never returns. The others serve, and the status does not count its
+/// replicas.
 fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let host = *cluster
         .world
@@ -473,6 +505,7 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         RECOVERY_TIMEOUT,
         "while one disk hangs",
     )?;
+
     for observer in hosts {
         let status = cluster.status(*observer)?;
         if status["mayFail"] != 0
@@ -484,6 +517,7 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
                 "the disk of node {host} hangs, and node {observer} says {status}"
             ));
         }
+
         let ready = cluster.block_on(SimCluster::operator_request(*observer, "GET", "ready"))?;
         if ready.as_ref().map(|ready| ready.status)
             != Some(if *observer == host { 503 } else { 204 })
@@ -493,6 +527,7 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             ));
         }
     }
+
     fault.end(cluster);
     Ok(())
 }
@@ -523,7 +558,7 @@ fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let failing = disk::with(host, |disk| disk.stores.clone());
     failing.set_fault(Some(fault.clone()));
     if world.with_rng(|rng| rng.one_in(3)) {
-        // The start meets the fault, too.
+        // Make the node start on the failing disk, too.
         cluster.end(host, ProcessEnd::Kill);
         restart(cluster, host);
     }
@@ -551,6 +586,7 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let first = world.with_rng(|rng| rng.below(3)) as Host;
     let [a, b, c] = [0, 1, 2].map(|next| (first + next) % 3);
+
     cluster.end(b, ProcessEnd::Kill);
     if world.with_rng(|rng| rng.one_in(2)) {
         cluster.expect_service(
@@ -559,6 +595,7 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
             "without one node",
         )?;
     }
+
     let checkpoint = disk::with(c, |disk| disk.stores.checkpoint());
     cluster.expect_service(
         &singleton_groups(&[a, c]),
@@ -570,6 +607,7 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
         .into_iter()
         .for_each(|host| cluster.end(host, ProcessEnd::Kill));
     disk::with(c, |disk| disk.stores.lose_log_since(&checkpoint));
+
     cluster.machines[c].may_reset = true;
     [b, c].into_iter().for_each(|host| restart(cluster, host));
     cluster.run_for(world.with_rng(|rng| rng.millis(4_000, 8_000)))?;
@@ -577,16 +615,18 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     Ok(())
 }
 
-/// The node that founded the cluster starts with an empty disk, and its old flags. It must answer
-/// no call from a second cluster. Then its operator gives it `--join`.
+/// The node that bootstrapped the cluster starts with an empty disk, and its old flags. It must
+/// serve no call from a second cluster. Then its operator gives it `--join`.
 fn empty_founder(cluster: &mut SimCluster) -> Verdict {
     cluster.end(0, ProcessEnd::PowerCut);
     std::fs::remove_dir_all(SimCluster::data_dir(0)).expect("remove a data directory");
     cluster.run_for(cluster.world.with_rng(|rng| rng.millis(0, 12_000)))?;
+
     cluster.machines[0].may_refuse = true;
     restart(cluster, 0);
     cluster.run_until(seconds(12), |cluster| !cluster.is_running(0))?;
     cluster.end(0, ProcessEnd::Kill);
+
     cluster.machines[0].may_refuse = false;
     cluster.machines[0].flags = vec![cluster.join_flag()];
     restart(cluster, 0);
@@ -594,12 +634,13 @@ fn empty_founder(cluster: &mut SimCluster) -> Verdict {
 }
 
 /// Two of three nodes are lost for good, and the operator recovers. One of them comes back, and
-/// must answer no call from its old history.
+/// must serve no call from its old history.
 fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     let world = cluster.world.clone();
     let survivor = world.with_rng(|rng| rng.below(3)) as Host;
     let lost = [(survivor + 1) % 3, (survivor + 2) % 3];
-    // A recovery may lose the last writes. Without calls, every copy gets them.
+
+    // A recovery may lose the last writes. Without calls, every replica gets them.
     let client_hosts = std::mem::take(&mut *world.client_hosts.lock());
     cluster.run_for(seconds(1))?;
     let is_quiet = |cluster: &SimCluster| {
@@ -609,10 +650,12 @@ fn lost_majority(cluster: &mut SimCluster) -> Verdict {
     };
     cluster.run_until(seconds(20), is_quiet)?;
     cluster.run_for(world.plan.idle_timeout + seconds(2))?;
+
     lost.into_iter()
         .for_each(|host| cluster.end(host, ProcessEnd::PowerCut));
     *world.client_hosts.lock() = client_hosts;
     cluster.run_for(DETECTION_TIME)?;
+
     let response = cluster.block_on(SimCluster::operator_request(
         survivor,
         "POST",
@@ -625,6 +668,7 @@ fn lost_majority(cluster: &mut SimCluster) -> Verdict {
         return Err(format!("the recovery is refused: {response:?}"));
     }
     cluster.expect_service(&[vec![survivor]], SETTLE_TIMEOUT, "after a recovery")?;
+
     cluster.machines[lost[0]].may_refuse = true;
     restart(cluster, lost[0]);
     cluster.run_until(seconds(8), |cluster| !cluster.is_running(lost[0]))?;

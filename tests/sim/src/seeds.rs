@@ -1,5 +1,4 @@
-//! Runs seeds, each in a process of its own: the product and its libraries have state that belongs
-//! to a process.
+//! Runs seeds, each in a process of its own: the product and its libraries have process-wide state.
 
 use std::fmt::Write;
 use std::fs::File;
@@ -19,17 +18,17 @@ pub use crate::plan::{CLOSED_PORTS, EVENTS, GATEWAYS, LONG_TURNS, SPLITS, WORKFL
 use crate::world::World;
 use crate::{Verdict, scenarios};
 
-/// Tells a new process of the test program which seed it runs.
+/// The environment variable that passes the seed to a child process.
 const CHILD_SEED_VAR: &str = "CALLBOARD_SIM_CHILD";
-/// The file with the result of that process.
+/// The file to which the child process writes its result.
 const RESULT_FILE: &str = "result";
 const MAX_FAILURES: usize = 3;
-/// A run that takes this long in real time hangs.
+/// The real time after which a run counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs `seed` in a new process of this test program, whose test `test` must call [`run_if_child`].
-/// Returns a line about the run, with a hash of every byte that it has sent, and its log. `filter`
-/// is as in `CALLBOARD_LOG`.
+/// Returns a summary line, which includes a hash of all network traffic, and the log. `filter` has
+/// the syntax of `CALLBOARD_LOG`.
 pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
     // A sync of a small file would take most of the time on a real disk.
     let directory = tempfile::tempdir_in("/dev/shm")
@@ -60,6 +59,7 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
         }
         std::thread::sleep(Duration::from_millis(10));
     }
+
     let read = |name| std::fs::read_to_string(directory.path().join(name));
     let log = read("log").unwrap_or_default();
     let result = read(RESULT_FILE).unwrap_or_else(|_| {
@@ -89,6 +89,7 @@ pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, V
             .next()
             .filter(|_| results.lock().iter().flatten().count() < MAX_FAILURES)
     };
+
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
@@ -100,11 +101,12 @@ pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, V
             });
         }
     });
+
     let results = results.into_inner();
     (results.len(), results.into_iter().flatten().collect())
 }
 
-/// In a process that [`run`] has started, this runs the seed and ends the process.
+/// Runs the seed and exits if [`run`] has started this process. Otherwise does nothing.
 pub fn run_if_child() {
     let Some(seed) = std::env::var(CHILD_SEED_VAR)
         .ok()
@@ -112,8 +114,9 @@ pub fn run_if_child() {
     else {
         return;
     };
-    // Before the seed takes over: a run with a log must draw the same random numbers as one
-    // without.
+
+    // Set up logging before the seeded generator is installed: a run with a log must draw the same
+    // random numbers as one without.
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::from_env("CALLBOARD_LOG"))
         .with_writer(std::io::stderr);
@@ -121,6 +124,7 @@ pub fn run_if_child() {
         .with_target(false)
         .with_timer(write_log_prefix as fn(&mut Writer<'_>) -> _)
         .init();
+
     machine::install(seed);
     // A new thread draws the keys of its hash maps from the seed.
     let thread = std::thread::Builder::new()
@@ -134,10 +138,12 @@ fn simulate(seed: u64) {
     std::panic::set_hook(Box::new(|panic| {
         finish(&format!("at {:?}: {panic}", now()))
     }));
+
     let world = Arc::new(World::new(seed));
     tracing::info!("{:?}", world.plan);
     network::state().steady_delay = world.plan.delay;
     let mut cluster = SimCluster::new(world.clone());
+
     let scenario = world.plan.scenario;
     if let Err(violation) = scenarios::run(&mut cluster) {
         finish(&format!("{scenario:?}, at {:?}: {violation}", now()));
@@ -148,6 +154,7 @@ fn simulate(seed: u64) {
         clients.succeeded.load(Ordering::Relaxed),
         clients.failures.lock().len(),
     );
+
     let events = world.plan.events.map(|_| {
         let history = world.events.lock();
         let (orders, duplicates, increments) = (
@@ -166,6 +173,7 @@ fn simulate(seed: u64) {
         .as_ref()
         .map(|load| format!("; {} workflows", load.started()))
         .unwrap_or_default();
+
     let digest = network::state().digest;
     finish(&format!(
         "ok {scenario:?}: {succeeded} calls answered and {failed} not, {writes} writes and \

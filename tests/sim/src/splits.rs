@@ -11,10 +11,10 @@ use crate::cluster::{ProcessEnd, SimCluster, singleton_groups};
 use crate::faults::{self, Fault};
 use crate::machine::{Host, disk};
 
-/// A split and the catching up of one node take less than this.
+/// The time within which the splits must finish and a lagging node must catch up.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An operator who doubles the partitions twice, at any two moments, through any node that answers.
+/// Acts as an operator who doubles the partitions twice, at random times and through random nodes.
 pub fn split_at_any_time(cluster: &SimCluster) -> impl Future<Output = ()> + use<> {
     let world = cluster.world.clone();
     async move {
@@ -26,7 +26,7 @@ pub fn split_at_any_time(cluster: &SimCluster) -> impl Future<Output = ()> + use
     }
 }
 
-/// The groups of which a node has a record. A split adds one.
+/// Returns the number of groups that a node has on disk. A split adds one.
 fn stored_group_count(host: Host) -> usize {
     let state = disk::with(host, |disk| disk.stores.open().state);
     state
@@ -34,12 +34,14 @@ fn stored_group_count(host: Host) -> usize {
         .map_or(0, |keys| keys.len())
 }
 
-/// One partition becomes 16. A node or all of them fail before the first has made the next child,
-/// when it has, or when all have. A short random time after each of these moments reaches the steps
-/// between them.
+/// Splits one partition into 16 while one node or all of them fail.
+///
+/// A fault strikes before any node has created the next child, after the first has, or after all
+/// have. A short random delay after each of these moments reaches the steps between them.
 pub fn split_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     request_partitions(cluster, hosts[0], 16)?;
+
     for round in 0..6 {
         let before: Vec<_> = hosts.iter().map(|host| stored_group_count(*host)).collect();
         let nodes_with_child = || {
@@ -51,6 +53,7 @@ pub fn split_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
         };
         let min_nodes = [0, 1, hosts.len()][round % 3];
         cluster.run_until(Duration::from_secs(5), |_| nodes_with_child() >= min_nodes)?;
+
         let max_millis =
             if min_nodes == 0 { 300 } else { 10 } + 6 * world.plan.delay.as_millis() as u64;
         cluster.run_for(world.with_rng(|rng| {
@@ -60,6 +63,7 @@ pub fn split_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
                 rng.millis(0, max_millis)
             }
         }))?;
+
         let fault = world.with_rng(|rng| match rng.below(4) {
             0 => Fault::Crash(hosts.to_vec(), ProcessEnd::PowerCut),
             1 => Fault::Crash(
@@ -79,19 +83,21 @@ pub fn split_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
             )?;
         }
     }
+
     cluster.await_status(hosts[0], SPLIT_TIMEOUT, "16 partitions", |status| {
         status["partitions"]["total"] == 16
     })
 }
 
-/// A node is paused when the splits have been asked for. The others go on until they notice that,
-/// and the node then catches up with them.
+/// Pauses a node right after requesting splits. The others continue until they detect that, and the
+/// node later catches up.
 pub fn sleep_through_splits(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     let sleeper = *cluster
         .world
         .with_rng(|rng| rng.pick(&hosts[1..]))
         .expect("a node");
     request_partitions(cluster, hosts[0], 8)?;
+
     let fault = Fault::Pause(sleeper);
     fault.begin(cluster);
     cluster.run_for(Duration::from_secs(8))?;
@@ -100,6 +106,7 @@ pub fn sleep_through_splits(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict
         Duration::from_secs(10),
         "while a node sleeps through splits",
     )?;
+
     fault.end(cluster);
     cluster.await_status(hosts[0], SPLIT_TIMEOUT, "8 partitions", |status| {
         status["partitions"]["total"] == 8
@@ -117,7 +124,7 @@ fn request_partitions(cluster: &mut SimCluster, host: Host, count: u32) -> Verdi
     }
 }
 
-/// Whether a status says that no split is wanted any more.
+/// Whether `status` shows no pending split.
 pub fn are_finished(status: &Value) -> bool {
     status["partitions"]["splittingTo"].is_null()
 }

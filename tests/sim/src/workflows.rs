@@ -30,6 +30,7 @@ impl WorkflowClients {
             let hosts: Vec<Host> = world.client_hosts.lock().iter().copied().collect();
             task_hub(hosts[choice % hosts.len()])
         });
+
         let interval = || cluster.world.with_rng(|rng| rng.millis(100, 400));
         let running = (0..CLIENTS)
             .map(|_| cluster.spawn(load.clone().run_client(connect.clone(), interval())))
@@ -63,6 +64,7 @@ impl WorkflowClients {
                 .map(|response| response.json())
                 .unwrap_or_default()
         };
+
         let verdict = cluster.block_on(async move { load.verify(task_hub(host), fetch).await })?;
         let summary = verdict.map_err(|violation| format!("{violation:#}"))?;
         tracing::info!("{summary}");
@@ -85,6 +87,7 @@ pub fn workflow_crashes(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     ];
     let first = world.with_rng(|rng| rng.below(crashes.len() as u64));
     crashes.rotate_left(first as usize);
+
     // The disks hang for a moment, so each crash meets steps that are decided and not committed.
     let hanging: Vec<_> = hosts
         .iter()

@@ -1,4 +1,4 @@
-//! What apps, clients and the scenario of a run share.
+//! The state that the apps, the clients and the scenario of a run share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,15 +15,16 @@ use crate::machine::Host;
 use crate::plan::Plan;
 use crate::random::Random;
 
+/// The plan, random generator and histories of one run.
 pub struct World {
     pub plan: Plan,
     /// The machines whose nodes clients call.
     pub client_hosts: Mutex<BTreeSet<Host>>,
-    /// When the node of each machine was started.
+    /// The times at which the node of each machine was started.
     pub starts: Mutex<BTreeMap<Host, Vec<Duration>>>,
-    /// Apps are sometimes very slow, and clients leave early.
+    /// Whether apps are sometimes very slow, and clients give up early.
     pub is_rough: AtomicBool,
-    /// How many long turns have come to the end of their handlers.
+    /// The number of long turns whose handlers have finished.
     pub long_turns: AtomicU64,
     pub events: Mutex<EventHistory>,
     pub workflows: Option<Arc<WorkflowLoad>>,
@@ -64,7 +65,7 @@ impl World {
         work(&mut self.history.lock())
     }
 
-    /// The first violation ends the run.
+    /// Runs `check` on the history, and records its violation. The first violation ends the run.
     pub fn check(&self, check: impl FnOnce(&mut History) -> Verdict) {
         if let Err(violation) = self.history(check) {
             self.fail(violation);
@@ -75,6 +76,7 @@ impl World {
         self.violation.lock().get_or_insert(violation);
     }
 
+    /// Fails if a violation has been recorded.
     pub fn verdict(&self) -> Verdict {
         self.violation
             .lock()

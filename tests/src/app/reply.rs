@@ -1,4 +1,4 @@
-//! What an app answers.
+//! The responses of the test app.
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
@@ -12,7 +12,7 @@ use crate::http::frames;
 
 pub(super) type Body = BoxBody<Bytes, Error>;
 
-/// What a handler answers.
+/// The response that a handler returns.
 pub struct Reply {
     status: u16,
     headers: Vec<(String, String)>,
@@ -41,7 +41,7 @@ impl Reply {
         Self::status(200)
     }
 
-    /// Closes the connection instead of answering.
+    /// Closes the connection instead of responding.
     pub fn hang_up() -> Self {
         Self {
             body: ReplyBody::HangUp,
@@ -59,7 +59,7 @@ impl Reply {
         self
     }
 
-    /// What follows the body, over HTTP/2.
+    /// Adds a trailer, which follows the body over HTTP/2.
     pub fn trailer(mut self, name: &'static str, value: &str) -> Self {
         self.trailers
             .insert(name, value.parse().expect("a header value"));
@@ -78,12 +78,13 @@ impl Reply {
         (self, sender)
     }
 
-    /// The response that hyper sends.
+    /// Converts the reply into a response for hyper. A hang-up becomes an error.
     pub(super) fn into_response(self) -> Result<Response<Body>, Error> {
         let mut response = Response::builder().status(self.status);
         for (name, value) in self.headers {
             response = response.header(name, value);
         }
+
         let body = match self.body {
             ReplyBody::Whole(bytes) if bytes.is_empty() => {
                 Empty::new().map_err(|never| match never {}).boxed()
@@ -96,6 +97,7 @@ impl Reply {
             none if none.is_empty() => body,
             trailers => body.with_trailers(async { Some(Ok(trailers)) }).boxed(),
         };
+
         Ok(response.body(body)?)
     }
 }

@@ -1,4 +1,4 @@
-//! An app that saves something when it is told to end. It closes its port first, as most servers
+//! An app that saves data when it receives SIGTERM. It closes its port first, as most servers
 //! do, and then sends requests to its node:
 //! `saver <report> <actor type> [<method> <path> <body>]...`. It writes the status of each response
 //! as one line of the report.
@@ -21,10 +21,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let port = |name: &str| -> Result<u16, Box<dyn Error>> { Ok(env::var(name)?.parse()?) };
     let node = SocketAddr::from(([127, 0, 0, 1], port("DAPR_HTTP_PORT")?));
+
     let mut sigterm = signal(SignalKind::terminate())?;
     let app = App::listening(json!({"entities": [actor_type]}), port("APP_PORT")?).await;
     sigterm.recv().await;
     app.stop().await;
+
     let mut statuses = String::new();
     for request_args in requests.chunks_exact(3) {
         let [method, path, body] = request_args else {
@@ -40,5 +42,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         };
         statuses.push_str(&format!("{method} {path}: {line}\n"));
     }
+
     Ok(fs::write(report, statuses)?)
 }

@@ -1,5 +1,5 @@
-//! The workflows of the load. The input of each is a number of its own, so no instance can use the
-//! result of another.
+//! The workflows of the load. Each instance gets a unique number as its input, so no instance can
+//! use the result of another.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub const FAILING_ACTIVITY: &str = "refuse";
 pub enum WorkflowKind {
     Chain,
     FanOut,
-    /// It also has a scheduled start.
+    /// Has a scheduled start, and sleeps before its activity.
     Timer,
     /// Returns the events that it gets. Each wait has a timeout.
     Events,
@@ -27,7 +27,7 @@ pub enum WorkflowKind {
     Compensation,
     /// Returns the events that it gets, and continues as new after each.
     Continued,
-    /// It has a child and a grandchild, and only its client ends them.
+    /// Starts a child and a grandchild, which all run until the client terminates them.
     Terminated,
 }
 
@@ -46,7 +46,7 @@ impl WorkflowKind {
         ]
     };
 
-    /// The kind of the instance with this number.
+    /// Returns the kind of the instance with this number.
     pub fn for_instance(number: u64) -> Self {
         Self::ALL[number as usize % Self::ALL.len()]
     }
@@ -55,7 +55,7 @@ impl WorkflowKind {
         format!("{self:?}")
     }
 
-    /// `None`: the input does not decide it.
+    /// Returns the expected output, or `None` if the input does not determine it.
     pub fn expected_output(self, input: u64) -> Option<Value> {
         match self {
             Self::Chain => Some(json!(input + 4)),
@@ -114,7 +114,7 @@ impl WorkflowKind {
     }
 }
 
-/// The activities of a fan-out run at the app `partner`.
+/// Builds a program with all workflow kinds. The activities of a fan-out run at the app `partner`.
 pub fn program(partner: &'static str) -> Program {
     WorkflowKind::ALL
         .into_iter()
@@ -139,8 +139,10 @@ fn collect_events(flow: &mut Replay) -> Step {
     }
 }
 
-/// The activity has the same id in each execution. A result for an earlier one would give a wrong
-/// item.
+/// Adds one event to `items` and continues as new, or returns `items` at the last event.
+///
+/// The activity has the same id in each execution, so a result meant for an earlier execution would
+/// show up as a wrong item.
 fn collect_one(flow: &mut Replay, mut items: Vec<Value>) -> Step {
     let Some(item) = flow.event(EVENT)?.as_u64() else {
         return Ok(items.into());

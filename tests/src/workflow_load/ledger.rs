@@ -1,8 +1,8 @@
-//! What clients and workers have seen, and the rules for it.
+//! Records what clients and workers observe, and checks it against the workflow guarantees.
 //!
-//! Each response of a worker has a stamp, and stamps rise. The input of an activity has the stamp of
-//! the turn that scheduled it, and a result has its own. So a history shows which of several
-//! answers was committed.
+//! Each response of a worker carries a stamp from an increasing counter. The input of an activity
+//! has the stamp of the turn that scheduled it, and a result has its own. So a history shows which
+//! of several responses was committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -18,21 +18,21 @@ use crate::workflows::{decode, outline};
 
 #[derive(Default)]
 pub struct WorkflowLedger {
-    /// The instances that clients have begun to start, by their numbers. Each has its acknowledged
-    /// events, in their order.
+    /// The acknowledged events, in order, of each instance that a client has tried to start.
+    /// Indexed by instance number.
     pub instances: Vec<Vec<u64>>,
-    /// The calls of clients that have failed.
+    /// Descriptions of the failed client calls.
     pub failures: Vec<String>,
-    /// The runs of activities that had run before.
+    /// The number of times that an activity ran again.
     pub repeated_runs: u64,
     last_stamp: u64,
-    /// By the ids of instance and execution.
+    /// The observed executions, keyed by instance id and execution id.
     executions: BTreeMap<(String, String), ObservedExecution>,
 }
 
 #[derive(Default)]
 struct ObservedExecution {
-    /// The longest history that a node has shown as committed.
+    /// The longest history that a node has reported as committed.
     history: Vec<HistoryEvent>,
     activities: BTreeMap<i32, ObservedActivity>,
 }
@@ -49,8 +49,8 @@ impl WorkflowLedger {
         self.last_stamp
     }
 
-    /// No timer and no scheduled start is early. `latest` is the latest time that the clock of a
-    /// node may show.
+    /// Records a turn, and checks that no timer or scheduled start fired early. `latest` is the
+    /// latest time that a node's clock may show.
     pub fn record_turn(&mut self, turn: &WorkflowRequest, latest: SystemTime) -> Result<()> {
         for event in &turn.new_events {
             let due = match &event.event_type {
@@ -67,10 +67,11 @@ impl WorkflowLedger {
                 turn.instance_id
             );
         }
+
         self.record_history(&turn.instance_id, &turn.past_events)
     }
 
-    /// A committed history only grows.
+    /// Records a committed history, and checks that it does not contradict an earlier one.
     pub fn record_history(&mut self, id: &str, history: &[HistoryEvent]) -> Result<()> {
         let instance = history.iter().find_map(|event| {
             let Some(EventType::ExecutionStarted(start)) = &event.event_type else {
@@ -81,6 +82,7 @@ impl WorkflowLedger {
         let Some(instance) = instance else {
             return Ok(());
         };
+
         let recorded = &mut self.execution(id, &instance.execution_id).history;
         let changed = recorded
             .iter()
@@ -90,11 +92,12 @@ impl WorkflowLedger {
             changed.is_none(),
             "the history of {id} has changed: {changed:?}"
         );
+
         recorded.extend_from_slice(history.get(recorded.len()..).unwrap_or_default());
         Ok(())
     }
 
-    /// Only one turn schedules an activity.
+    /// Records a run of an activity, and checks that all its runs were scheduled by the same turn.
     pub fn record_activity(&mut self, task: &ActivityRequest) -> Result<()> {
         let activities = self.execution_activities(task);
         if let Some(ObservedActivity { input, .. }) = activities.get(&task.task_id) {
@@ -124,7 +127,7 @@ impl WorkflowLedger {
         activity.acknowledged.get_or_insert(stamp);
     }
 
-    /// An instance that a client has started ends with the right output.
+    /// Checks that an instance started by a client ended with the right status and output.
     pub fn check_end(&self, number: u64, state: &WorkflowState) -> Result<()> {
         let kind = WorkflowKind::for_instance(number);
         if kind == WorkflowKind::Terminated {
@@ -134,6 +137,7 @@ impl WorkflowLedger {
             );
             return Ok(());
         }
+
         ensure!(
             state.workflow_status() == OrchestrationStatus::Completed,
             "it has not completed"
@@ -145,6 +149,8 @@ impl WorkflowLedger {
             );
             return Ok(());
         }
+
+        // An event whose call failed may or may not have been delivered, but never twice.
         let mut items: Vec<u64> = serde_json::from_value(decode(&state.output))?;
         ensure!(
             BTreeSet::from_iter(&items).len() == items.len(),
@@ -175,6 +181,7 @@ impl WorkflowLedger {
                     .with_context(|| format!("activity {task} of {id} ({})", outline(history)))?;
             }
         }
+
         Ok(self
             .executions
             .values()
@@ -182,6 +189,7 @@ impl WorkflowLedger {
             .sum())
     }
 
+    /// Returns the activities of the execution that `task` belongs to.
     fn execution_activities(
         &mut self,
         task: &ActivityRequest,
@@ -206,8 +214,9 @@ impl WorkflowLedger {
 }
 
 impl ObservedActivity {
-    /// The history may lack the result: a terminate drops it, and continue-as-new replaces the
-    /// history.
+    /// Checks the activity's input and result against the committed history.
+    ///
+    /// The result may be missing: termination drops it, and continue-as-new replaces the history.
     fn check(&self, task: i32, history: &[HistoryEvent]) -> Result<()> {
         let mut inputs = Vec::new();
         let mut stamps = Vec::new();
@@ -238,12 +247,14 @@ impl ObservedActivity {
                 _ => {}
             }
         }
+
         ensure!(
             inputs == [&self.input],
             "it has run with {:?}, but {inputs:?} is committed",
             self.input
         );
         ensure!(stamps.len() <= 1, "it has the results {stamps:?}");
+
         let is_lost = stamps
             .first()
             .zip(self.acknowledged)

@@ -18,21 +18,22 @@ use super::kinds::{self, EVENT, FAILING_ACTIVITY, LAST, WorkflowKind};
 use super::ledger::WorkflowLedger;
 use crate::workflows::{Program, Sdk, TaskHub, WorkHandler, Worker, decode, encode, outline};
 
-/// The search for all instances, below `/cluster/v1/`.
+/// The path that searches for all instances, relative to `/cluster/v1/`.
 const SEARCH_PATH: &str = "workflows?limit=100";
-/// After the faults, another instance must end within this time. A turn without a response is given
-/// out again only after a minute, and no instance may depend on that.
+/// After the faults, another instance must end within this time. A turn without a response is
+/// redelivered only after a minute, and no instance may depend on that.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(40);
-/// It outlasts a fail-over.
+/// The duration of a slow activity, which outlasts a fail-over.
 const SLOW_ACTIVITY: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The events for one instance, without the last one.
+/// The number of events sent to one instance, not counting the final one.
 const ITEMS: u64 = 3;
 
-/// Connects to one of the nodes that clients may call. The argument is a number to choose by.
+/// Connects to one of the nodes that clients may call. The argument selects the node.
 type HubConnector = dyn Fn(usize) -> TaskHub + Send + Sync;
 
+/// The state that the clients and workers of the load share.
 pub struct WorkflowLoad {
     program: Program,
     clock_error: Duration,
@@ -42,7 +43,8 @@ pub struct WorkflowLoad {
 }
 
 impl WorkflowLoad {
-    /// Some activities run at the app `partner`. The clock of a node may be ahead by `clock_error`.
+    /// Creates the load. Some activities run at the app `partner`. The clock of a node may be ahead
+    /// by `clock_error`.
     pub fn new(partner: &'static str, clock_error: Duration) -> Arc<Self> {
         Arc::new(Self {
             program: kinds::program(partner),
@@ -62,8 +64,8 @@ impl WorkflowLoad {
         )
     }
 
-    /// One client. It starts an instance after each `interval` until [`Self::stop`], and sends each
-    /// what it needs to end.
+    /// Runs one client until [`Self::stop`]. It starts an instance, sends what the instance needs
+    /// to finish, and sleeps for `interval` before the next one.
     pub async fn run_client(self: Arc<Self>, connect: Arc<HubConnector>, interval: Duration) {
         let client = LoadClient {
             load: &self,
@@ -91,18 +93,18 @@ impl WorkflowLoad {
         self.ledger.lock().repeated_runs
     }
 
-    /// The calls of clients that have failed, in their order.
+    /// Returns the failed client calls, in order.
     pub fn failures(&self) -> Vec<String> {
         self.ledger.lock().failures.clone()
     }
 
-    /// The first rule that was broken so far.
+    /// Returns the first invariant violation, if any.
     pub fn violation(&self) -> Option<String> {
         self.violation.get().cloned()
     }
 
     /// Waits until all instances have ended, checks them, and returns a summary. The clients must
-    /// have ended. `fetch` gets a path below `/cluster/v1/`, and returns the response.
+    /// have ended. `fetch` takes a path relative to `/cluster/v1/`, and returns the response.
     pub async fn verify<F: Future<Output = Value>>(
         &self,
         hub: TaskHub,
@@ -122,6 +124,7 @@ impl WorkflowLoad {
             found.len() == states.len(),
             "the search finds an instance twice"
         );
+
         let missed: Vec<_> = found
             .symmetric_difference(&list_instance_ids(&hub).await?)
             .cloned()
@@ -130,6 +133,7 @@ impl WorkflowLoad {
             missed.is_empty(),
             "the search and the list of ids differ in {missed:?}"
         );
+
         let lost = (0..self.started())
             .map(instance_id)
             .find(|id| !found.contains(id));
@@ -158,6 +162,7 @@ impl WorkflowLoad {
                     .with_context(|| format!("{state:?}"))?;
             }
         }
+
         Ok(format!(
             "{} instances ended as they must; {} activities, {} runs again; {} calls without an \
              answer",
@@ -168,7 +173,8 @@ impl WorkflowLoad {
         ))
     }
 
-    /// Compares a line of the search with its instance, and gives the history to the ledger.
+    /// Compares a search result with its instance, and records the instance's history in the
+    /// ledger.
     async fn read_instance(&self, hub: &TaskHub, row: &Value) -> Result<WorkflowState> {
         let id = row["id"].as_str().unwrap_or_default();
         let state = hub
@@ -180,6 +186,7 @@ impl WorkflowLoad {
             row["status"] == status && row["name"] == state.name,
             "the search says {row} of {state:?}"
         );
+
         let history = hub.history(id).await;
         ensure!(
             status != "FAILED",
@@ -187,6 +194,7 @@ impl WorkflowLoad {
             outline(&history),
             state.failure_details
         );
+
         self.ledger.lock().record_history(id, &history)?;
         Ok(state)
     }
@@ -195,13 +203,15 @@ impl WorkflowLoad {
         self.ledger.lock().next_stamp()
     }
 
+    /// Stores the error of `verdict`, unless an earlier violation is stored already.
     fn record_violation(&self, verdict: Result<()>) {
         if let Err(violation) = verdict {
             self.violation.get_or_init(|| format!("{violation:#}"));
         }
     }
 
-    /// Most steps are quick. Some are too slow to share a commit with their cause.
+    /// Delays some steps. Most steps are quick. Some are too slow to share a commit with their
+    /// cause.
     async fn simulate_work(&self) {
         let millis = self.next_stamp() % 47;
         if millis.is_multiple_of(4) {
@@ -219,6 +229,7 @@ impl WorkHandler for WorkflowLoad {
                     .record_turn(turn, SystemTime::now() + self.clock_error),
             );
             self.simulate_work().await;
+
             let mut response = self.program.run_turn(turn);
             for action in &mut response.actions {
                 if let Some(WorkflowActionType::ScheduleTask(task)) =
@@ -237,18 +248,20 @@ impl WorkHandler for WorkflowLoad {
         Box::pin(async move {
             self.record_violation(self.ledger.lock().record_activity(task));
             self.simulate_work().await;
+
             let instance_id = task
                 .workflow_instance
                 .clone()
                 .unwrap_or_default()
                 .instance_id;
-            // After the restart of a node, a response without a token would fit the same task of the
-            // next execution.
+            // `Continued` is exempt: after a node restarts, a response without a token would match
+            // the same task of the next execution.
             if self.next_stamp().is_multiple_of(53)
                 && !instance_id.starts_with(&WorkflowKind::Continued.name())
             {
                 sleep(SLOW_ACTIVITY).await;
             }
+
             let mut response = ActivityResponse {
                 instance_id,
                 task_id: task.task_id,
@@ -290,6 +303,7 @@ impl LoadClient<'_> {
             instances.len() as u64 - 1
         };
         self.start(number).await;
+
         let id = instance_id(number);
         let kind = WorkflowKind::for_instance(number);
         if matches!(kind, WorkflowKind::Events | WorkflowKind::Continued) {
@@ -315,7 +329,7 @@ impl LoadClient<'_> {
         }
     }
 
-    /// Repeats the start until a node says that the instance exists.
+    /// Retries the start until it succeeds or a node reports that the instance exists.
     async fn start(&self, number: u64) {
         let id = instance_id(number);
         let kind = WorkflowKind::for_instance(number);
@@ -325,6 +339,7 @@ impl LoadClient<'_> {
             scheduled_start_timestamp: (kind == WorkflowKind::Timer).then(|| later.into()),
             ..TaskHub::start_request(&kind.name(), &id, json!(number))
         };
+
         let mut result = self.attempt(&id, self.hub().create(request.clone())).await;
         if result == Err(Code::AlreadyExists) {
             self.load.record_violation(Err(anyhow!(
@@ -340,6 +355,7 @@ impl LoadClient<'_> {
         (self.connect)(self.load.next_stamp() as usize)
     }
 
+    /// Runs one call with a timeout. On failure, records it and waits for the retry delay.
     async fn attempt(
         &self,
         id: &str,
@@ -349,6 +365,7 @@ impl LoadClient<'_> {
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         let Err(status) = result else { return Ok(()) };
+
         if status.message().contains("no such instance exists") {
             self.load.record_violation(Err(anyhow!(
                 "the start of {id} was acknowledged, and a node does not know it"
@@ -368,8 +385,10 @@ fn instance_id(number: u64) -> String {
     format!("{:?}-{number}", WorkflowKind::for_instance(number))
 }
 
-/// Asks only the search, because a request to an instance could wake it, and so hide a lost
-/// wake-up. A search shows no single moment, so two in a row must agree.
+/// Polls the search until all instances have ended, and returns its results.
+///
+/// A request to an instance could wake it and so hide a lost wake-up, which is why only the search
+/// is used. A search is not a consistent snapshot, so two in a row must agree.
 async fn wait_all_ended<F: Future<Output = Value>>(
     fetch: &impl Fn(String) -> F,
 ) -> Result<Vec<Value>> {
@@ -379,6 +398,7 @@ async fn wait_all_ended<F: Future<Output = Value>>(
             Some("COMPLETED" | "TERMINATED" | "FAILED")
         )
     };
+
     let mut previous = Vec::new();
     let mut last_progress = Instant::now();
     loop {
@@ -387,6 +407,7 @@ async fn wait_all_ended<F: Future<Output = Value>>(
         if unfinished.is_none() && rows == previous {
             return Ok(rows);
         }
+
         if rows.iter().filter(has_ended).count() > previous.iter().filter(has_ended).count() {
             last_progress = Instant::now();
         } else if last_progress.elapsed() > PROGRESS_TIMEOUT {
@@ -396,11 +417,13 @@ async fn wait_all_ended<F: Future<Output = Value>>(
             let details = fetch(format!("workflow?app={app}&id={id}")).await;
             return Err(anyhow!("{id} is left running: {details}"));
         }
+
         previous = rows;
         sleep(Duration::from_secs(1)).await;
     }
 }
 
+/// Fetches all pages of the search.
 async fn search<F: Future<Output = Value>>(fetch: &impl Fn(String) -> F) -> Result<Vec<Value>> {
     let mut rows = Vec::new();
     let mut path = SEARCH_PATH.to_owned();
@@ -411,6 +434,7 @@ async fn search<F: Future<Output = Value>>(fetch: &impl Fn(String) -> F) -> Resu
                 .as_array()
                 .with_context(|| format!("the search answers {page}"))?,
         );
+
         let Some(cursor) = page["next"].as_str() else {
             return Ok(rows);
         };
@@ -428,6 +452,7 @@ async fn list_instance_ids(hub: &TaskHub) -> Result<BTreeSet<String>> {
             .await?
             .into_inner();
         ids.extend(page.instance_ids);
+
         if page.continuation_token.is_none() {
             return Ok(ids);
         }

@@ -1,4 +1,4 @@
-//! A client of the service `TaskHubSidecarService`. A method that returns no `Result` panics at an
+//! A client of the service `TaskHubSidecarService`. A method that returns no `Result` panics on
 //! error.
 
 use std::net::SocketAddr;
@@ -18,7 +18,9 @@ use crate::background;
 use crate::node::Node;
 use crate::wait::{TIMEOUT, eventually};
 
-/// It connects at its first call, and again after a restart of the node. No call takes longer than
+/// A gRPC client of a node's workflow API.
+///
+/// It connects on its first call, and reconnects after the node restarts. No call takes longer than
 /// [`TIMEOUT`].
 #[derive(Debug, Clone)]
 #[must_use]
@@ -29,6 +31,7 @@ pub struct TaskHub {
     router: Option<TaskRouter>,
 }
 
+/// An interceptor that adds the API token, if any, to each request.
 #[derive(Debug, Clone)]
 pub struct HubToken(Option<AsciiMetadataValue>);
 
@@ -54,7 +57,8 @@ impl TaskHub {
         Self::with_connector(address, |endpoint| endpoint.connect_lazy())
     }
 
-    /// `connect` makes the channel. The simulation has its own sockets.
+    /// Creates a client whose channel `connect` builds, so that the simulation can use its own
+    /// sockets.
     pub fn with_connector(address: SocketAddr, connect: impl FnOnce(Endpoint) -> Channel) -> Self {
         let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
         Self {
@@ -72,7 +76,7 @@ impl TaskHub {
         }
     }
 
-    /// Addresses the instances of another app.
+    /// Returns a client that addresses the instances of another app.
     pub fn for_app(&self, app: &str) -> Self {
         Self {
             router: Some(TaskRouter {
@@ -95,7 +99,7 @@ impl TaskHub {
             .max_decoding_message_size(usize::MAX)
     }
 
-    /// The request of [`Self::start`].
+    /// Builds the request that [`Self::start`] sends.
     pub fn start_request(name: &str, id: &str, input: Value) -> CreateInstanceRequest {
         CreateInstanceRequest {
             name: name.into(),
@@ -166,7 +170,7 @@ impl TaskHub {
         self.raw().terminate_instance(request).await.map(drop)
     }
 
-    /// Purges an instance with its children, and returns how many instances these were.
+    /// Purges an instance with its children, and returns the number of purged instances.
     pub async fn purge(&self, id: &str) -> Result<i32, Status> {
         self.purge_with(
             id,
@@ -247,7 +251,7 @@ impl TaskHub {
         }
     }
 
-    /// Waits until the instance has completed.
+    /// Waits until the instance has completed, and returns its output.
     pub async fn output(&self, id: &str) -> Value {
         let state = self.wait_ended(id).await;
         assert_eq!(

@@ -18,6 +18,7 @@ use crate::wait::Gate;
 type WorkflowFn = Arc<dyn Fn(&mut Replay, Value) -> Step + Send + Sync>;
 type ActivityFn = Arc<dyn Fn(Value) -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
 
+/// A registry of the workflows and activities that a worker can run.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Program {
@@ -27,9 +28,9 @@ pub struct Program {
 }
 
 impl Program {
-    /// What many tests need. The input of `call` and `parent` has the `name` and `input` of an
-    /// activity or a child, and may have its `app` and `id`. That of `fan` has the `name` of an
-    /// activity, and the `count` of its calls.
+    /// Returns the sample workflows and activities that many tests use. The input of `call` and
+    /// `parent` has the `name` and `input` of an activity or a child, and may have its `app` and
+    /// `id`. That of `fan` has the `name` of an activity, and the `count` of its calls.
     pub fn samples() -> Self {
         let number = |input: Value| input.as_u64().unwrap_or_default();
         Self::default()
@@ -117,6 +118,7 @@ impl Program {
                 "two workflows are named {name}"
             );
         }
+
         for (name, run) in other.activities {
             assert!(
                 self.activities.insert(name.clone(), run).is_none(),
@@ -125,7 +127,7 @@ impl Program {
         }
     }
 
-    /// Answers a turn that has its whole history. The response has no token.
+    /// Runs a turn whose request has the whole history. The response has no completion token.
     pub fn run_turn(&self, request: &WorkflowRequest) -> WorkflowResponse {
         let mut flow = Replay::from_request(request);
         let Ok(started) = flow.start() else {
@@ -137,6 +139,8 @@ impl Program {
                 started.name
             ))));
         };
+
+        // Use the version that the history pins, or else the latest.
         let pinned = flow.version.name.take();
         let Some((version, run)) = versions
             .iter()
@@ -153,17 +157,19 @@ impl Program {
                 ..Default::default()
             };
         };
+
         flow.version.name.clone_from(version);
         let result = run(&mut flow, decode(&started.input));
         flow.finish(result)
     }
 
-    /// Runs an activity. The response has no token.
+    /// Runs an activity. The response has no completion token.
     pub async fn run_activity(&self, request: &ActivityRequest) -> ActivityResponse {
         let result = match self.activities.get(&request.name) {
             Some(run) => run(decode(&request.input)).await,
             None => Err(format!("activity '{}' is not registered", request.name)),
         };
+
         ActivityResponse {
             instance_id: request
                 .workflow_instance
@@ -178,11 +184,13 @@ impl Program {
     }
 }
 
+/// Builds an activity or a child from the `name`, `input`, `app` and `id` in `spec`.
 fn work_from_spec(constructor: fn(&str, Value) -> Work, spec: &Value) -> Work {
     let mut work = constructor(
         spec["name"].as_str().unwrap_or_default(),
         spec["input"].clone(),
     );
+
     if let Some(app) = spec["app"].as_str() {
         work = work.on_app(app);
     }

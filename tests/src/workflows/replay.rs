@@ -1,5 +1,5 @@
-//! One turn of a workflow. Its function runs from the beginning, and each wait reads the history
-//! until it has its result.
+//! Replays the history of a workflow to run one turn. The workflow function runs from the
+//! beginning, and each wait reads the history until it has its result.
 //!
 //! The replay is stricter than the published SDKs. Each recorded action must be one that the
 //! function has taken, and each result must be the only one of a recorded task. Otherwise the
@@ -16,9 +16,10 @@ use serde_json::Value;
 
 use super::{decode, encode};
 
+/// The result of a step in a workflow function.
 pub type Step<T = Value> = Result<T, Halt>;
 
-/// Why the function of a workflow returns without an output.
+/// The reason why a workflow function returned without an output.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Halt {
     /// The history does not have the result yet.
@@ -97,7 +98,7 @@ impl Work {
         }
     }
 
-    /// A worker of this app runs it.
+    /// Routes the work to a worker of `app`.
     pub fn on_app(self, app: &str) -> Self {
         Self {
             app: Some(app.to_owned()),
@@ -105,7 +106,7 @@ impl Work {
         }
     }
 
-    /// Names the instance of a child.
+    /// Sets the instance id of a child workflow.
     pub fn id(mut self, id: &str) -> Self {
         let Action::CreateChildWorkflow(child) = &mut self.action else {
             panic!("only a child has an id")
@@ -115,22 +116,22 @@ impl Work {
     }
 }
 
-/// What a recorded task waits for.
+/// The kind of result that a recorded task waits for.
 #[derive(Debug, PartialEq)]
 enum AwaitedResult {
-    /// With its `taskExecutionId`, by which the SDK for .NET finds the result.
+    /// An activity, with its `taskExecutionId`, by which the SDK for .NET finds the result.
     Activity(String),
     Child,
     Timer,
 }
 
-/// What the function of a workflow can do.
+/// The context through which a workflow function takes actions and waits for their results.
 #[derive(Debug, Default)]
 pub struct Replay {
     id: String,
     execution: String,
     unread: VecDeque<HistoryEvent>,
-    /// The events that wait for a resume. `None`: the instance is not suspended.
+    /// The events that are buffered until the instance resumes, or `None` if it is not suspended.
     suspended_events: Option<Vec<HistoryEvent>>,
     now: Option<SystemTime>,
     started: Option<ExecutionStartedEvent>,
@@ -145,7 +146,7 @@ pub struct Replay {
     pub(super) version: WorkflowVersion,
     status: Value,
     terminated: Option<ExecutionTerminatedEvent>,
-    /// The first event that does not fit the function.
+    /// The first event that does not match what the function did.
     mismatch: Option<HistoryEvent>,
 }
 
@@ -173,13 +174,13 @@ impl Replay {
         self.wait(task)
     }
 
-    /// Runs all side by side, and returns an array of the results.
+    /// Runs all of `works` concurrently, and returns an array of the results.
     pub fn all(&mut self, works: impl IntoIterator<Item = Work>) -> Step {
         let tasks: Vec<_> = works.into_iter().map(|work| self.begin(work)).collect();
         tasks.into_iter().map(|task| self.wait(task)).collect()
     }
 
-    /// Runs it until it succeeds: at least once, and at most `attempts` times.
+    /// Runs `work` until it succeeds: at least once, and at most `attempts` times.
     pub fn retry(&mut self, mut work: Work, attempts: u32, delay: Duration) -> Step {
         let first_child = format!("{}:{:04x}", self.id, self.next_id);
         let origin = match self.assign_execution_id(&mut work) {
@@ -190,11 +191,13 @@ impl Replay {
                 instance_id: first_child.clone(),
             }),
         };
+
         for _ in 1..attempts {
             let result = self.run(work.clone());
             if !matches!(&result, Err(Halt::Failed(details)) if !details.is_non_retriable) {
                 return result;
             }
+
             let timer = self.start_timer(delay, origin.clone());
             self.wait(timer)?;
             if let Action::CreateChildWorkflow(child) = &mut work.action {
@@ -203,15 +206,17 @@ impl Replay {
                 });
             }
         }
+
         self.run(work)
     }
 
+    /// Schedules `work` without waiting for its result.
     pub fn begin(&mut self, mut work: Work) -> TaskId {
         self.assign_execution_id(&mut work);
         self.push(work.action, work.app)
     }
 
-    /// Takes any action.
+    /// Schedules a raw action.
     pub fn act(&mut self, action: Action) -> TaskId {
         self.push(action, None)
     }
@@ -230,11 +235,12 @@ impl Replay {
         self.replay_until(|flow| flow.take_event(name))
     }
 
-    /// `None`: the time has ended first.
+    /// Waits for an external event. Returns `None` if `timeout` expires first.
     pub fn event_within(&mut self, name: &str, timeout: Duration) -> Step<Option<Value>> {
         if let Some(payload) = self.take_event(name) {
             return Ok(Some(payload));
         }
+
         let timer = self.start_timer(
             timeout,
             Origin::ExternalEvent(TimerOriginExternalEvent {
@@ -248,7 +254,7 @@ impl Replay {
         })
     }
 
-    /// The next execution gets the events that this one has not taken.
+    /// Ends this execution and starts the next, which inherits the unconsumed events.
     pub fn continue_as_new(&mut self, input: Value) -> Step {
         Err(Halt::ContinuedAsNew {
             input,
@@ -256,7 +262,7 @@ impl Replay {
         })
     }
 
-    /// A patch applies if the history names it, or if the history ends before this place.
+    /// Returns whether a patch applies: the history names it, or ends before this point.
     pub fn is_patched(&mut self, name: &str) -> bool {
         let applies = *self
             .patches
@@ -286,10 +292,11 @@ impl Replay {
         self.replay_until(|flow| flow.started.clone())
     }
 
-    /// Checks the rest of the history, and answers the turn.
+    /// Checks the rest of the history, and builds the response to the turn.
     pub(super) fn finish(mut self, outcome: Step) -> WorkflowResponse {
         while self.read_next().is_some() {}
         let end = self.completion_action(outcome);
+
         if self.mismatch.is_some() || self.terminated.is_some() {
             self.actions.clear();
             self.suspended_events = None;
@@ -297,6 +304,7 @@ impl Replay {
         if let Some(end) = end {
             self.act(Action::CompleteWorkflow(end));
         }
+
         WorkflowResponse {
             instance_id: self.id,
             actions: if self.suspended_events.is_some() {
@@ -310,6 +318,7 @@ impl Replay {
         }
     }
 
+    /// Returns the action that ends the execution, or `None` if it keeps waiting.
     fn completion_action(&self, outcome: Step) -> Option<CompleteWorkflowAction> {
         let end = |status: OrchestrationStatus, result| CompleteWorkflowAction {
             workflow_status: status.into(),
@@ -320,12 +329,14 @@ impl Replay {
             failure_details: Some(details),
             ..end(OrchestrationStatus::Failed, None)
         };
+
         if let Some(event) = &self.mismatch {
             return Some(failed(failure(
                 "NonDeterminism",
                 format!("the workflow does not expect {event:?}"),
             )));
         }
+
         Some(match outcome {
             Ok(output) => end(OrchestrationStatus::Completed, encode(&output)),
             Err(Halt::Failed(details)) => failed(*details),
@@ -347,7 +358,8 @@ impl Replay {
         })
     }
 
-    /// Gives an activity its `taskExecutionId`, unless it has one. `None`: the work is a child.
+    /// Returns an activity's `taskExecutionId`, assigning one if needed. Returns `None` for other
+    /// work.
     fn assign_execution_id(&self, work: &mut Work) -> Option<String> {
         let Action::ScheduleTask(task) = &mut work.action else {
             return None;
@@ -370,6 +382,7 @@ impl Replay {
     fn push(&mut self, action: Action, app: Option<String>) -> TaskId {
         let id = self.next_id;
         self.next_id += 1;
+
         let router = app.map(|app| TaskRouter {
             target_app_id: Some(app),
             ..Default::default()
@@ -408,12 +421,14 @@ impl Replay {
         }
     }
 
-    /// `None`: nothing is left to read.
+    /// Replays the next event. Returns `None` at the end of the history, or after a mismatch or
+    /// termination.
     fn read_next(&mut self) -> Option<()> {
         let event = self
             .unread
             .pop_front()
             .filter(|_| self.mismatch.is_none() && self.terminated.is_none())?;
+
         let ends_suspension = matches!(
             event.event_type,
             Some(EventType::ExecutionResumed(_) | EventType::ExecutionTerminated(_))
@@ -426,7 +441,7 @@ impl Replay {
         Some(())
     }
 
-    /// `None`: the event does not fit.
+    /// Applies one history event. Returns `None` if it does not match the state of the replay.
     fn apply(&mut self, event: &HistoryEvent) -> Option<()> {
         let failed = |details: Option<_>| Some(Err(Halt::Failed(Box::new(details?))));
         match event.event_type.clone()? {
@@ -518,10 +533,13 @@ impl Replay {
             }
             _ => return None,
         };
+
         self.pending_tasks.insert(event.event_id, awaited);
         Some(())
     }
 
+    /// Stores the result of a pending task. Returns `None` if no such task awaits this kind of
+    /// result.
     fn resolve(&mut self, id: i32, awaited: AwaitedResult, result: Step) -> Option<()> {
         self.pending_tasks
             .remove(&id)

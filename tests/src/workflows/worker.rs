@@ -1,5 +1,5 @@
-//! A worker on a real stream. It records what it gets, and opens a new stream whenever its stream
-//! ends.
+//! A workflow worker on a real gRPC stream. It records its work items, and reconnects whenever the
+//! stream ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -25,28 +25,29 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// The published SDK that a worker imitates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sdk {
-    /// Takes deltas of histories.
+    /// Accepts history deltas.
     Go,
-    /// Answers turns with the deprecated method.
+    /// Completes turns with the deprecated method.
     Java,
-    /// As Java, but it sends neither completion tokens nor a `taskExecutionId`.
+    /// Behaves like `Java`, but sends neither completion tokens nor a `taskExecutionId`.
     JavaScript,
 }
 
-/// What a worker does with its items. A turn has its whole history, and the worker adds the token
-/// to a response.
+/// Handles the work items of a worker. Each turn comes with its whole history, and the worker adds
+/// the completion token to the response.
 pub trait WorkHandler: Send + Sync {
     fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse>;
 
     fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse>;
 
-    /// A delta does not fit the history that the stream has. That happens only after a fault.
+    /// Called when a delta does not match the history cached for the stream, which happens only
+    /// after a fault.
     fn on_history_miss(&self, turn: &WorkflowRequest) {
         panic!("a delta does not fit this stream: {turn:?}");
     }
 
-    /// The node has acknowledged a result of this activity, and its stream is still open. A later
-    /// result may be ignored.
+    /// Called when the node has acknowledged a result of this activity while its stream is still
+    /// open. A later result may be ignored.
     fn on_result_acknowledged(&self, _task: &ActivityRequest) {}
 }
 
@@ -60,7 +61,7 @@ impl WorkHandler for Program {
     }
 }
 
-/// Dropping it is a crash: the stream and all running activities end.
+/// A running worker. Dropping it simulates a crash: the stream and all running activities end.
 pub struct Worker {
     state: Arc<WorkerState>,
     task: JoinHandle<()>,
@@ -85,12 +86,13 @@ impl TaskHub {
         self.worker_like(Sdk::Go, program).await
     }
 
-    /// Returns when the stream is open.
+    /// Starts a worker that imitates `sdk`, and waits until its stream is open.
     pub async fn worker_like(&self, sdk: Sdk, program: &Program) -> Worker {
         let worker = {
             let _runtime = background().enter();
             Worker::spawn(self.with_new_connection(), sdk, Arc::new(program.clone()))
         };
+
         eventually(TIMEOUT, "the worker connects", async || {
             worker.state.record.lock().has_connected.then_some(())
         })
@@ -114,7 +116,7 @@ impl Worker {
         }
     }
 
-    /// The turns as they have arrived.
+    /// Returns the turns as they were received.
     pub fn turns(&self) -> Vec<WorkflowRequest> {
         self.state.record.lock().turns.clone()
     }
@@ -143,7 +145,7 @@ impl Worker {
             .collect()
     }
 
-    /// The inputs of the activities that it has got for an instance.
+    /// Returns the inputs of the activities received for an instance.
     pub fn inputs(&self, id: &str) -> Vec<Value> {
         self.activities_for(id)
             .iter()
@@ -173,8 +175,8 @@ impl Drop for Worker {
 
 impl WorkerState {
     async fn serve(self: Arc<Self>) {
-        // Activities outlive their stream, as they do in the SDKs. A response that fails is not sent
-        // again.
+        // Activities outlive their stream, as they do in the SDKs. A response that fails is not
+        // sent again.
         let mut running = JoinSet::new();
         loop {
             // The node may be down.
@@ -183,6 +185,7 @@ impl WorkerState {
         }
     }
 
+    /// Opens a stream, and spawns a task into `running` for each work item until the stream ends.
     async fn read_stream(
         self: &Arc<Self>,
         running: &mut JoinSet<Result<(), Status>>,
@@ -197,6 +200,8 @@ impl WorkerState {
             .await?
             .into_inner();
         self.record.lock().has_connected = true;
+
+        // Activities hold a weak reference, which shows whether their stream is still open.
         let stream_alive = Arc::new(());
         let mut histories = BTreeMap::<String, Vec<HistoryEvent>>::new();
         while let Some(item) = stream.message().await? {
@@ -206,6 +211,7 @@ impl WorkerState {
             } else {
                 item.completion_token
             };
+
             match item.request.expect("a work item has a request") {
                 Request::WorkflowRequest(mut turn) => {
                     self.record.lock().turns.push(turn.clone());
@@ -263,6 +269,7 @@ impl WorkerState {
                 task.task_execution_id.clear();
             }
         }
+
         match self.sdk {
             Sdk::Go => self
                 .hub
@@ -290,6 +297,7 @@ impl WorkerState {
             ..self.handler.handle_activity(&task).await
         };
         self.hub.raw().complete_activity_task(response).await?;
+
         if stream.strong_count() > 0 {
             self.handler.on_result_acknowledged(&task);
         }

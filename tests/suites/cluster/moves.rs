@@ -68,8 +68,8 @@ async fn count(own: SocketAddr, instances: Arc<Mutex<HashMap<String, u64>>>, cal
     Reply::ok().body(next.to_string())
 }
 
-/// Calls each actor once, through different nodes. Each response is the number of calls of that actor
-/// so far.
+/// Calls each actor once, through different nodes. Each response is the number of calls of that
+/// actor so far.
 async fn all_count(cluster: &Cluster, entrances: &[usize], actors: &[String], expected: u64) {
     let each = actors.iter().enumerate().map(async |(n, id)| {
         let response = cluster

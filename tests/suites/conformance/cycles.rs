@@ -1,8 +1,8 @@
 //! Modules form no cycles, so a module can be read and changed without those that use it.
 //!
-//! The rule holds in every directory of every crate of the product. The modules of a directory are its
-//! files, its own file (`a.rs` beside `a/`), and each subfolder as a whole. A name belongs to the
-//! module that defines it, not to one that exports it.
+//! The rule holds in every directory of every crate of the product. The modules of a directory are
+//! its files, its own file (`a.rs` beside `a/`), and each subfolder as a whole. A name belongs to
+//! the module that defines it, not to one that exports it.
 //!
 //! - At the top of a crate there is no cycle at all, and no module uses an item of `lib.rs`.
 //! - Inside a directory, a cycle has three files at most: a type and its helpers, which are read

@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 
 use crate::stage::Stage;
 
-/// A shared node whose app is [`path_echo_app`].
+/// Returns a shared node whose app is [`path_echo_app`].
 async fn echo_stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
     STAGE
@@ -21,7 +21,7 @@ async fn echo_stage() -> &'static Stage {
         .await
 }
 
-/// An app that answers every path with `path|query`, as it received them, decoded.
+/// Starts an app that responds to every path with `path|query`, as it received them, decoded.
 async fn path_echo_app() -> App {
     let app = App::plain().await;
     app.on("/", async |call| {
@@ -33,7 +33,7 @@ async fn path_echo_app() -> App {
     app
 }
 
-/// An app that answers every path with the request's own body and content type.
+/// Starts an app that responds to every path with the request's own body and content type.
 async fn body_echo_app() -> App {
     let app = App::plain().await;
     app.on("/", async |call| {

@@ -16,7 +16,7 @@ use callboard_tests::http::TestResponse;
 use callboard_tests::node::{Node, Setup, document};
 use serde_json::{Value, json};
 
-/// A node whose only Resiliency has this `spec`, beside an app.
+/// Starts a node for `app` whose only Resiliency resource has this `spec`.
 async fn node_with_resiliency(app: &App, spec: Value) -> Node {
     Setup::default()
         .app(app)
@@ -28,7 +28,7 @@ async fn node_with_resiliency(app: &App, spec: Value) -> Node {
         .await
 }
 
-/// A policy of this name: this many retries, close together.
+/// Returns a Resiliency spec with one retry policy, whose retries are 10 ms apart.
 fn retry_spec(name: &str, max_retries: i64) -> Value {
     json!({"policies": {"retries": {name: {"policy": "constant", "duration": "10ms", "maxRetries": max_retries}}}})
 }

@@ -275,8 +275,8 @@ async fn a_node_that_was_paused_for_seconds_serves_again() {
 
 #[tokio::test]
 async fn an_idle_node_uses_little_disk_space() {
-    // Most users name no directory. A node then has one of its own beside the store that all nodes of
-    // the user share.
+    // Most users name no directory. A node then has one of its own beside the store that all nodes
+    // of the user share.
     let of_user = Setup::default();
     let home = of_user.home().to_owned();
     for (setup, directory) in [

@@ -12,6 +12,7 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 use tokio::sync::OnceCell;
 
+/// A running node and its app.
 pub struct Stage {
     pub node: Node,
     pub app: App,
@@ -27,22 +28,22 @@ impl Stage {
     }
 }
 
-/// Hosted with default settings.
+/// An actor type with default settings.
 pub const CAT: &str = "cat";
 pub const DOG: &str = "dog";
-/// Idle after one second.
+/// An actor type that becomes idle after one second.
 pub const BRIEF: &str = "brief";
-/// Reentrant, default depth.
+/// A reentrant actor type with the default depth.
 pub const LOOP: &str = "loop";
-/// Reentrant, depth 23.
+/// A reentrant actor type with depth 23.
 pub const DEEP: &str = "deep";
-/// Reentrant, depth 12.
+/// A reentrant actor type with depth 12.
 pub const LOW: &str = "low";
-/// A block of its own sets nothing for it, so it is not reentrant.
+/// An actor type whose own configuration block disables reentrancy.
 pub const PLAIN: &str = "plain";
 
-/// The node of app `myapp` and its app. At the top level reentrancy is on with depth 2, so that
-/// every block shows that it replaces these settings.
+/// Returns the shared node of app `myapp` and its app. At the top level reentrancy is on with depth
+/// 2, so that every block shows that it replaces these settings.
 pub async fn stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
     STAGE
@@ -65,8 +66,8 @@ pub async fn stage() -> &'static Stage {
         .await
 }
 
-/// A node whose app hosts no actors. Handlers and counts match by prefix, so the path of one test
-/// must not begin with the path of another one.
+/// Returns a shared node whose app hosts no actors. Handlers and counts match by prefix, so the
+/// path of one test must not begin with the path of another one.
 pub async fn plain_stage() -> &'static Stage {
     static STAGE: OnceCell<Stage> = OnceCell::const_new();
     STAGE
@@ -74,7 +75,7 @@ pub async fn plain_stage() -> &'static Stage {
         .await
 }
 
-/// A node with default flags, no app and no resources.
+/// Returns a shared node with default flags, no app and no resources.
 pub async fn node_without_app() -> &'static Node {
     static NODE: OnceCell<Node> = OnceCell::const_new();
     NODE.get_or_init(async || Setup::default().ready().await)
@@ -84,10 +85,12 @@ pub async fn node_without_app() -> &'static Node {
 /// The number of the store's open files may differ by this much from one moment to the next.
 const STORE_FILES_TOLERANCE: usize = 8;
 
-/// What the node holds when no call runs and no connection to the app is open: several equal
-/// readings in a row.
+/// Returns the resources that the node holds when it is idle.
+///
+/// Waits for several equal readings in a row, with no open connection to the app.
 pub async fn idle_resources(node: &Node, app: &App) -> ResourceCounts {
     const EQUAL_READINGS: usize = 5;
+
     let mut equal_readings: Vec<ResourceCounts> = Vec::new();
     eventually(
         TIMEOUT,
@@ -100,6 +103,7 @@ pub async fn idle_resources(node: &Node, app: &App) -> ResourceCounts {
             } else {
                 equal_readings.push(held);
             }
+
             if equal_readings.len() >= EQUAL_READINGS {
                 equal_readings.pop()
             } else {
@@ -125,7 +129,8 @@ pub async fn wait_for_release(node: &Node, app: &App, before: &ResourceCounts) {
             && held.turns <= before.turns
             && held.waiting <= before.waiting
             && held.timers <= before.timers;
-        // A test that fails shows the last of these.
+
+        // If the test fails, its output shows the last reading.
         if last.as_ref() != Some(&held) {
             println!("{held:?}, before {before:?}");
         }

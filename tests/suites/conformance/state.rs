@@ -30,7 +30,7 @@ pub async fn save(node: &Node, items: Value) -> TestResponse {
         .await
 }
 
-/// The etag of an existing key.
+/// Fetches the etag of an existing key.
 pub async fn etag(node: &Node, key: &str) -> String {
     get(node, key)
         .await

@@ -1,5 +1,5 @@
-//! Subscribers of topics: how their subscriptions are found, what they get, and what their responses
-//! mean.
+//! Subscribers of topics: how their subscriptions are found, what they get, and what their
+//! responses mean.
 //!
 //! A test that expects no event uses `pubsub.in-memory` where it can, because that has no history.
 
@@ -19,7 +19,8 @@ const DURABLE: &str = "durable";
 /// A component of the type `pubsub.in-memory`.
 const LOCAL: &str = "local";
 
-/// A node with both components. Without a policy, `DURABLE` makes two attempts.
+/// Returns the setup of a node with both components. Without a policy, `DURABLE` makes two
+/// attempts.
 fn with_components() -> Setup {
     let settings = json!([{"name": "maxDeliveryCount", "value": "2"}, {"name": "redeliverInterval", "value": "10ms"}]);
     let durable = document(
@@ -27,6 +28,7 @@ fn with_components() -> Setup {
         DURABLE,
         json!({"type": "pubsub.redis", "version": "v1", "metadata": settings}),
     );
+
     Setup::default()
         .resource("durable.yaml", &durable)
         .resource("local.yaml", &local_component())
@@ -40,12 +42,12 @@ fn local_component() -> String {
     )
 }
 
-/// An entry of an app's list, or the `spec` of a Subscription file.
+/// Builds an entry of an app's subscription list, or the `spec` of a Subscription file.
 fn entry(pubsub: &str, topic: &str, route: &str) -> Value {
     json!({"pubsubname": pubsub, "topic": topic, "route": route})
 }
 
-/// An app with these subscriptions. It accepts all events below `/in/`.
+/// Starts an app with these subscriptions. It accepts all events below `/in/`.
 async fn subscribing_app(list: Value) -> App {
     let app = App::plain().await;
     app.respond_with("/dapr/subscribe", 200, &list.to_string());
@@ -61,7 +63,7 @@ async fn publish(node: &Node, pubsub: &str, topic: &str, data: Value) {
         .expect_empty();
 }
 
-/// The subscriptions in the node's metadata.
+/// Returns the subscriptions in the node's metadata.
 async fn list_subscriptions(node: &Node) -> Vec<Value> {
     node.metadata().await["subscriptions"]
         .as_array()

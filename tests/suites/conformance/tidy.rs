@@ -299,8 +299,8 @@ pub fn files(endings: &[&str]) -> Vec<(String, String)> {
                 .and_then(|name| name.to_str())
                 .unwrap_or_default()
                 .to_owned();
-            // Git ignores these. `.ci/rocksdb` writes `.cargo/rocksdb.toml`, with directories of this
-            // machine.
+            // Git ignores these. `.ci/rocksdb` writes `.cargo/rocksdb.toml`, with directories of
+            // this machine.
             let is_built = name == "target"
                 && ["Cargo.toml", "pom.xml"]
                     .iter()
@@ -638,7 +638,8 @@ fn only_the_gossip_module_names_its_library() {
     );
 }
 
-/// No committed file names a package registry or a directory of one machine: both depend on the user.
+/// No committed file names a package registry or a directory of one machine: both depend on the
+/// user.
 #[test]
 fn no_file_names_a_registry_host_or_a_folder_of_some_machine() {
     let words = [
@@ -656,7 +657,8 @@ fn no_file_names_a_registry_host_or_a_folder_of_some_machine() {
     let mut found = Vec::new();
     for (path, text) in files(&endings) {
         for word in &words {
-            // Examples of systemd and containers may name a home directory, because it is the user's.
+            // Examples of systemd and containers may name a home directory, because it is the
+            // user's.
             if text.contains(word.as_str()) && !path.starts_with("deploy/") {
                 found.push(format!("{path}: {word}"));
             }

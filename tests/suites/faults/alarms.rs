@@ -13,7 +13,7 @@ use crate::register::KIND;
 
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Reminders that fire every [`PERIOD`], each of its own actor.
+/// Reminders that fire every [`PERIOD`], each on its own actor.
 pub struct Alarms {
     /// The prefix of their actors' ids.
     prefix: String,
@@ -54,14 +54,17 @@ impl Alarms {
         }
     }
 
+    /// Collects the firings that reached any app, by reminder number.
     fn firings(&self, cluster: &Cluster) -> BTreeMap<usize, Vec<AlarmFiring>> {
         let mut firings: BTreeMap<usize, Vec<AlarmFiring>> =
             (0..self.count).map(|n| (n, Vec::new())).collect();
         let prefix = format!("/actors/{KIND}/{}", self.prefix);
+
         for call in (0..cluster.len()).flat_map(|index| cluster.app(index).calls_to(&prefix)) {
             let Some(n) = call.path[prefix.len()..].strip_suffix("/method/remind/r") else {
                 continue;
             };
+
             let header = |name: &str| {
                 call.header(name)
                     .unwrap_or_else(|| panic!("{}: no {name}", call.path))
@@ -80,11 +83,12 @@ impl Alarms {
                     arrived: call.arrived,
                 });
         }
+
         firings
     }
 
-    /// Waits until each has fired for a due time after this moment. None may be early or missing.
-    /// Returns the number of occurrences that fired more than once.
+    /// Waits until each reminder has fired for a due time after this moment. None may be early or
+    /// missing. Returns the number of occurrences that fired more than once.
     pub async fn verify(&self, cluster: &Cluster) -> usize {
         let since = Utc::now();
         let firings = eventually(TIMEOUT, "every reminder goes on", async || {
@@ -94,6 +98,7 @@ impl Alarms {
             firings.values().all(has_fired_since).then_some(firings)
         })
         .await;
+
         let mut duplicates = 0;
         for (n, firings) in firings {
             let numbers: BTreeSet<_> = firings.iter().map(|firing| firing.number).collect();
@@ -106,6 +111,7 @@ impl Alarms {
                 "{}{n}: occurrences {missing:?} of {last} never came",
                 self.prefix
             );
+
             for firing in &firings {
                 assert!(
                     firing.arrived >= firing.due,

@@ -6,8 +6,8 @@
 //! ([`load`](crate::load)).
 //!
 //! An operation without a response may have happened at any time since, or never. Every written
-//! value is unique. So a write without a response has no effect on the others if no response contains
-//! its value, and the check leaves it out.
+//! value is unique. So a write without a response has no effect on the others if no response
+//! contains its value, and the check leaves it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -1,9 +1,9 @@
 //! Writers that remember which writes were acknowledged, and the check that these are stored.
 //!
 //! Each writer has its own actor, and writes transaction n as one unit: the keys `a`, `b`, `c` and
-//! `k<n>` all get the value n. Its ledger has the responses: every transaction in `acknowledged` must
-//! be stored. Others up to `attempted` may be stored, but only completely. What one check has found
-//! must be there in all later checks, too.
+//! `k<n>` all get the value n. Its ledger has the responses: every transaction in `acknowledged`
+//! must be stored. Others up to `attempted` may be stored, but only completely. What one check has
+//! found must be there in all later checks, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

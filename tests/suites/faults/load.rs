@@ -1,4 +1,4 @@
-//! Callers that work during a fault, and the check of all answers and turns.
+//! Callers that generate load during a fault, and the check of all responses and turns.
 //!
 //! Callers work in lanes. The callers of a lane use the same register, and change to the next one
 //! after [`WINDOW`] operations. So some calls always meet at one actor, and every history is short
@@ -18,14 +18,15 @@ use tokio::task::JoinHandle;
 use crate::history::{Doing, Operation, wrong};
 use crate::register::{ATTEMPT_TIMEOUT, KIND, Turns, read};
 
-/// Operations on one register.
+/// The number of operations on one register.
 const WINDOW: u64 = 48;
 const CALLERS_PER_LANE: usize = 3;
 /// One of this many operations is a read without a turn.
 const OPERATIONS_PER_READ: u64 = 5;
-/// The pause after a call without the expected answer.
+/// The delay after a call that did not get the expected response.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(100);
 
+/// A set of running callers that swap and read registers.
 pub struct Load {
     shared: Arc<Shared>,
     callers: Vec<JoinHandle<Vec<Operation>>>,
@@ -39,12 +40,14 @@ struct Shared {
     begun: Vec<AtomicU64>,
     succeeded: AtomicUsize,
     failed: AtomicUsize,
-    /// The pause between two calls of one caller.
+    /// The interval between two calls of one caller.
     call_interval: Duration,
 }
 
 impl Load {
-    /// `rate`: the calls per second of all callers together, if each response comes at once.
+    /// Starts the callers.
+    ///
+    /// `rate` is their total number of calls per second, if each response is immediate.
     pub fn start(name: &str, endpoints: &[SocketAddr], lanes: usize, rate: f64) -> Self {
         let call_interval = Duration::from_secs_f64((lanes * CALLERS_PER_LANE) as f64 / rate);
         let shared = Arc::new(Shared {
@@ -55,6 +58,7 @@ impl Load {
             failed: AtomicUsize::new(0),
             call_interval,
         });
+
         let callers = (0..lanes * CALLERS_PER_LANE).map(|caller| {
             let endpoint = endpoints[caller % endpoints.len()];
             tokio::spawn(run_caller(
@@ -74,7 +78,7 @@ impl Load {
         self.shared.succeeded.load(Ordering::SeqCst)
     }
 
-    /// Waits until this many more have been answered.
+    /// Waits until `count` more calls have succeeded.
     pub async fn wait_for_calls(&self, count: usize) {
         let target = self.success_count() + count;
         eventually(TIMEOUT, "the callers are answered", async || {
@@ -91,12 +95,14 @@ impl Load {
             .into_iter()
             .flat_map(|caller| caller.expect("no caller panics"))
             .collect();
+
         let mut registers: Vec<_> = operations
             .iter()
             .map(|operation| operation.register.clone())
             .collect();
         registers.sort();
         registers.dedup();
+
         let chunk_size = registers.len().div_ceil(8).max(1);
         let final_reads =
             registers
@@ -124,6 +130,7 @@ impl Load {
                     reads
                 });
         operations.extend(join_all(final_reads).await.concat());
+
         LoadHistory {
             operations,
             failed: self.shared.failed.load(Ordering::SeqCst),
@@ -140,6 +147,7 @@ async fn run_caller(
     let session = Session::default();
     let mut operations = Vec::new();
     busy(shared.call_interval.mul_f64(rand::random())).await;
+
     while !shared.stop.load(Ordering::SeqCst) {
         let n = shared.begun[lane].fetch_add(1, Ordering::SeqCst);
         let register = format!("{}-{lane}-{}", shared.name, n / WINDOW);
@@ -148,6 +156,7 @@ async fn run_caller(
         } else {
             Doing::Swap(n + 1)
         };
+
         let begun = Instant::now();
         let value = match action {
             Doing::Read => read(&session, endpoint, &register).await,
@@ -161,6 +170,7 @@ async fn run_caller(
             begun,
             told: outcome,
         });
+
         match outcome {
             Some(_) => drop(shared.succeeded.fetch_add(1, Ordering::SeqCst)),
             None => {
@@ -189,8 +199,8 @@ async fn swap(session: &Session, endpoint: SocketAddr, register: &str, value: u6
     .as_u64()
 }
 
-/// The response of a turn. Any other result is printed, because it helps to find out why a call was
-/// lost.
+/// Returns the response of a successful turn. Any other result is printed, because it helps to find
+/// out why a call was lost.
 fn successful_response(
     path: &str,
     response: Result<TestResponse, impl std::fmt::Display>,
@@ -203,16 +213,16 @@ fn successful_response(
     None
 }
 
-/// What the callers of one load received.
+/// The operations of all callers of one load, with their results.
 pub struct LoadHistory {
     pub operations: Vec<Operation>,
-    /// Calls without the expected answer.
+    /// The number of calls that did not get the expected response.
     pub failed: usize,
 }
 
 impl LoadHistory {
-    /// Every acknowledged write is stored, all callers saw the same order, and no turns with an
-    /// effect overlapped.
+    /// Asserts that every acknowledged write is stored, all callers saw the same order, and no
+    /// turns with an effect overlapped.
     pub fn verify(&self, turns: &Turns) {
         let violations = wrong(&self.operations);
         assert!(
@@ -221,11 +231,12 @@ impl LoadHistory {
             violations.len(),
             violations[..violations.len().min(3)].join("\n")
         );
+
         let overlaps = turns.overlaps();
         assert!(overlaps.is_empty(), "{overlaps:#?}");
     }
 
-    /// The sorted durations of the calls that were made between two moments.
+    /// Returns the sorted durations of the calls that were made between two moments.
     pub fn latencies(
         &self,
         from: Instant,
@@ -245,7 +256,7 @@ impl LoadHistory {
     }
 }
 
-/// This share of the sorted values is at or below the returned one.
+/// Returns the value at or below which `share` of the sorted values lie.
 pub fn quantile(sorted: &[Duration], share: f64) -> Duration {
     sorted
         .get(((sorted.len().max(1) - 1) as f64 * share).ceil() as usize)
@@ -253,7 +264,7 @@ pub fn quantile(sorted: &[Duration], share: f64) -> Duration {
         .unwrap_or_default()
 }
 
-/// The addresses through which the callers reach the cluster.
+/// Returns the addresses through which the callers reach the cluster.
 pub fn http_endpoints(cluster: &Cluster, node_indexes: &[usize]) -> Vec<SocketAddr> {
     node_indexes
         .iter()

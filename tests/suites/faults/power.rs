@@ -2,9 +2,9 @@
 //! synced.
 //!
 //! A preloaded library (`shim/power.c`) records for the node how many bytes of each file a
-//! completed sync covers, and which directory entries a completed sync of the directory covers. After
-//! `kill -9` the test removes everything else. The node must find every acknowledged transaction in
-//! the rest.
+//! completed sync covers, and which directory entries a completed sync of the directory covers.
+//! After `kill -9` the test removes everything else. The node must find every acknowledged
+//! transaction in the rest.
 //!
 //! The model is the strictest one that the standard allows for files that only grow:
 //! - Bytes after the length at the last completed `fsync`/`fdatasync` of their file are lost.

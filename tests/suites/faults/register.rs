@@ -1,10 +1,10 @@
-//! An actor that shows overlapping turns. It swaps a value in the way of the SDKs, and the test
+//! An actor that exposes overlapping turns. It swaps a value as the SDKs do, and the test
 //! records its turns.
 //!
 //! Like the state managers of the SDKs, an instance reads the value once and remembers it until its
-//! `DELETE`. If an instance stayed active while another one runs turns, it would answer with an old
-//! value, and the responses would contradict each other ([`history`](crate::history)). Each app has
-//! its own instances. The test records for each turn when it began, when its write was
+//! `DELETE`. If an instance stayed active while another one runs turns, it would respond with an
+//! old value, and the responses would contradict each other ([`history`](crate::history)). Each app
+//! has its own instances. The test records for each turn when it began, when its write was
 //! acknowledged, and when it was answered.
 
 use std::collections::BTreeMap;
@@ -68,6 +68,8 @@ impl Turns {
         });
     }
 
+    /// Handles a request to the actor. `DELETE` drops the instance, and `swap` runs a recorded
+    /// turn.
     async fn handle_call(
         &self,
         app: usize,
@@ -84,6 +86,7 @@ impl Turns {
         if rest != "method/swap" {
             return Reply::ok();
         }
+
         let value = call.json().as_u64().expect("a number");
         let instance = instances
             .0
@@ -91,6 +94,7 @@ impl Turns {
             .entry(actor.to_owned())
             .or_default()
             .clone();
+
         let turn_index = {
             let (actor, begun) = (actor.to_owned(), call.begun);
             let mut turns = self.0.lock();
@@ -104,6 +108,7 @@ impl Turns {
             });
             turns.len() - 1
         };
+
         let swapped = async {
             let former = cached_value(sidecar, &instance, actor).await?;
             self.0.lock()[turn_index].former = Some(former);
@@ -118,8 +123,8 @@ impl Turns {
         }
     }
 
-    /// Turns of one actor that ran at the same time, in any apps, and whose writes were
-    /// acknowledged.
+    /// Describes the turns of one actor that ran at the same time, in any apps, and whose writes
+    /// were acknowledged.
     ///
     /// A write may be acknowledged long after it took effect, if its node could not reach the
     /// others meanwhile. If another turn begins in this time and has read that write, it came later
@@ -132,12 +137,14 @@ impl Turns {
                 .or_default()
                 .push(turn.clone());
         }
+
         let mut overlaps = Vec::new();
         for turns in by_actor.values_mut() {
             let predecessors: BTreeMap<u64, u64> = turns
                 .iter()
                 .filter_map(|turn| Some((turn.value, turn.former?)))
                 .collect();
+
             turns.retain(|turn| turn.acknowledged.is_some());
             turns.sort_by_key(|turn| turn.begun);
             overlaps.extend(turns.windows(2).filter_map(|pair| {
@@ -147,6 +154,7 @@ impl Turns {
                 if has_seen(&predecessors, pair[1].former, pair[0].value) {
                     return None;
                 }
+
                 let overlap = until - pair[1].begun;
                 let Turn { actor, app, .. } = &pair[1];
                 Some(format!(
@@ -190,6 +198,7 @@ async fn cached_value(
     if let Some(value) = remembered {
         return Ok(value);
     }
+
     let path = format!("/v1.0/actors/{KIND}/{actor}/state/{KEY}");
     let read = request(sidecar, "GET", &path)
         .try_send()
@@ -200,6 +209,7 @@ async fn cached_value(
         204 => 0,
         other => return Err(format!("read: {other} {}", read.text())),
     };
+
     *instance.lock() = Some(value);
     Ok(value)
 }
@@ -223,11 +233,12 @@ async fn write(
     if written.status != 204 {
         return Err(format!("write: {} {}", written.status, written.text()));
     }
+
     *instance.lock() = Some(value);
     Ok(())
 }
 
-/// The value of an actor, read through a node without a turn.
+/// Reads the value of an actor through a node, without a turn.
 pub async fn read(
     session: &callboard_tests::http::Session,
     endpoint: SocketAddr,
@@ -238,6 +249,7 @@ pub async fn read(
         .send(request(endpoint, "GET", &path).timeout(ATTEMPT_TIMEOUT))
         .await
         .ok()?;
+
     match response.status {
         200 => response.json().as_u64(),
         204 => Some(0),

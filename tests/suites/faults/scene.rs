@@ -19,11 +19,11 @@ use crate::dose::ROUNDS;
 use crate::load::{Load, LoadHistory, http_endpoints};
 use crate::register::{ATTEMPT_TIMEOUT, KIND, Turns};
 
-/// The variable with the file that gets a line for each fault.
+/// The environment variable that names the file to which a line is appended for each fault.
 const TABLE_ENV_VAR: &str = "CALLBOARD_FAULT_TABLE";
 /// Every partition must serve within this time after the last fault.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Actors that the test calls to see whether their partition serves: enough for every partition.
+/// The number of actors called to check that the partitions serve: enough to cover every partition.
 const PROBES: usize = 64;
 const LANES: usize = 8;
 const ALARMS: usize = 6;
@@ -34,7 +34,7 @@ pub fn slack() -> u32 {
     if env::var_os(ROUNDS).is_some() { 1 } else { 3 }
 }
 
-/// One line of the table of faults.
+/// Prints one row of the table of faults, and appends it to the table's file if one is set.
 pub fn report(fault: &str, dose: &str, result: &str) {
     let line = format!("| {fault} | {dose} | {result} |");
     println!("{line}");
@@ -53,7 +53,7 @@ pub struct Scene {
     pub turns: Turns,
     pub load: Load,
     pub alarms: Alarms,
-    /// The addresses that callers use: those of nodes that the fault does not touch.
+    /// The indexes of the nodes that the fault does not touch. The callers use these.
     spared: Vec<usize>,
     begun: Instant,
 }
@@ -65,6 +65,7 @@ impl Scene {
         let alarms = Alarms::set(cluster, spared[0], name, ALARMS).await;
         let load = Load::start(name, &http_endpoints(cluster, spared), LANES, rate);
         load.wait_for_calls(200).await;
+
         Self {
             turns,
             load,
@@ -74,15 +75,18 @@ impl Scene {
         }
     }
 
-    /// Ends the fault: now, or at the last start of a process that it killed. Every partition must
-    /// serve soon, through every given node. The responses and turns that callers and apps saw must
-    /// not contradict each other.
+    /// Stops the load, and verifies that the cluster has recovered.
+    ///
+    /// The fault counts as ended now, or at the last start of a process that it killed. Every
+    /// partition must serve soon after, through the given nodes. The responses and turns that
+    /// callers and apps saw must not contradict each other.
     pub async fn end(self, cluster: &Cluster, node_indexes: &[usize]) -> Outcome {
         let restarts = node_indexes
             .iter()
             .map(|index| cluster.node(*index).started())
             .filter(|started| *started > self.begun);
         let healed_at = restarts.max().unwrap_or_else(Instant::now);
+
         let probes = ids("healed", PROBES);
         let serving = probe_actors(cluster, node_indexes, &probes, healed_at).await;
         let slowest = serving.values().max().copied().unwrap_or_default();
@@ -90,11 +94,13 @@ impl Scene {
             slowest < RECOVERY_TIMEOUT * slack(),
             "a partition serves only {slowest:?} after the fault is over"
         );
+
         self.load.wait_for_calls(100).await;
         let history = self.load.stop(&http_endpoints(cluster, &self.spared)).await;
         history.verify(&self.turns);
         let duplicate_firings = self.alarms.verify(cluster).await;
         self.alarms.end(cluster, self.spared[0]).await;
+
         Outcome {
             serves_after: slowest,
             history,
@@ -103,6 +109,7 @@ impl Scene {
     }
 }
 
+/// The measurements of one fault.
 pub struct Outcome {
     /// How long after the end of the fault the last partition served.
     pub serves_after: Duration,
@@ -122,7 +129,7 @@ impl Outcome {
     }
 }
 
-/// Calls each actor until it answers. Returns the time since `since`.
+/// Calls each actor until it responds. Returns, per actor, the time from `since` to that response.
 pub async fn probe_actors(
     cluster: &Cluster,
     node_indexes: &[usize],
@@ -143,6 +150,7 @@ pub async fn probe_actors(
                 Ok(response) => last_error = format!("{} {}", response.status, response.text()),
                 Err(error) => last_error = format!("{last_error}; {error}"),
             }
+
             assert!(
                 since.elapsed() < TIMEOUT,
                 "{id} does not answer through {endpoint}: {last_error}"
@@ -166,6 +174,7 @@ impl Owners {
         let find_index = |node: &Value| {
             (0..cluster.len()).find(|index| node["name"] == format!("app-{index}").as_str())
         };
+
         eventually(TIMEOUT, "every partition has an owner", async || {
             let response = cluster
                 .node(entry_node)
@@ -174,6 +183,7 @@ impl Owners {
                 .await
                 .ok()?
                 .json();
+
             let rows = response["partitions"].as_array()?;
             let owned = rows.iter().map(|row| {
                 Some((
@@ -207,7 +217,7 @@ impl Owners {
             .copied()
     }
 
-    /// Those of these actors that a node owns.
+    /// Returns those of `actors` that a node owns.
     pub fn owned_by(&self, node_index: usize, actors: &[String]) -> Vec<String> {
         actors
             .iter()

@@ -13,7 +13,7 @@ use callboard_tests::process::Process;
 const FILLER: &str = "filler";
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Why this machine cannot mount a [`Disk`].
+/// Returns the reason why this machine cannot mount a [`Disk`], if there is one.
 pub fn disk_skip_reason() -> Option<String> {
     missing_root().or_else(|| missing_programs(&["unshare", "nsenter", "mount"]))
 }
@@ -27,12 +27,15 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Mounts a tmpfs of this size on the data directory. The returned setup runs the node in its
+    /// mount namespace.
     pub fn mount(setup: Setup, size: &str) -> (Self, Setup) {
         fs::create_dir_all(setup.data()).expect("make the data directory");
         let (data, ready) = (
             setup.data().display().to_string(),
             setup.home().join("mounted"),
         );
+
         let script = format!(
             "mount -t tmpfs -o size={size} tmpfs {data} && touch {} && exec sleep infinity",
             ready.display()
@@ -44,6 +47,7 @@ impl Disk {
             assert!(holder.is_running(), "no disk: {}", holder.log());
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
+
         let root = format!("/proc/{}", holder.id());
         let inside = Path::new(&root)
             .join("root")
@@ -74,7 +78,7 @@ impl Disk {
         self.fill_leaving(0);
     }
 
-    /// Uses the space, and leaves at most this much.
+    /// Fills the disk until at most `spare` bytes are free.
     pub fn fill_leaving(&self, spare: u64) {
         let mut file = File::options()
             .create(true)

@@ -57,8 +57,8 @@ impl Rot {
     }
 
     fn is_named(&self, log: &str) -> bool {
-        // Search for the path with its directory, because names such as `node` are also words of other
-        // log lines.
+        // Search for the path with its directory, because names such as `node` are also words of
+        // other log lines.
         log.contains(&*self.data.join(&self.file).to_string_lossy())
     }
 }

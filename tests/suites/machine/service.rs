@@ -37,8 +37,8 @@ impl Service {
         }
     }
 
-    /// Starts services at the same moment, and waits for nothing. `change` also gets the name of
-    /// the service.
+    /// Starts services at the same moment, without waiting for them to be ready. `change` also gets
+    /// the name of the service.
     pub async fn spawn_together(
         home: &Path,
         names: &[&str],
@@ -54,7 +54,7 @@ impl Service {
             .collect()
     }
 
-    /// The app, and the setup of its node.
+    /// Starts the app, and returns it with the setup of its node.
     pub async fn prepare(home: &Path, name: &str) -> (App, Setup) {
         let app = App::hosting(&[CAT, name]).await;
         let setup = Setup::new(name).app(&app).user_home(home);
@@ -72,10 +72,11 @@ impl Service {
         seed_data(self.node.http(), self.name()).await;
     }
 
-    /// Stops the node in order; its app keeps running.
+    /// Stops the node gracefully; its app keeps running.
     pub async fn stop(&mut self) {
         self.node.terminate();
         let status = self.node.wait_exit(TIMEOUT).await;
+
         assert_eq!(
             status.code(),
             Some(0),
@@ -102,7 +103,7 @@ pub fn shared_store_dir(home: &Path) -> PathBuf {
 }
 
 /// Installs actors in an app that keep nothing in memory. `add` reads a number, writes the next
-/// one, and answers with it.
+/// one, and responds with it.
 pub fn install_counters(app: &App, sidecar: SocketAddr) {
     app.on("/actors/", move |call| handle_call(sidecar, call));
 }
@@ -129,6 +130,7 @@ pub async fn add(sidecar: SocketAddr, actor: &str) -> Result<u64, String> {
         204 => 1,
         other => return Err(format!("read: {other} {}", read.text())),
     };
+
     let operations = json!([{"operation": "upsert", "request": {"key": "count", "value": count}}]);
     let written = request(sidecar, "PUT", &state)
         .json(&operations)
@@ -142,7 +144,7 @@ pub async fn add(sidecar: SocketAddr, actor: &str) -> Result<u64, String> {
     }
 }
 
-/// What `Service::seed_data` writes, through the node at `endpoint`.
+/// Writes a state key, an actor with state, and a reminder through the node at `endpoint`.
 pub async fn seed_data(endpoint: SocketAddr, name: &str) {
     let items = json!([{"key": "made-by", "value": name}]);
     request(endpoint, "POST", "/v1.0/state/statestore")
@@ -150,11 +152,13 @@ pub async fn seed_data(endpoint: SocketAddr, name: &str) {
         .send()
         .await
         .expect_empty();
+
     let actor = format!("/v1.0/actors/{CAT}/{name}");
     request(endpoint, "POST", &format!("{actor}/method/add"))
         .send()
         .await
         .expect(200);
+
     let reminder = json!({"dueTime": "0s", "period": "1s"});
     request(endpoint, "POST", &format!("{actor}/reminders/r"))
         .json(&reminder)
@@ -179,6 +183,7 @@ pub async fn assert_seeded_data(endpoint: SocketAddr, names: &[&str], apps: &[&A
                 .cloned()
         });
         assert_eq!(value, Some(json!(name)), "{}", rows.text());
+
         let add = request(
             endpoint,
             "POST",
@@ -192,6 +197,7 @@ pub async fn assert_seeded_data(endpoint: SocketAddr, names: &[&str], apps: &[&A
             "the actor of {name} counts from the beginning: {}",
             add.text()
         );
+
         let reminder = format!("/actors/{CAT}/{name}/method/remind/r");
         let fired = || apps.iter().map(|app| app.count(&reminder)).sum::<usize>();
         let before = fired();
@@ -221,7 +227,7 @@ pub async fn wait_until_reachable(from: SocketAddr, other: &str) {
     .await;
 }
 
-/// The role of a node, as the registry of its cluster has it.
+/// Fetches the role of a node from its cluster's list of nodes.
 pub async fn role(node: &Node) -> Value {
     let nodes = node
         .get("/cluster/v1/nodes")

@@ -1,4 +1,5 @@
-//! Three nodes whose apps host the same types, and one whose app hosts none.
+//! The cluster that the tests share: three nodes whose apps host the same types, and one whose app
+//! hosts none.
 //!
 //! Each test uses its own ids ([`unique`]), so that tests do not disturb each other. A test that
 //! needs a special app starts a guest: a node that joins, holds no data, and leaves only its name
@@ -13,13 +14,13 @@ use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::json;
 use tokio::sync::OnceCell;
 
-/// Hosted with default settings.
+/// An actor type with default settings.
 pub const CAT: &str = "cat";
-/// Reentrant, default depth.
+/// A reentrant actor type with the default depth.
 pub const LOOP: &str = "loop";
-/// Reentrant, depth 23.
+/// A reentrant actor type with depth 23.
 pub const DEEP: &str = "deep";
-/// Idle after a nanosecond.
+/// An actor type that becomes idle after a nanosecond.
 pub const MAYFLY: &str = "mayfly";
 
 /// The nodes whose apps host all of these types.
@@ -27,6 +28,7 @@ pub const HOSTS: [usize; 3] = [0, 1, 2];
 /// The node whose app hosts nothing.
 pub const PLAIN: usize = 3;
 
+/// Returns the shared cluster, which starts on first use.
 pub async fn stage() -> &'static Cluster {
     static STAGE: OnceCell<Cluster> = OnceCell::const_new();
     STAGE
@@ -48,19 +50,18 @@ pub fn method_path(kind: &str, id: &str) -> String {
     format!("/v1.0/actors/{kind}/{id}/method/foo")
 }
 
-/// A node that joins the stage for one test and holds no data.
+/// Starts a node that joins the stage for one test and holds no data.
 pub async fn guest(setup: Setup) -> Node {
     guest_setup(setup).await.ready().await
 }
 
-/// The setup of such a node.
+/// Configures a node to join the stage as a gateway.
 pub async fn guest_setup(setup: Setup) -> Setup {
     let peer = stage().await.node(0).peer();
     setup.args(&["--role=gateway", &format!("--join={peer}")])
 }
 
-/// Two actors: the app of the first node hosts one of them, and the app of the second node hosts
-/// the other.
+/// Finds two actors, one hosted on each of the two nodes.
 pub async fn find_actor_on_each(prefix: &str, nodes: [usize; 2]) -> [String; 2] {
     [
         find_actor_on(prefix, nodes[0]).await,
@@ -68,7 +69,7 @@ pub async fn find_actor_on_each(prefix: &str, nodes: [usize; 2]) -> [String; 2] 
     ]
 }
 
-/// An actor of the type `cat` that the app of this node hosts.
+/// Finds an actor of the type `cat` that the app of this node hosts.
 pub async fn find_actor_on(prefix: &str, node: usize) -> String {
     let cluster = stage().await;
     eventually(TIMEOUT, "an actor lives there", async || {

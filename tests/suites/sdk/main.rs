@@ -7,9 +7,9 @@
 //! hosts and clients of one package with each other ([`own`]), half of the clients through another
 //! node than the host's. `make sdk-all` also runs all other pairs ([`mixed`]), always through
 //! another node. Clients of other registries use the same nodes ([`registry`]). Both commands
-//! install the packages and name their directories in the environment. Otherwise the tests are ignored,
-//! because `cargo test` must not depend on other toolchains. When they are asked for, a missing
-//! toolchain is a failure that names it.
+//! install the packages and name their directories in the environment. Otherwise the tests are
+//! ignored, because `cargo test` must not depend on other toolchains. When they are asked for, a
+//! missing toolchain is a failure that names it.
 
 mod blocks;
 mod console;

@@ -7,11 +7,12 @@ use callboard_tests::wait::eventually;
 
 use super::{STARTED_WITHIN, python};
 
-/// The app runs unchanged except for its port, and each request succeeds.
+/// Checks that the app runs unchanged except for its port, and each request succeeds.
 pub async fn check_quick_start() {
     let page = readme();
     let port = ports::free();
     let setup = Setup::new("shop").app_at(([127, 0, 0, 1], port).into());
+
     let [app] = page.blocks("python")[..] else {
         panic!("README.md has not one app")
     };
@@ -19,6 +20,7 @@ pub async fn check_quick_start() {
     assert!(app.contains("port=8080"), "{app}");
     std::fs::write(&file, app.replace("port=8080", &format!("port={port}")))
         .expect("write the app");
+
     let mut node = setup
         .command(&[&python(), &file.display().to_string()])
         .start()
@@ -31,6 +33,7 @@ pub async fn check_quick_start() {
             .then_some(())
     })
     .await;
+
     let mut responses = Vec::new();
     for curl_request in page
         .command_lines()
@@ -51,6 +54,8 @@ pub async fn check_quick_start() {
         Some(r#"[{"item":"tea"}]"#)
     );
     assert_eq!(responses.last().map(String::as_str), Some("3"));
+
+    // The cart must survive a restart.
     let add_milk = node
         .post("/v1.0/actors/Cart/alice/method/add")
         .body(r#"{"item":"milk"}"#);

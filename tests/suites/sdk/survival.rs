@@ -1,4 +1,5 @@
-//! A host of each package: its node is killed, its own process is killed, and its actors move.
+//! Tests that a host built with each SDK package keeps its state when its node is killed, its own
+//! process is killed, and its actors move.
 //!
 //! The packages keep an actor's state in its instance. When an actor has moved to another app and
 //! returns, the first app must have removed its old instance. The test checks that: every call adds
@@ -40,6 +41,7 @@ impl SdkHost {
         } else {
             setup
         };
+
         let node = setup.start().await;
         let app = start_app(kit, port, &node);
         let mut host = Self {
@@ -66,12 +68,13 @@ impl SdkHost {
             },
         )
         .await;
+
         self.app = start_app(self.kit, self.port, &self.node);
         hosts_hobbits(&mut self.node).await;
     }
 }
 
-/// Starts a host in the way of `callboard run`.
+/// Starts the app of a host as `callboard run` does.
 fn start_app(kit: Kit, port: u16, node: &Node) -> Process {
     Process::start(
         &mut app_command(node, kit, port, &kit.host(port)),
@@ -79,7 +82,7 @@ fn start_app(kit: Kit, port: u16, node: &Node) -> Process {
     )
 }
 
-/// The command of an app of this node.
+/// Builds the command that runs an app beside this node.
 pub fn app_command(node: &Node, kit: Kit, port: u16, args: &[String]) -> Command {
     let mut command = Command::new(&args[0]);
     command
@@ -103,6 +106,7 @@ async fn eat(guest: &Node, kit: Kit, meals: &[&str]) {
     let [.., meal] = meals else {
         panic!("nothing to eat")
     };
+
     join_all(hobbits().map(async |id| {
         let path = format!("/v1.0/actors/Hobbit/{id}/method/{method}");
         let response = guest
@@ -116,6 +120,7 @@ async fn eat(guest: &Node, kit: Kit, meals: &[&str]) {
     .await;
 }
 
+/// Checks that no meal is lost when actors move, a node is killed or stopped, or an app restarts.
 pub async fn check_survival(kit: Kit) {
     let namespace = format!("{kit:?}-survives");
     let mut first = SdkHost::open(kit, &namespace).await;

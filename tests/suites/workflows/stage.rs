@@ -24,13 +24,14 @@ pub const API: &str = "/v1.0/workflows/dapr";
 /// An input of the workflow `sleep`.
 pub const HOUR: u64 = 3_600_000;
 
+/// The shared node, with its task hub client and its worker.
 pub struct HubStage {
     pub node: Node,
     pub hub: TaskHub,
     pub worker: Worker,
 }
 
-/// A node of the app `myapp`, with a worker of [`Program::samples`].
+/// Returns the shared node of the app `myapp`, with a worker of [`Program::samples`].
 pub async fn stage() -> &'static HubStage {
     static STAGE: OnceCell<HubStage> = OnceCell::const_new();
     STAGE
@@ -41,13 +42,14 @@ pub async fn stage() -> &'static HubStage {
                 let _runtime = background().enter();
                 Worker::spawn(TaskHub::for_node(&node), Sdk::Go, Arc::new(SharedProgram))
             };
+
             hub.run("echo", "worker-has-connected", Value::Null).await;
             HubStage { node, hub, worker }
         })
         .await
 }
 
-/// As [`stage`], and the worker also runs this program.
+/// Adds this program to the shared worker, and returns the [`stage`].
 pub async fn stage_with(program: Program) -> &'static HubStage {
     PROGRAM.lock().extend(program);
     stage().await
@@ -55,6 +57,7 @@ pub async fn stage_with(program: Program) -> &'static HubStage {
 
 static PROGRAM: LazyLock<Mutex<Program>> = LazyLock::new(|| Mutex::new(Program::samples()));
 
+/// A work handler that runs the current content of `PROGRAM`.
 struct SharedProgram;
 
 impl WorkHandler for SharedProgram {
@@ -68,7 +71,8 @@ impl WorkHandler for SharedProgram {
     }
 }
 
-/// A node for one test, and its client. It has one partition, so it starts fast.
+/// Starts a node for one test, and returns it with its client. It has one partition, so it starts
+/// fast.
 pub async fn dedicated_node(setup: Setup) -> (Node, TaskHub) {
     let node = setup.splitting().ready().await;
     let hub = TaskHub::for_node(&node);
@@ -88,7 +92,7 @@ pub async fn disconnect(node: &Node, worker: Worker) {
     .await;
 }
 
-/// Waits until the [`outline`] of a history has these words.
+/// Waits until the [`outline`] of a history contains `expected`.
 pub async fn wait_history(hub: &TaskHub, id: &str, expected: &str) {
     let description = format!("the history of {id} has {expected}");
     eventually(TIMEOUT, &description, async || {
@@ -106,25 +110,29 @@ pub fn is_outbox_row(row: &Value) -> bool {
         .is_some_and(|key| key.starts_with("outbox-"))
 }
 
-/// A purge leaves only messages that are on their way, with their reminders. After their delivery,
-/// nothing is left.
+/// Asserts that an instance is purged.
+///
+/// A purge leaves only in-flight messages, with their reminders. After their delivery, nothing is
+/// left.
 pub async fn expect_purged(node: &Node, id: &str) {
     for row in stored_rows(node, id).await {
         assert!(is_outbox_row(&row) || row["kind"] == "reminder", "{row}");
     }
+
     eventually(TIMEOUT, &format!("{id} has no row"), async || {
         stored_rows(node, id).await.is_empty().then_some(())
     })
     .await;
 }
 
-/// All rows and reminders of the store whose actor has this text in its id.
+/// Fetches all rows and reminders of the store whose actor has this text in its id.
 pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
     let cut = eventually(TIMEOUT, "a cut of the logs", async || {
         Some(node.post("/cluster/v1/backup/cut").send().await)
             .filter(|response| response.status == 200)
     });
     let cut = cut.await.json();
+
     let mut rows = Vec::new();
     for (log, end) in cut["ends"].as_object().expect("the ends of the logs") {
         let log: u32 = log.parse().expect("the number of a log");
@@ -142,6 +150,7 @@ pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
             scan["cursor"] = page["next"].clone();
         }
     }
+
     rows.retain(|row| {
         row["id"]
             .as_str()
@@ -184,7 +193,7 @@ pub fn to_system_time(stamp: Option<Timestamp>) -> SystemTime {
     stamp.expect("a time").try_into().expect("a valid time")
 }
 
-/// The events of one type in a history.
+/// Collects the events of one type in a history.
 macro_rules! events_of {
     ($history:expr, $kind:ident) => {
         Vec::from_iter($history.iter().filter_map(|event| {

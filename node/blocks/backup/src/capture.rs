@@ -1,5 +1,5 @@
-//! The cluster as the source of a backup. Any node can be asked, also one without replicas: it
-//! coordinates the cut, and fetches rows and changes from a node that has them.
+//! The cluster as the source of a backup. Any node can serve as the source, even one without
+//! replicas: it coordinates the cut, and fetches rows and changes from a node that has them.
 //!
 //! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk.
 
@@ -43,9 +43,9 @@ const HOLD_LIMITS: [Duration; 3] = [
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node has for a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the nodes are asked for changes that a replica has not applied yet.
+/// How many times the nodes are polled for changes that a replica has not applied yet.
 const CATCH_UP_ROUNDS: usize = 10;
-/// The pause between these rounds. A follower learns within 50 ms what is committed.
+/// The delay between these rounds. A follower learns within 50 ms what is committed.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(100);
 
 /// Reads the cluster for a backup. Clones share it.
@@ -57,7 +57,7 @@ pub struct ClusterSource {
     /// The recovery generation with which this node has started. Its copy of the meta state may be
     /// behind that.
     generation: u64,
-    /// The leaders of the last cut. They are asked first, because they have applied all of it.
+    /// The leaders of the last cut. They are queried first, because they have applied all of it.
     leaders: Arc<Mutex<BTreeMap<PartitionId, NodeId>>>,
 }
 
@@ -74,6 +74,7 @@ impl BackupSource for ClusterSource {
                     "this node does not know its cluster yet".to_owned(),
                 ));
             };
+
             if let Some((ends, cut_time, highest)) = self.try_cut(&state, limit).await? {
                 return Ok(ClusterCut {
                     cluster: cluster.to_string(),
@@ -90,6 +91,7 @@ impl BackupSource for ClusterSource {
                 });
             }
         }
+
         Err(SourceError::Unavailable(
             "leaders have changed during the cut, or have answered too slowly".to_owned(),
         ))
@@ -110,6 +112,7 @@ impl BackupSource for ClusterSource {
             not_before: request.not_before,
             cursor: cursor.into(),
         };
+
         let mut last_error = "no node is up".to_owned();
         for node in self.nodes_for(&state, log) {
             match self.fetch_page(node, &peer_request).await {
@@ -127,6 +130,7 @@ impl BackupSource for ClusterSource {
                 Err(error) => last_error = error.to_string(),
             }
         }
+
         Err(SourceError::Unavailable(format!(
             "no node can give the rows of {log}: {last_error}"
         )))
@@ -150,6 +154,7 @@ impl BackupSource for ClusterSource {
                 Err(SourceError::ChangesLost)
             };
         }
+
         let peer_request = wire::BackupChanges {
             partition: request.log,
             after,
@@ -165,8 +170,8 @@ impl BackupSource for ClusterSource {
 }
 
 impl ClusterSource {
-    /// `generation` is the recovery generation with which this node has started. `links` must reach
-    /// this node, too.
+    /// Creates a source. `generation` is the recovery generation with which this node started.
+    /// `links` must reach this node, too.
     pub fn new(
         links: Arc<dyn NodeClient>,
         meta: watch::Receiver<Arc<MetaState>>,
@@ -182,8 +187,10 @@ impl ClusterSource {
         }
     }
 
-    /// A new cluster gets the registry's log a moment after the others. A backup from before cannot
-    /// go on then, and would report a gap.
+    /// Waits until the placement table has the registry's log.
+    ///
+    /// A new cluster gets that log a moment after the others. A backup that began earlier could not
+    /// continue, and would report a gap.
     pub(crate) async fn wait_for_registry_placement(&self) {
         // After an error, the node is gone.
         let _ = self
@@ -193,7 +200,7 @@ impl ClusterSource {
             .await;
     }
 
-    /// One attempt of a cut. `None`: it is void.
+    /// Makes one attempt at a cut. Returns `None` if the attempt is void.
     async fn try_cut(
         &self,
         state: &MetaState,
@@ -201,6 +208,7 @@ impl ClusterSource {
     ) -> Result<Option<TimedEnds>, SourceError> {
         let confirmed = self.confirm_leaders(state).await?;
         let leaders: BTreeSet<NodeId> = confirmed.values().map(|(node, _)| *node).collect();
+
         let cut: u64 = rand::random();
         let held = self
             .broadcast_step(&leaders, cut_step(wire::CutPhase::Hold, cut, limit), limit)
@@ -213,6 +221,7 @@ impl ClusterSource {
                 STEP_TIMEOUT,
             )
             .await;
+
         // A hold without a response may have begun after another one has ended.
         if held.len() < leaders.len() {
             return Ok(None);
@@ -221,6 +230,7 @@ impl ClusterSource {
             .into_iter()
             .map(|(log, (_, mark))| (log, mark))
             .collect();
+
         // Half of a whole restore must not become the latest backup. An undo of single actors holds
         // up no backup of the others: the backup has its mark, and a restore of that backup reads
         // it.
@@ -229,6 +239,7 @@ impl ClusterSource {
                 "no backup is made until the restore has ended".to_owned(),
             ));
         }
+
         let highest = released
             .iter()
             .map(|(_, response)| response.highest_revision)
@@ -243,8 +254,8 @@ impl ClusterSource {
         Ok(ends.map(|ends| (ends, cut_time, highest)))
     }
 
-    /// The first step of a cut. It holds nothing back, so a log without a leader delays no write of
-    /// other logs.
+    /// Confirms the leader of each log, as the first step of a cut. It holds nothing back, so a log
+    /// without a leader delays no write of other logs.
     async fn confirm_leaders(
         &self,
         state: &MetaState,
@@ -253,6 +264,7 @@ impl ClusterSource {
         let responses = self
             .broadcast_step(&self.storage_nodes(state), step, STEP_TIMEOUT)
             .await;
+
         let mut confirmed: BTreeMap<PartitionId, (NodeId, LeaderMark)> = BTreeMap::new();
         for (node, response) in responses {
             for (log, mark) in response.marks.iter().map(decode_mark) {
@@ -264,6 +276,7 @@ impl ClusterSource {
                 }
             }
         }
+
         if let Some(log) = state
             .partitions
             .keys()
@@ -272,6 +285,7 @@ impl ClusterSource {
             let reason = format!("partition {log} has no leader that answers");
             return Err(SourceError::Unavailable(reason));
         }
+
         *self.leaders.lock() = confirmed
             .iter()
             .map(|(log, (node, _))| (*log, *node))
@@ -279,7 +293,7 @@ impl ClusterSource {
         Ok(confirmed)
     }
 
-    /// Sends a step to all nodes at once. Returns the responses that have come within `limit`.
+    /// Sends a step to all nodes concurrently. Returns the responses that have come within `limit`.
     async fn broadcast_step(
         &self,
         nodes: &BTreeSet<NodeId>,
@@ -294,6 +308,7 @@ impl ClusterSource {
                 self.links.request(*node, &step, limit),
             ));
         }
+
         let responses = join_all(calls).await;
         nodes
             .iter()
@@ -302,8 +317,8 @@ impl ClusterSource {
             .collect()
     }
 
-    /// Gives up as soon as gossip calls the node down, because the next cut of the driver waits for
-    /// this page.
+    /// Requests a page from a node. Gives up as soon as gossip reports the node down, because the
+    /// driver's next cut waits for this page.
     async fn fetch_page<R: PeerRequest>(
         &self,
         node: NodeId,
@@ -318,8 +333,8 @@ impl ClusterSource {
         }
     }
 
-    /// Asks one node after the other. The changes count as lost only if each node that is up has
-    /// answered.
+    /// Fetches changes from the first node that has them. They count as lost only if every live
+    /// node has responded.
     async fn fetch_changes(
         &self,
         state: &MetaState,
@@ -342,6 +357,7 @@ impl ClusterSource {
             }
             tokio::time::sleep(CATCH_UP_DELAY).await;
         }
+
         let unavailable = |error: LinkError| {
             SourceError::Unavailable(format!("read the changes of {log}: {error}"))
         };
@@ -360,6 +376,7 @@ impl ClusterSource {
             .nodes
             .iter()
             .filter(|(_, record)| record.role == StoredRole::Storage);
+
         let view = self.view.borrow().clone();
         holders
             .chain(storing.map(|(node, _)| *node))
@@ -367,7 +384,7 @@ impl ClusterSource {
             .collect()
     }
 
-    /// The storage nodes in the order in which they are asked about a log: its leader, its
+    /// The storage nodes in the order in which to query them about a log: its leader, its
     /// replicas, the others.
     fn nodes_for(&self, state: &MetaState, log: PartitionId) -> Vec<NodeId> {
         let (leader, row) = (
@@ -376,6 +393,7 @@ impl ClusterSource {
         );
         let has_replica =
             |node: NodeId| row.is_some_and(|row| row.possible_replica_on(node).is_some());
+
         let mut nodes = Vec::from_iter(self.storage_nodes(state));
         nodes.sort_by_key(|node| (Some(*node) != leader, !has_replica(*node)));
         nodes
@@ -463,6 +481,7 @@ async fn handle_cut_step(
         .led_holds()
         .iter()
         .any(|hold| hold.scope == HoldScope::Whole);
+
     let marks = match step.phase() {
         wire::CutPhase::Prepare => groups.prepare_cut(limit).await,
         wire::CutPhase::Hold if groups.hold_for_cut(step.cut, limit) => Vec::new(),

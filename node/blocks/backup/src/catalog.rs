@@ -1,6 +1,6 @@
-//! Decides which manifest restores a moment, and which backups may go. Only the history says which
-//! backup is the latest. Times count where the operator has named one: for `--at`, and for the
-//! retention.
+//! Decides which manifest restores a moment, and which backups may be deleted. Only the history
+//! says which backup is the latest. Times count where the operator has named one: for `--at`, and
+//! for the retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,25 +11,25 @@ use crate::history::HistoryPosition;
 use crate::names::{BackupId, ManifestName, cluster_tag};
 use crate::times::time_text;
 
-/// A backup without a manifest is given up when this many have begun after it, even if none of them
-/// is whole.
+/// The number of later backups, complete or not, after which a backup without a manifest is
+/// abandoned.
 const MAX_LATER_ATTEMPTS: usize = 3;
-/// How many ends of branches are compared in one backup.
+/// The maximum number of branch tips that are compared in one backup.
 const MAX_TIPS: usize = 4;
-/// A backup has run at a moment if one of its cuts follows within this time. An idle cluster has
-/// one each minute.
+/// How soon after a moment a backup must have a cut in order to cover it. An idle cluster has one
+/// each minute.
 const COVERAGE_WINDOW: Duration = Duration::from_secs(120);
 
 /// Which moment to restore, and of which cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupChoice {
-    /// `None`: the latest.
+    /// The moment to restore, or `None` for the latest.
     pub at: Option<Timestamp>,
-    /// Counts only if several clusters have backups under the URL.
+    /// The cluster to choose if several have backups under the URL.
     pub cluster: ClusterChoice,
 }
 
-/// Narrows the backups down, unless that would leave none. Each text is the id of a cluster.
+/// A filter on backups by cluster id. It is ignored if it would leave none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ClusterChoice {
     /// The backups of all clusters.
@@ -41,27 +41,29 @@ pub enum ClusterChoice {
     Avoid(String),
 }
 
-/// What its manifests say about a backup.
+/// A summary of a backup, derived from its manifests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BackupOutline {
     pub id: BackupId,
-    /// `None`: it has no manifest. It is being written, or it was cut off.
+    /// The chain of manifests, or `None` if the backup is still being written or was interrupted.
     pub chain: Option<ChainOutline>,
 }
 
+/// A summary of the chain of manifests that leads to a moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ChainOutline {
     pub first: ManifestName,
     /// The manifest with the first cut at or after the wanted moment, or else the last one.
     pub end: ManifestName,
-    /// That of `end`. `None`: it cannot be read.
+    /// The position of `end` in the history, or `None` if it cannot be read.
     pub position: Option<HistoryPosition>,
-    /// The lowest number up to that of `end` which no manifest has.
+    /// The lowest manifest number that is missing before `end`.
     pub gap: Option<u64>,
 }
 
 impl ChainOutline {
-    /// `last` is the latest of the [`tips`]. The caller adds the place.
+    /// Outlines the chain that restores `at`. `last` is the latest of the [`tips`]. The caller sets
+    /// `position`.
     pub fn new(names: &[ManifestName], last: &ManifestName, at: Option<Timestamp>) -> Option<Self> {
         // A writer that has repeated its first manifest may have left two. Every branch covers the
         // later cut.
@@ -70,6 +72,7 @@ impl ChainOutline {
             .filter(|name| name.number == 1)
             .max()
             .or_else(|| names.iter().min())?;
+
         // An earlier manifest with a later time than the last one has had a wrong clock.
         let covering = at.and_then(|at| {
             names
@@ -78,6 +81,7 @@ impl ChainOutline {
                 .min()
         });
         let end = covering.unwrap_or(last);
+
         let numbers: BTreeSet<u64> = names.iter().map(|name| name.number).collect();
         let gap = (1..end.number).find(|number| !numbers.contains(number));
         Some(Self {
@@ -88,20 +92,21 @@ impl ChainOutline {
         })
     }
 
-    /// A later backup of the same cluster has a higher rank. The times decide only between backups
-    /// with the same rows.
+    /// Returns a key by which a later backup of the same cluster sorts higher. The times decide
+    /// only between backups with the same rows.
     pub fn rank(&self) -> (Option<HistoryPosition>, Timestamp, Timestamp) {
         (self.position, self.end.cut, self.first.cut)
     }
 }
 
-/// The manifests with which a branch may end, the highest number first. Two writers make two
-/// branches, and the longer one need not be the later one.
+/// Returns the manifests with which a branch may end, the highest number first. Two writers make
+/// two branches, and the longer one need not be the later one.
 pub(crate) fn tips(names: &[ManifestName]) -> Vec<ManifestName> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for name in names {
         *counts.entry(name.number).or_default() += 1;
     }
+
     let is_tip =
         |name: &&ManifestName| counts.get(&name.number) > counts.get(&name.number.wrapping_add(1));
     let mut tips: Vec<_> = names.iter().filter(is_tip).collect();
@@ -109,7 +114,7 @@ pub(crate) fn tips(names: &[ManifestName]) -> Vec<ManifestName> {
     tips.into_iter().rev().take(MAX_TIPS).cloned().collect()
 }
 
-/// The backups that have a manifest, and that begin no later than `at`.
+/// Returns the backups that have a manifest, and that begin no later than `at`.
 pub(crate) fn restorable(
     backups: &[BackupOutline],
     at: Timestamp,
@@ -122,7 +127,7 @@ pub(crate) fn restorable(
         .collect()
 }
 
-/// The backup that comes nearest to the wanted moment. The error says why there is none.
+/// Chooses the backup nearest to the requested moment. The error says why there is none.
 pub(crate) fn choose<'a>(
     backups: &'a [BackupOutline],
     choice: &BackupChoice,
@@ -130,14 +135,17 @@ pub(crate) fn choose<'a>(
     let at = choice.at.unwrap_or(Timestamp::MAX);
     let mut candidates = restorable(backups, at);
     let count = candidates.len();
+
     let covers =
         |chain: &ChainOutline| (at..at.saturating_add(COVERAGE_WINDOW)).contains(&chain.end.cut);
-    // A backup whose place is not known may be the latest one.
+    // Sort the best candidate of each cluster last, so that it wins in the map. A backup whose
+    // position is unknown may be the latest.
     candidates.sort_by_key(|(_, chain)| (covers(chain), chain.position.is_none(), chain.rank()));
     let best: BTreeMap<&str, _> = candidates
         .into_iter()
         .map(|(id, chain)| (id.cluster_tag(), (id, chain)))
         .collect();
+
     let is_wanted = |id: &BackupId| match &choice.cluster {
         ClusterChoice::Any => true,
         ClusterChoice::Prefer(cluster) => id.cluster_tag() == cluster_tag(cluster),
@@ -147,6 +155,7 @@ pub(crate) fn choose<'a>(
     if best.iter().any(|&(id, _)| is_wanted(id)) {
         best.retain(|&(id, _)| is_wanted(id));
     }
+
     match best[..] {
         [] => Err(explain_no_backup(backups)),
         [(id, chain)] if chain.position.is_none() && count > 1 => Err(format!(
@@ -188,9 +197,9 @@ fn explain_no_backup(backups: &[BackupOutline]) -> String {
     }
 }
 
-/// Of the backups without a gap that begin by `horizon`, the one that ends last. Those before it
-/// are not needed for later moments. It need not be the one that begins last: two drivers may each
-/// begin a backup, and one of them stops.
+/// Returns the backup that ends last among those without a gap that begin by `horizon`. Those
+/// before it are not needed for later moments. It need not be the one that begins last: two drivers
+/// may each begin a backup, and one of them stops.
 pub(crate) fn oldest_needed(
     backups: &[BackupOutline],
     horizon: Timestamp,
@@ -201,8 +210,8 @@ pub(crate) fn oldest_needed(
     sound.max_by_key(|(_, chain)| chain.rank())
 }
 
-/// The backups that `needed` replaces, and those that will never be whole. All of `backups` are
-/// continuous backups of one cluster. A time after `now` is that of a wrong clock.
+/// Returns the backups that `needed` replaces, and those that will never be complete. All of
+/// `backups` are continuous backups of one cluster. A time after `now` is that of a wrong clock.
 pub(crate) fn obsolete(
     backups: &[BackupOutline],
     needed: Option<&ChainOutline>,
@@ -222,6 +231,7 @@ pub(crate) fn obsolete(
             later.len() >= MAX_LATER_ATTEMPTS || later.iter().any(|other| other.chain.is_some())
         }
     };
+
     backups
         .iter()
         .filter(is_obsolete)

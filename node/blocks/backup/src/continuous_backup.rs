@@ -1,16 +1,16 @@
-//! `--backup-to`: the nodes that have this flag choose one of them, and that node runs the driver
-//! of backups.
+//! Elects one of the nodes with `--backup-to` to run the backup driver.
 //!
-//! Each of the others asks that node every second. If it gets no response, it asks all nodes, and
-//! the one with the lowest id takes over. So backups go on while any node with the flag runs,
-//! whatever its role is.
+//! The others poll that node every second. A node that gets no response queries all nodes, and the
+//! one with the lowest id takes over. So backups continue while any node with the flag runs,
+//! whatever its role.
 //!
-//! While that node cannot write to the bucket, the others try it. A node takes over only if it can.
-//! So the role stays where it is if the bucket is gone for all, and an unfinished base is not lost.
+//! While the driver cannot write to the bucket, the other nodes try to, and one takes over only if
+//! it succeeds. So the role does not move if the bucket is down for all, and an unfinished base is
+//! not lost.
 //!
-//! The choice needs no log and no lease. If two nodes run the driver for a while, both write valid
-//! manifests, and the node with the higher id stops when it learns of the other. Nodes with
-//! different URLs choose separately.
+//! The election needs no log and no lease. If two nodes run the driver for a while, both write
+//! valid manifests, and the node with the higher id stops when it learns of the other. Nodes with
+//! different URLs elect separately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,33 +32,32 @@ use crate::driver::{self, DriverProgress};
 use crate::source::BackupSource;
 use crate::{BackupKey, BackupStore, BackupUrl};
 
-/// How often a node asks the one that runs the driver.
+/// How often a node polls the one that runs the driver.
 const DRIVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that has just started reaches the running ones within this time. It asks them at this
-/// interval.
+/// How long a starting node tries to reach the running ones.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 const REACH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long the first backup of a new cluster waits for the registry's log.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the driver's node looks for a second one.
+/// How often the driver's node checks for a second driver.
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(15);
-/// A node takes over after it has written this often in a row, while the driver could not. If the
-/// bucket is back for all, the driver notices that sooner.
+/// The number of consecutive test writes that must succeed, while the driver's writes fail, before
+/// a node takes over. If the bucket is back for all, the driver notices sooner.
 const WRITES_TO_TAKE_OVER: u32 = 4;
-/// How long such a write may take.
+/// The timeout of a test write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The status has a note if the backup is older.
+/// The age above which the last backup is reported as a problem.
 const MAX_BACKUP_AGE: Duration = Duration::from_secs(60);
-/// How often the log repeats a trouble.
+/// How often a persistent failure is logged.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Asks a node what it knows of the backups to its `--backup-to`.
+/// A query for the state of the backups to a node's `--backup-to`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BackupStatusQuery;
 
 impl NodeQuery for BackupStatusQuery {
     const NAME: &'static str = "backup";
-    /// `None`: the node makes no backups.
+    /// The report, or `None` if the node makes no backups.
     type Response = Option<BackupReport>;
 }
 
@@ -68,17 +67,18 @@ impl NodeQuery for BackupStatusQuery {
 pub struct BackupReport {
     /// The URL, without secrets.
     pub to: String,
-    /// The node has a key.
+    /// Whether the node has a key.
     pub is_encrypted: bool,
-    /// The node runs the driver.
+    /// Whether the node runs the driver.
     pub is_driving: bool,
-    /// The last good backup has all writes that are older. `None`: the node knows no such backup.
+    /// The age of the last good backup, which has all older writes. `None` if the node knows of
+    /// none.
     pub age: Option<Duration>,
-    /// How much of a new base is read. `None`: no base is being made.
+    /// The progress of the new base, if one is being made.
     pub base_percent: Option<u8>,
     /// Why the driver has failed for some time.
     pub trouble: Option<String>,
-    /// The node runs the driver, and the directory or bucket fails for it.
+    /// Whether the node runs the driver and cannot use the directory or bucket.
     pub lacks_store: bool,
 }
 
@@ -93,30 +93,32 @@ struct ContinuousBackupInner {
     started: Instant,
     state: watch::Sender<ObservedBackupState>,
     cut_now: Notify,
-    /// Whether only some of the nodes with this URL had a key when this node last asked them.
+    /// Whether only some of the nodes with this URL had a key when this node last queried them.
     keys_differ: AtomicBool,
 }
 
+/// The state of the driver, as last seen by this node.
 #[derive(Default)]
 struct ObservedBackupState {
     is_driving: bool,
-    /// By [`clock::steady`], so that a jump of the wall clock does not change the age.
+    /// The time up to which writes are backed up. It uses [`clock::steady`], so that a jump of the
+    /// wall clock does not change the age.
     saved_until: Option<Timestamp>,
     base_percent: Option<u8>,
     failure: Option<String>,
     is_store_failing: bool,
 }
 
-/// What a node does after it has asked all nodes.
+/// The role that a node takes after querying all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BackupRole {
     Drive,
-    /// Asks this node, which runs the driver or is about to.
+    /// Polls this node, which runs the driver or is about to.
     Follow(NodeId),
 }
 
 impl ContinuousBackup {
-    /// Reads the key. This sends nothing to the bucket.
+    /// Loads the key and opens the store. This sends nothing to the bucket.
     ///
     /// # Errors
     ///
@@ -134,7 +136,7 @@ impl ContinuousBackup {
         })))
     }
 
-    /// See [`BackupStore::prepare_directory`].
+    /// Prepares the backup directory. See [`BackupStore::prepare_directory`].
     ///
     /// # Errors
     ///
@@ -155,6 +157,7 @@ impl ContinuousBackup {
     pub async fn flush(&self, limit: Duration) {
         let (requested_at, mut state) = (clock::steady(), self.0.state.subscribe());
         self.0.cut_now.notify_one();
+
         let saved =
             state.wait_for(|state| !state.is_driving || state.saved_until >= Some(requested_at));
         if tokio::time::timeout(limit, saved).await.is_err() {
@@ -162,11 +165,12 @@ impl ContinuousBackup {
         }
     }
 
-    /// Brings the node's list up to date.
+    /// Updates the backup problems in the node's list.
     pub fn list_problems(&self, problems: &NodeProblems) {
         let report = self.report();
         problems.set(ProblemKind::BackupFailing, failure_problem(&report));
-        // Only the driver asks the others regularly.
+
+        // Only the driver queries the others regularly.
         let keys_differ =
             (report.is_driving && self.0.keys_differ.load(Ordering::Relaxed)).then(|| {
                 let summary = format!(
@@ -212,6 +216,7 @@ impl ContinuousBackup {
                 "backups are not encrypted, so secrets are left out of them: give --backup-key-file"
             );
         }
+
         let cluster = cluster.to_string();
         let roles = async {
             let _is_late =
@@ -229,6 +234,7 @@ impl ContinuousBackup {
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = tasks.stopping() => {}
@@ -236,9 +242,10 @@ impl ContinuousBackup {
         }
     }
 
-    /// Waits until the driver answers, or all nodes do. A node that starts takes the others for
-    /// dead. As a second driver, it would report a gap that does not exist, and begin a needless
-    /// base.
+    /// Waits until the driver or all nodes respond.
+    ///
+    /// A starting node at first considers the others dead. As a second driver, it would report a
+    /// false gap and begin a needless base.
     async fn reach_others(&self, queries: &NodeQueryClient) {
         let url = self.0.store.url().to_string();
         loop {
@@ -266,10 +273,12 @@ impl ContinuousBackup {
     ) -> BackupRole {
         let local_report = self.report();
         reports.retain(|_, report| report.to == local_report.to);
+
         let keys_differ = reports
             .values()
             .any(|other| other.is_encrypted != local_report.is_encrypted);
         self.0.keys_differ.store(keys_differ, Ordering::Relaxed);
+
         reports.insert(local_node, local_report);
         match elect_driver(&reports) {
             Some(node) if node != local_node => BackupRole::Follow(node),
@@ -277,7 +286,7 @@ impl ContinuousBackup {
         }
     }
 
-    /// Returns when another node runs the driver, too, and is [`elect_driver`].
+    /// Runs the driver until another node that also runs it wins in [`elect_driver`].
     async fn drive(
         &self,
         local_node: NodeId,
@@ -300,6 +309,7 @@ impl ContinuousBackup {
                 tracing::warn!("backups fail: {reason}");
                 last_warning = Some(now);
             }
+
             problems.set(
                 ProblemKind::BackupChainBroken,
                 progress.broken.as_deref().map(broken_chain_problem),
@@ -313,9 +323,10 @@ impl ContinuousBackup {
                     1,
                 );
             }
+
             has_saved |= progress.saved_until.is_some() || progress.broken.is_some();
             inner.state.send_modify(|state| {
-                // Until this driver has found a backup, the time that the last driver has told
+                // Until this driver has found a backup, the time that the last driver reported
                 // still counts.
                 if has_saved {
                     state.saved_until = progress.saved_until;
@@ -325,6 +336,7 @@ impl ContinuousBackup {
                 state.is_store_failing = progress.is_store_failing;
             });
         };
+
         let replaced = async {
             // Nodes that start together may not know each other yet.
             tokio::time::sleep(DRIVER_POLL_INTERVAL).await;
@@ -338,14 +350,17 @@ impl ContinuousBackup {
             () = driver::remove_old_backups(&inner.store, cluster, inner.retention) => {}
             () = driver::back_up_continuously(source, &inner.store, inner.base_interval, &inner.cut_now, on_progress) => {}
         }
+
         problems.set(ProblemKind::BackupChainBroken, None);
         inner
             .state
             .send_modify(|state| (state.is_driving, state.is_store_failing) = (false, false));
     }
 
-    /// Returns false when `node` is silent, or does not run the driver. Returns true when this node
-    /// is to take over, because it can write to the bucket and `node` cannot.
+    /// Polls the driver on `node`, and returns whether this node should take over.
+    ///
+    /// Returns `true` once this node can write to the bucket and `node` cannot, and `false` once
+    /// `node` is unresponsive or does not run the driver.
     async fn follow(&self, node: NodeId, queries: &NodeQueryClient) -> bool {
         let (url, mut writes) = (self.0.store.url().to_string(), 0);
         while writes < WRITES_TO_TAKE_OVER {
@@ -354,6 +369,7 @@ impl ContinuousBackup {
             let Some(report) = report.filter(|report| report.is_driving && report.to == url) else {
                 return false;
             };
+
             let saved_until = report.age.map(|age| {
                 let age = i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
                 Timestamp::from_micros(clock::steady().as_micros().saturating_sub(age))
@@ -365,6 +381,7 @@ impl ContinuousBackup {
                 failure: trouble,
                 ..ObservedBackupState::default()
             });
+
             let has_written = report.lacks_store
                 && matches!(
                     tokio::time::timeout(WRITE_TIMEOUT, self.0.store.try_write()).await,
@@ -399,7 +416,9 @@ fn broken_chain_problem(reason: &str) -> Problem {
     )
 }
 
-/// The node that runs the driver, or else the one that is to. `reports` are those of one URL.
+/// Picks the driver's node from the reports for one URL.
+///
+/// Prefers a node that already drives, then one whose store works, then the lowest id.
 fn elect_driver(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
     reports
         .iter()
@@ -407,7 +426,7 @@ fn elect_driver(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
         .map(|(node, _)| *node)
 }
 
-/// Adds the response of this node.
+/// Registers this node's handler for [`BackupStatusQuery`].
 pub fn add_handler(
     handlers: NodeQueryHandlers,
     backup: Option<ContinuousBackup>,
@@ -415,7 +434,7 @@ pub fn add_handler(
     handlers.on(move |_: BackupStatusQuery| backup.as_ref().map(ContinuousBackup::report))
 }
 
-/// The reports of all nodes that have `--backup-to`, and answer within a second.
+/// Collects the reports of all nodes that have `--backup-to` and respond within a second.
 pub async fn collect_reports(queries: &NodeQueryClient) -> BTreeMap<NodeId, BackupReport> {
     let responses = queries.query_all(&BackupStatusQuery).await.responses;
     responses
@@ -424,7 +443,7 @@ pub async fn collect_reports(queries: &NodeQueryClient) -> BTreeMap<NodeId, Back
         .collect()
 }
 
-/// For each URL the report that counts.
+/// Returns the report of the elected node for each URL.
 pub fn summarize(reports: BTreeMap<NodeId, BackupReport>) -> Vec<BackupReport> {
     let mut by_url: BTreeMap<String, BTreeMap<NodeId, BackupReport>> = BTreeMap::new();
     for (node, report) in reports {
@@ -433,6 +452,7 @@ pub fn summarize(reports: BTreeMap<NodeId, BackupReport>) -> Vec<BackupReport> {
             .or_default()
             .insert(node, report);
     }
+
     by_url
         .values()
         .filter_map(|reports| reports.get(&elect_driver(reports)?).cloned())
@@ -448,6 +468,7 @@ fn failure_problem(report: &BackupReport) -> Option<Problem> {
         }
         None => return None,
     };
+
     let advice = "check that the nodes can write there, and that every partition has an owner";
     Some(Problem::new(ProblemKind::BackupFailing, summary, advice).with_subject(url))
 }

@@ -5,11 +5,11 @@
 //! all pages that were read before it, and the cluster never has to keep the changes of more than a
 //! few seconds.
 //!
-//! While a new base grows, the last whole backup still gets all changes. If the cluster has dropped
-//! changes that a backup needs, that backup ends at its last cut, and a new one begins.
+//! While a new base grows, the last complete backup still gets all changes. If the cluster has
+//! dropped changes that a backup needs, that backup ends at its last cut, and a new one begins.
 //!
 //! Nothing in the cluster waits for the driver, and the driver keeps nothing on disk. Another
-//! driver goes on from the last manifest.
+//! driver resumes from the last manifest.
 //!
 //! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery".
 
@@ -26,39 +26,39 @@ use tokio::time::Instant;
 use crate::source::{BackupSource, ClusterCut, SourceError};
 use crate::{BackupStore, BackupSummary};
 
-/// The pause between the end of one segment and the next cut.
+/// The interval between the end of one segment and the next cut.
 const CUT_INTERVAL: Duration = Duration::from_secs(2);
-/// The first pause after a failure. It grows up to [`CUT_INTERVAL`].
+/// The initial backoff after a failure. It grows up to [`CUT_INTERVAL`].
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
-/// A failure of the cluster is reported when it has lasted this long. A fail-over is shorter.
+/// How long a failure of the cluster must last to be reported. A fail-over is shorter.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
-/// A single backup fails when it has made no progress for this long.
+/// How long a one-off backup may make no progress before it fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A single backup fails when it has lost its changes this often.
+/// How many times a one-off backup may lose its changes before it fails.
 const MAX_LOST_BASES: u32 = 3;
-/// The longest pause before a new base, after several that could not be finished.
+/// The maximum backoff before a new base, after several that could not be finished.
 const MAX_BASE_BACKOFF: Duration = Duration::from_secs(300);
-/// A time of a backup that is further in the future is that of a wrong clock.
+/// How far in the future a backup's time may be before it is attributed to a wrong clock.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-/// The limits of the pause between two searches for old backups.
+/// The limits of the interval between two searches for old backups.
 const MIN_REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REMOVAL_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The first search comes early, because a driver may not live for an hour.
+/// The maximum delay of the first search. It is short, because a driver may not live for an hour.
 const FIRST_REMOVAL_DELAY: Duration = Duration::from_secs(60);
 
 /// Why a step of a backup has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster has not answered.
+    /// Reading from the cluster failed.
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// The directory or the bucket has not.
+    /// The directory or the bucket failed.
     #[error(transparent)]
     Store(#[from] crate::Error),
 }
 
 impl Error {
-    /// Whether the same backup cannot go on, but a new one can begin.
+    /// Whether the same backup cannot continue, but a new one can begin.
     fn ends_backup(&self) -> bool {
         matches!(self, Self::Source(SourceError::ChangesLost)) || self.is_removed()
     }
@@ -68,7 +68,7 @@ impl Error {
         matches!(self, Self::Store(crate::Error::Missing { .. }))
     }
 
-    /// Whether the directory or the bucket does not answer, or refuses.
+    /// Whether the directory or the bucket is unavailable or denies access.
     fn is_store_failure(&self) -> bool {
         matches!(
             self,
@@ -88,19 +88,19 @@ impl Error {
 /// What a driver has done so far.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DriverProgress {
-    /// A whole backup has all writes that were acknowledged before this time of [`clock::steady`].
-    /// `None`: the driver knows no such backup.
+    /// The time of [`clock::steady`] before which all acknowledged writes are in a complete backup.
+    /// `None` if the driver knows of no such backup.
     pub saved_until: Option<Timestamp>,
-    /// `None`: no base is being made.
+    /// The progress of the base, if one is being made.
     pub base: Option<BaseProgress>,
-    /// The last error, if it is of the store, or if errors have lasted for ten seconds.
+    /// The last error, if it comes from the store, or if errors have lasted for ten seconds.
     pub trouble: Option<String>,
-    /// What the latest whole backup lacks, until a new one is whole.
+    /// Why the latest complete backup is unusable. Cleared when a new one completes.
     pub broken: Option<String>,
-    /// The last cut of a backup that could not go on, until a new one is whole. Later moments
+    /// The last cut of a backup that could not continue, until a new one is complete. Later moments
     /// cannot be restored.
     pub gap_since: Option<Timestamp>,
-    /// The directory or the bucket has failed in the last attempt of a step.
+    /// Whether the directory or the bucket failed in the last attempt of a step.
     pub is_store_failing: bool,
 }
 
@@ -113,13 +113,14 @@ pub struct BaseProgress {
     pub fraction: f64,
 }
 
-/// Makes one whole backup. It has all writes that were acknowledged before the call. `on_progress`
-/// is called after each step.
+/// Makes one complete backup, with all writes that were acknowledged before the call.
+///
+/// `on_progress` is called after each step.
 ///
 /// # Errors
 ///
 /// The cluster or the store refuses, or one of them has failed for a minute. What was written is
-/// then no whole backup.
+/// then incomplete.
 pub async fn back_up_once(
     source: &dyn BackupSource,
     store: &BackupStore,
@@ -132,6 +133,7 @@ pub async fn back_up_once(
         if let Some(summary) = driver.complete.as_ref().and_then(OpenBackup::summary) {
             return Ok(summary.clone());
         }
+
         let progress = driver.progress();
         if progress.base != advanced.1 {
             advanced = (clock::runtime(), progress.base);
@@ -144,13 +146,15 @@ pub async fn back_up_once(
         {
             return Err(error);
         }
+
         on_progress(&progress);
         driver.sleep_until_due().await;
     }
 }
 
-/// Goes on with the newest backup of the cluster, and begins a new one when that is `base_interval`
-/// old. It runs until it is dropped, which is safe at any moment. `cut_now` asks for a cut at once.
+/// Continues the cluster's newest backup, and begins a new one when that is `base_interval` old.
+///
+/// Runs until it is dropped, which is safe at any moment. `cut_now` triggers an immediate cut.
 /// `on_progress` is called after each step.
 pub async fn back_up_continuously(
     source: &dyn BackupSource,
@@ -165,6 +169,7 @@ pub async fn back_up_continuously(
             tracing::debug!(%error, "a step of the backup has failed, and is repeated");
         }
         on_progress(&driver.progress());
+
         let is_cut_requested = tokio::select! {
             biased;
             () = cut_now.notified() => true,
@@ -181,6 +186,7 @@ pub async fn back_up_continuously(
 pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: Duration) {
     let interval = (retention / 4).clamp(MIN_REMOVAL_INTERVAL, MAX_REMOVAL_INTERVAL);
     tokio::time::sleep(interval.min(FIRST_REMOVAL_DELAY)).await;
+
     loop {
         // A clock that jumps forward must not make the backups old.
         let now = clock::wall().min(clock::steady());
@@ -194,12 +200,13 @@ pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: D
     }
 }
 
+/// Alternates between making cuts and reading the rows of a base.
 struct BackupDriver<'a> {
     source: &'a dyn BackupSource,
     store: &'a BackupStore,
-    /// `None`: the driver makes a single backup.
+    /// The age at which a new base begins, or `None` for a one-off backup.
     base_interval: Option<Duration>,
-    /// The store may have a backup that this driver can go on with.
+    /// Whether the store may have a backup that this driver can resume.
     may_resume: bool,
     /// The newest backup that can be restored.
     complete: Option<OpenBackup>,
@@ -254,7 +261,7 @@ impl<'a> BackupDriver<'a> {
             .is_some_and(OpenBackup::has_rows_to_read)
     }
 
-    /// Ends when a step is due.
+    /// Sleeps until the next step is due.
     fn sleep_until_due(&self) -> tokio::time::Sleep {
         let due = if self.has_rows_to_read() {
             self.cuts.due.min(self.scans.due)
@@ -274,6 +281,7 @@ impl<'a> BackupDriver<'a> {
             }
             return result;
         }
+
         let result = self.take_cut().await;
         self.cuts.record(&result, CUT_INTERVAL);
         result
@@ -293,10 +301,12 @@ impl<'a> BackupDriver<'a> {
         if self.may_resume {
             self.resume().await?;
         }
+
         let requested_at = clock::steady();
         let cut = self.source.cut().await?;
         let complete_result = self.extend_complete(&cut, requested_at).await;
         let growing_result = self.extend_growing(&cut, requested_at).await;
+
         if self.is_base_due(&cut) {
             // The cut must follow the search. Otherwise another writer's manifest would look like a
             // lost history.
@@ -312,8 +322,10 @@ impl<'a> BackupDriver<'a> {
         complete_result.and(growing_result)
     }
 
-    /// The cut here only names the cluster. The last driver may have written a later one meanwhile.
+    /// Resumes the cluster's newest backup in the store, if there is one.
     async fn resume(&mut self) -> Result<(), Error> {
+        // This cut only identifies the cluster. The last driver may have written a later one
+        // meanwhile.
         let cut = self.source.cut().await?;
         self.complete = match OpenBackup::resume(self.store, &cut).await {
             Ok(found) => found,
@@ -324,6 +336,8 @@ impl<'a> BackupDriver<'a> {
                 None
             }
         };
+
+        // Convert the time of the last cut from the wall clock to the steady clock.
         let last_cut = self
             .complete
             .as_ref()
@@ -344,6 +358,7 @@ impl<'a> BackupDriver<'a> {
         let Some(complete) = &mut self.complete else {
             return Ok(());
         };
+
         match complete.extend(self.source, cut).await {
             Ok(()) => self.saved_until = Some(requested_at),
             Err(error) if error.ends_backup() => {
@@ -372,6 +387,7 @@ impl<'a> BackupDriver<'a> {
         let Some(growing) = &mut self.growing else {
             return Ok(());
         };
+
         let result = growing.extend(self.source, cut).await;
         if let Some(summary) = growing.summary() {
             tracing::info!(id = %summary.id, rows = summary.rows, bytes = summary.bytes, "a full backup is made");
@@ -379,11 +395,14 @@ impl<'a> BackupDriver<'a> {
             (self.broken, self.gap_since) = (None, None);
             (self.saved_until, self.lost_bases, self.scans.failing) = (Some(requested_at), 0, None);
         }
+
         self.drop_base_if_lost(&result);
         result
     }
 
-    /// If the cluster writes faster than the store takes it, each base is lost. The pause keeps
+    /// Abandons the growing backup if `result` shows that it cannot continue.
+    ///
+    /// If the cluster writes faster than the store accepts, every base is lost. The backoff keeps
     /// their cost low.
     fn drop_base_if_lost(&mut self, result: &Result<(), Error>) {
         if result.as_ref().is_err_and(Error::ends_backup) {
@@ -407,6 +426,7 @@ impl<'a> BackupDriver<'a> {
             self.base_interval
                 .is_some_and(|every| age >= every || began.saturating_since(at) > CLOCK_TOLERANCE)
         };
+
         let is_needed = self.complete.as_ref().is_none_or(is_old);
         is_needed && self.growing.is_none() && clock::runtime() >= self.base_not_before
     }
@@ -431,7 +451,7 @@ impl<'a> BackupDriver<'a> {
     }
 }
 
-/// When a kind of step is due, and how it has ended lately.
+/// The schedule and the recent failures of one kind of step.
 struct StepSchedule {
     due: Instant,
     /// Since when each attempt has failed, and the last error.
@@ -440,7 +460,8 @@ struct StepSchedule {
 }
 
 impl StepSchedule {
-    /// `interval`: the time until the next step, if this one has succeeded.
+    /// Records the result of a step and schedules the next: after `interval` on success, or else
+    /// after a backoff.
     fn record(&mut self, result: &Result<(), Error>, interval: Duration) {
         let now = clock::runtime();
         let since = self.failing.as_ref().map_or(now, |(since, _)| *since);
@@ -457,6 +478,7 @@ impl StepSchedule {
             };
     }
 
+    /// Returns the last error, if it comes from the store or has persisted long enough to report.
     fn reportable_error(&self) -> Option<String> {
         let (since, error) = self.failing.as_ref()?;
         (self.is_store_failing || clock::runtime() >= *since + REPORT_AFTER).then(|| error.clone())

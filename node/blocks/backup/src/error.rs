@@ -19,13 +19,13 @@ pub enum Error {
     /// An object of a backup is not there.
     #[error("{object} is missing")]
     Missing {
-        /// Its path.
+        /// The path of the object.
         object: String,
     },
     /// An object of a backup is not as it was written.
     #[error("{object} is damaged: {reason}")]
     Corrupt {
-        /// Its path.
+        /// The path of the object.
         object: String,
         /// Which check has failed.
         reason: String,
@@ -33,7 +33,7 @@ pub enum Error {
     /// A later version has written the object.
     #[error("{object} has format {format}, which only a later version of Callboard reads")]
     LaterFormat {
-        /// Its path.
+        /// The path of the object.
         object: String,
         /// The number of its format.
         format: u32,
@@ -83,7 +83,7 @@ impl Error {
     }
 }
 
-/// Runs work that needs the CPU or a disk for long on a thread that serves no requests.
+/// Runs CPU- or disk-heavy work on a blocking thread.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

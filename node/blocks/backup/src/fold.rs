@@ -1,4 +1,4 @@
-//! Makes the rows of one moment out of a base and its changes, in bounded memory.
+//! Reconstructs the rows of one moment from a base and its changes, in bounded memory.
 //!
 //! The base was read while the cluster served, so a row in it is from some moment of the scan. The
 //! changes begin before the scan and end after it. So the last change of a row is its value at the
@@ -38,18 +38,19 @@ const REMINDERS: u8 = 2;
 /// ends after an error.
 pub struct FoldedRows {
     entries: MergedEntries,
-    /// The deleted prefixes and ranges that have the current key.
+    /// The deleted prefixes and ranges that cover the current key.
     deleted: Vec<SortEntry>,
-    /// The row that [`FoldedRows::next_if`] has left.
+    /// The row that [`FoldedRows::next_if`] read but did not take.
     peeked: Option<BackupRecord>,
     has_failed: bool,
 }
 
+/// Feeds the rows of a base and their changes into a sorter.
 struct RowFolder<K> {
     sorter: EntrySorter,
     keep: K,
     sequence: u64,
-    /// The logs with a command after the wanted moment. Their later commands are left out too,
+    /// The logs with a command after the requested moment. Their later commands are left out too,
     /// whatever their clocks.
     ended_logs: BTreeSet<u32>,
 }
@@ -61,7 +62,7 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// An object is missing or damaged, the directory or bucket fails, or [`Error::Temporary`].
+    /// An object is missing or corrupt, the directory or bucket fails, or [`Error::Temporary`].
     pub async fn fold(
         &self,
         point: &RestorePoint,
@@ -72,6 +73,7 @@ impl BackupStore {
         let mut folder = RowFolder::new(EntrySorter::new(temporary.to_owned(), SORT_BYTES), keep);
         let mut downloads = self.download(point);
         let mut bytes_read = 0_u64;
+
         while let Some((object, stored)) = downloads.next().await {
             let (id, key) = (point.summary.id.clone(), self.key.clone());
             bytes_read = bytes_read.saturating_add(object.entry.bytes);
@@ -84,6 +86,7 @@ impl BackupStore {
             .await?;
             progress(bytes_read);
         }
+
         run_blocking(move || folder.finish().map_err(temp_file_error)).await
     }
 }
@@ -131,6 +134,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
                 (sort_key(REGISTRY, &[], prefix), Vec::new())
             }
         };
+
         self.sequence += 1;
         self.sorter.push(SortEntry {
             key,
@@ -140,11 +144,12 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
         })
     }
 
-    /// An empty line deletes the row.
+    /// Records a new value of a row. An empty `line` deletes the row.
     fn set_row(&mut self, name: &RecordName, line: Vec<u8>) -> io::Result<()> {
         if !(self.keep)(name) {
             return Ok(());
         }
+
         let key = match name {
             RecordName::ActorType {
                 namespace,
@@ -154,6 +159,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
             RecordName::State { actor, key } => actor_key(STATE, actor, key),
             RecordName::Reminder { actor, name } => actor_key(REMINDERS, actor, name),
         };
+
         self.sequence += 1;
         self.sorter.push(SortEntry {
             key,
@@ -182,8 +188,8 @@ fn actor_key(kind: u8, actor: &ActorKey, name: &str) -> Vec<u8> {
     )
 }
 
-/// The keys sort as their parts do. Each of `texts` ends with two NULs, and a NUL within it is
-/// followed by 1.
+/// Encodes a key that sorts in the order of its parts. Each of `texts` ends with two NULs, and a
+/// NUL within it is followed by 1.
 fn sort_key(kind: u8, texts: &[&str], rest: &[u8]) -> Vec<u8> {
     let mut key =
         Vec::with_capacity(texts.iter().map(|text| text.len() + 3).sum::<usize>() + rest.len() + 1);
@@ -206,7 +212,7 @@ fn temp_file_error(error: io::Error) -> Error {
 }
 
 impl FoldedRows {
-    /// How much of the rows is taken, from 0 to 1.
+    /// The fraction of the rows that has been consumed, from 0 to 1.
     pub fn fraction(&self) -> f64 {
         if self.entries.total == 0 {
             1.0
@@ -215,12 +221,12 @@ impl FoldedRows {
         }
     }
 
-    /// The number of all rows is not above this.
+    /// An upper bound on the total number of rows.
     pub fn max_rows(&self) -> u64 {
         self.entries.total
     }
 
-    /// Takes the next row only if it is wanted.
+    /// Takes the next row only if it satisfies `predicate`.
     ///
     /// # Errors
     ///
@@ -237,6 +243,7 @@ impl FoldedRows {
         if let Some(row) = self.peeked.take() {
             return Ok(Some(row));
         }
+
         while let Some(entry) = self.entries.take_next()? {
             self.deleted.retain(|deletion| deletion.deletes(&entry.key));
             let deleted_at = self

@@ -15,16 +15,16 @@ use serde::{Deserialize, Serialize};
 use crate::manifest::BackupSummary;
 use crate::source::{ChangeRange, ClusterCut};
 
-/// The place of a cut in the history of its cluster. Cuts with equal places have the same rows.
+/// The position of a cut in the history of its cluster. Cuts at equal positions have the same rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HistoryPosition {
     pub timeline: u64,
     pub generation: u64,
-    /// Of all logs together.
+    /// The total number of entries in all logs.
     pub entries: u64,
 }
 
-/// Each manifest has these, so that another driver can go on.
+/// The position in each log. Every manifest stores them, so that another driver can resume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogPositions {
     #[serde(default)]
@@ -70,7 +70,7 @@ impl LogPositions {
         }
     }
 
-    /// Whether `cut` continues the same logs, and has only such further ones as splits have made.
+    /// Whether `cut` continues the same logs, and its only new logs come from splits.
     pub fn lead_to(&self, cut: &ClusterCut) -> bool {
         let follows =
             |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
@@ -95,7 +95,7 @@ impl LogPositions {
         Some(*log)
     }
 
-    /// The first `limit` ranges that are missing up to `cut`.
+    /// Returns the first `limit` ranges that are missing up to `cut`.
     pub fn ranges_to(&self, cut: &ClusterCut, has_secrets: bool, limit: usize) -> Vec<ChangeRange> {
         let missing = |(log, after): (&u32, &u64)| {
             let until = cut.ends.get(log).copied().filter(|until| until > after)?;

@@ -2,7 +2,7 @@
 //! them, no later moment can be restored.
 //!
 //! A day makes some 86,000 objects. So one check lists only those of [`WINDOW`] manifests, and the
-//! next check goes on with the earlier ones. Each object takes 16 bytes here. A writer that
+//! next check continues with the earlier ones. Each object takes 16 bytes here. A writer that
 //! continues a backup learns the objects from the manifests during its first round. No object is
 //! read: `callboard backups --verify` does that.
 
@@ -27,12 +27,12 @@ pub(crate) struct ChainInventory {
     needed: BTreeSet<(u64, u64)>,
     /// The latest manifest whose objects are not in `needed`.
     unread: Option<ManifestName>,
-    /// The next check ends before this number. `None`: it begins a round.
+    /// The number before which the next window ends, or `None` to begin a new round.
     window_end: Option<u64>,
 }
 
 impl ChainInventory {
-    /// `latest`: the manifest after which the writer goes on.
+    /// Creates the inventory of a writer that continues after the manifest `latest`, if any.
     pub fn new(latest: Option<ManifestName>) -> Self {
         Self {
             needed: BTreeSet::new(),
@@ -60,6 +60,7 @@ impl ChainInventory {
     ) -> Result<(), Error> {
         let end = self.window_end.unwrap_or(next.saturating_add(1));
         let numbers = end.saturating_sub(WINDOW).max(1)..end;
+
         let listed = store.objects_in(id, "manifests", numbers.clone()).await?;
         let mut found: BTreeSet<u64> = listed
             .iter()
@@ -70,6 +71,7 @@ impl ChainInventory {
             .filter_map(|(name, _)| ManifestName::parse(name))
             .collect();
         self.load_manifests(store, id, names, &numbers).await?;
+
         for directory in ["rows", "changes"] {
             let listed = store.objects_in(id, directory, numbers.clone()).await?;
             found.extend(
@@ -78,17 +80,20 @@ impl ChainInventory {
                     .map(|(name, bytes)| fingerprint(&format!("{directory}/{name}"), Some(*bytes))),
             );
         }
+
         let mut needed = self.needed.range((numbers.start, 0)..(numbers.end, 0));
         if let Some((number, _)) = needed.find(|(_, object)| !found.contains(object)) {
             return Err(Error::Missing {
                 object: format!("{id}/*/{number:010}-*"),
             });
         }
+
         self.window_end = Some(numbers.start).filter(|start| *start > 1);
         Ok(())
     }
 
-    /// Follows the chain back through the window, whose manifests have these names.
+    /// Follows the chain back through the window, and records the objects that it needs. `names`
+    /// are the window's manifests.
     async fn load_manifests(
         &mut self,
         store: &BackupStore,
@@ -101,6 +106,7 @@ impl ChainInventory {
                 .as_ref()
                 .is_some_and(|unread| name.number <= unread.number)
         });
+
         let read = move |name: ManifestName| async move {
             match store.manifest(id, &name).await {
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
@@ -112,6 +118,7 @@ impl ChainInventory {
             .buffer_unordered(MAX_CONCURRENT_REQUESTS)
             .boxed();
         let mut manifests: BTreeMap<_, _> = manifests.try_collect().await?;
+
         while let Some(name) = self
             .unread
             .clone()
@@ -139,7 +146,7 @@ impl ChainInventory {
     }
 }
 
-/// With the size, an object that was cut short counts as missing.
+/// Hashes the name and size of an object, so that a truncated object counts as missing.
 fn fingerprint(name: &str, bytes: Option<u64>) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one((name, bytes))
 }

@@ -1,4 +1,4 @@
-//! The key of backups, and what is made from it by HKDF with SHA-256 (RFC 5869).
+//! The key of backups, and the keys derived from it by HKDF with SHA-256 (RFC 5869).
 //!
 //! | use | salt | info |
 //! |---|---|---|
@@ -32,7 +32,7 @@ const SALT_BYTES: usize = 32;
 pub struct BackupKey(Arc<[u8]>);
 
 impl BackupKey {
-    /// Reads the key from `file`, or else from [`KEY_VARIABLE`]. `None`: neither is given.
+    /// Reads the key from `file`, or else from [`KEY_VARIABLE`]. Returns `None` if neither is set.
     ///
     /// # Errors
     ///
@@ -46,6 +46,7 @@ impl BackupKey {
                 .map(|text| Self::from_text(&text))
                 .transpose();
         };
+
         let mut bytes = Vec::new();
         let read = std::fs::File::open(path)
             .and_then(|file| file.take(2 * MAX_KEY_BYTES as u64).read_to_end(&mut bytes));
@@ -53,7 +54,7 @@ impl BackupKey {
         Self::from_bytes(&bytes).map(Some)
     }
 
-    /// White space around the text does not count.
+    /// Creates a key from text, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
@@ -73,7 +74,7 @@ impl BackupKey {
         Ok(Self(bytes.into()))
     }
 
-    /// Tells keys apart, and says nothing about them.
+    /// Returns an id that distinguishes keys without revealing anything about them.
     pub(crate) fn id(&self) -> [u8; 8] {
         let derived = self.derive(&[], "callboard backup key id");
         std::array::from_fn(|index| derived[index])
@@ -93,6 +94,7 @@ impl BackupKey {
         SystemRandom::new()
             .fill(&mut salt)
             .map_err(|_| Error::stopped("the system gives no random numbers"))?;
+
         let sealed = self.for_object(&salt).seal_in_place_append_tag(
             zero_nonce(),
             Aad::from(backup),
@@ -102,7 +104,7 @@ impl BackupKey {
         Ok([salt.as_slice(), bytes.as_slice()].concat())
     }
 
-    /// `None`: the bytes were not encrypted with this key for this backup.
+    /// Decrypts an object. Returns `None` if it was not encrypted with this key for this backup.
     pub(crate) fn decrypt(&self, backup: &str, stored: &[u8]) -> Option<Vec<u8>> {
         let (salt, sealed) = stored.split_at_checked(SALT_BYTES)?;
         let mut bytes = sealed.to_vec();

@@ -1,5 +1,4 @@
-//! Backups: what they hold, how they lie in a directory or a bucket, and how they become rows
-//! again.
+//! Backups: what they hold, their layout in a directory or a bucket, and how they are restored.
 //!
 //! A backup is a *base*, which is a scan of all rows, and the *changes* since before that scan. It
 //! can be restored at each *cut* that has a manifest, and at the moments in between.
@@ -26,7 +25,7 @@
 //! revision is the log index plus an offset, which each claim, restore and import raises to the
 //! clock in microseconds.
 //!
-//! # The way of a backup
+//! # The steps of a backup
 //!
 //! `callboard backup URL` begins it, or one of the nodes with `--backup-to`:
 //!
@@ -39,7 +38,7 @@
 //! 4. `writer.rs`: writes compressed JSON lines, and last a manifest, which makes that cut
 //!    restorable.
 //!
-//! `callboard restore URL` takes this way:
+//! `callboard restore URL` takes these steps:
 //!
 //! 1. `fold.rs`: checks all objects, and sorts base and changes into the rows of one moment.
 //! 2. `node/interfaces/api/src/http/admin/restore.rs`: opens the one mark in the registry; each
@@ -53,7 +52,7 @@
 //!
 //! - The latest backup is found by history, not by time; one that loses an object is replaced
 //!   (`{history,inventory}.rs`).
-//! - A damaged or forged backup gives no row; one without a key has no secrets
+//! - A corrupt or forged backup gives no row; one without a key has no secrets
 //!   (`{manifest,object}.rs`; `capture/records.rs`).
 
 pub mod capture;

@@ -1,9 +1,10 @@
-//! Rows and changes as lines of JSON. `deploy/docs/backup-format.md` describes them for users.
+//! Encodes rows and changes as lines of JSON. `deploy/docs/backup-format.md` describes them for
+//! users.
 //!
-//! No byte is lost: a value stands in its line as it is only if it is JSON without a line break,
-//! and otherwise in Base64, under another name. Unknown fields are ignored. An unknown `kind` or
-//! `op` is refused, so that an earlier version never restores a part of a backup and calls it
-//! whole.
+//! The encoding is lossless: a value is embedded as it is only if it is JSON without a line break,
+//! and is otherwise written in Base64, under another name. Unknown fields are ignored. An unknown
+//! `kind` or `op` is refused, so that an earlier version never mistakes a partial restore for a
+//! complete one.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -104,7 +105,7 @@ optional_fields!(RecordLine {
     version: u64,
 });
 
-/// A line without an operation is a row.
+/// The `op` field of a line. A line without it is a row.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum LineOperation {
@@ -113,7 +114,7 @@ enum LineOperation {
     DeleteRange,
 }
 
-/// A line without a kind is state, as in `state export`.
+/// The `kind` field of a line. A line without it is state, as in `state export`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum LineKind {
@@ -134,14 +135,14 @@ enum LinePolicy {
     },
 }
 
-/// `null` is a value like any other.
+/// Deserializes any JSON value as `Some`, including `null`.
 fn also_null<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// The bytes as JSON if a line can hold them unchanged, and otherwise in Base64.
+/// Encodes bytes as JSON if a line can hold them unchanged, and otherwise in Base64.
 fn encode_bytes(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
     let text = std::str::from_utf8(bytes)
         .ok()
@@ -189,6 +190,7 @@ impl RecordLine {
                 (LineOperation::DeleteAll, Self::for_registry_key(prefix))
             }
         };
+
         Self {
             op: Some(op),
             ..line
@@ -255,6 +257,7 @@ impl RecordLine {
             },
             None => Self::for_actor(actor),
         };
+
         Self {
             state_key: Some(key.to_owned()),
             ..line
@@ -289,6 +292,7 @@ impl RecordLine {
             expires_at,
             policy,
         } = spec;
+
         let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         (self.data, self.data_base64) = data.as_deref().map(encode_bytes).unwrap_or_default();
         (self.due_time, self.period, self.ttl) =
@@ -344,6 +348,7 @@ impl RecordLine {
             .namespace
             .take()
             .unwrap_or_else(|| "default".to_owned());
+
         Ok(match self.kind.unwrap_or_default() {
             LineKind::ActorType => RecordName::ActorType {
                 namespace,
@@ -375,6 +380,8 @@ impl RecordLine {
         ))
     }
 
+    /// Reconstructs the actor key of a state bucket. Its prefix is what precedes `key` in the full
+    /// key.
     fn take_bucket(
         &mut self,
         namespace: String,
@@ -388,6 +395,7 @@ impl RecordLine {
         let prefix = prefix
             .ok_or("`key` is neither `stateKey`, nor a prefix with `||` and `stateKey`")?
             .to_owned();
+
         let partition_key = self.partition_key.take().unwrap_or_default();
         Ok(StateBucket {
             namespace,
@@ -453,6 +461,7 @@ impl RecordLine {
                 },
             },
         };
+
         Ok(StoredReminder {
             spec,
             reminder_version: self.version.unwrap_or(0),

@@ -4,7 +4,7 @@
 //! The first one names the base, and the changes up to the first cut after it. Each later one names
 //! its predecessor, and the changes since. A name has the checksum of its content, so no object is
 //! ever replaced by a different one. Two writers that continue the same backup make two branches,
-//! and each is whole. So the bucket needs neither locks nor conditional writes.
+//! and each is complete. So the bucket needs neither locks nor conditional writes.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -18,10 +18,10 @@ use crate::key::BackupKey;
 use crate::names::{BackupId, ManifestName, NAME_DIGITS, sha256};
 use crate::object::ObjectEntry;
 
-/// Rises when an earlier version would misunderstand a backup.
+/// The format version. It is raised whenever an earlier version would misread a backup.
 const FORMAT: u32 = 1;
 
-/// Who makes a backup.
+/// The cluster and the program that made a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupOrigin {
@@ -31,12 +31,12 @@ pub struct BackupOrigin {
     pub cluster_name: String,
     /// The version of the program that has begun the backup.
     pub version: String,
-    /// The cluster makes the backup by itself, and removes it after the retention time.
+    /// Whether the cluster makes the backup automatically, and removes it after the retention time.
     pub is_continuous: bool,
-    /// False: the source has left the secrets out.
+    /// Whether the backup includes secrets.
     pub has_secrets: bool,
-    /// As in the [cut](crate::source::ClusterCut::max_partitions). `None`: an earlier build has
-    /// made the backup.
+    /// The partition limit from the [cut](crate::source::ClusterCut::max_partitions), or `None` in
+    /// backups of earlier builds.
     pub max_partitions: Option<u32>,
 }
 
@@ -46,7 +46,7 @@ pub struct BackupOrigin {
 pub struct BackupSummary {
     /// The name of its directory.
     pub id: BackupId,
-    /// Who has made it.
+    /// The cluster and the program that made it.
     pub origin: BackupOrigin,
     /// When the base began.
     #[serde(with = "crate::times")]
@@ -67,10 +67,11 @@ pub struct BackupSummary {
     pub bytes: u64,
     /// The highest revision or epoch that the writer has seen.
     pub highest: u64,
-    /// What the writer needs to go on after the last cut. It is not encrypted.
+    /// The state that a writer needs to resume after the last cut. It is not encrypted.
     pub resume: serde_json::Value,
 }
 
+/// The content of a manifest: one link in the chain of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BackupManifest {
     /// The name of the manifest before this one.
@@ -86,17 +87,19 @@ pub(crate) struct BackupManifest {
 struct ManifestFile {
     format: u32,
     key_id: Option<String>,
-    /// Of the bytes of `manifest`, in Base64.
+    /// The signature of the bytes of `manifest`, in Base64.
     hmac: Option<String>,
     manifest: Box<RawValue>,
 }
 
 impl BackupManifest {
+    /// Serializes the manifest, and signs it if there is a key.
     pub fn encode(&self, key: Option<&BackupKey>) -> Result<Vec<u8>, Error> {
         let manifest = serde_json::value::to_raw_value(self).map_err(Error::stopped)?;
         let hmac = key.map(|key| {
             BASE64_STANDARD.encode(hmac::sign(&key.for_manifests(), manifest.get().as_bytes()))
         });
+
         let file = ManifestFile {
             format: FORMAT,
             key_id: key.map(|key| hex::encode(key.id())),
@@ -107,7 +110,7 @@ impl BackupManifest {
     }
 }
 
-/// A manifest that has its checksum, and whose writer is not checked yet.
+/// A manifest whose checksum is verified, but whose signature is not yet.
 pub(crate) struct UntrustedManifest {
     path: String,
     file: ManifestFile,
@@ -115,11 +118,13 @@ pub(crate) struct UntrustedManifest {
 }
 
 impl UntrustedManifest {
+    /// Parses a manifest, and checks that its checksum and content match its name.
     pub fn decode(backup: &BackupId, name: &ManifestName, bytes: &[u8]) -> Result<Self, Error> {
         let path = name.path(backup);
         if sha256(bytes)[..NAME_DIGITS] != name.checksum {
             return Err(Error::corrupt(&path, "its checksum is wrong"));
         }
+
         let file: ManifestFile =
             serde_json::from_slice(bytes).map_err(|error| Error::corrupt(&path, error))?;
         if file.format > FORMAT {
@@ -128,6 +133,7 @@ impl UntrustedManifest {
                 format: file.format,
             });
         }
+
         let content: BackupManifest = serde_json::from_str(file.manifest.get())
             .map_err(|error| Error::corrupt(&path, error))?;
         let is_first = content.previous.is_none();
@@ -137,6 +143,7 @@ impl UntrustedManifest {
         {
             return Err(Error::corrupt(&path, "it was written under another name"));
         }
+
         Ok(Self {
             path,
             file,
@@ -144,8 +151,10 @@ impl UntrustedManifest {
         })
     }
 
-    /// With a key, only a manifest that was signed with it is accepted. It has the checksums of its
-    /// objects and of its predecessor, so its signature covers the whole backup.
+    /// Verifies the signature, and returns the content.
+    ///
+    /// With a key, only a manifest that was signed with it is accepted. A manifest has the
+    /// checksums of its objects and its predecessor, so its signature covers the whole backup.
     pub fn trust(self, key: Option<&BackupKey>) -> Result<BackupManifest, Error> {
         let id = self.content.backup.id.to_string();
         match (key, self.file.key_id) {

@@ -8,7 +8,7 @@ use chrono::{DateTime, NaiveDateTime};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-/// Hexadecimal digits of a checksum in the name of an object.
+/// The number of hexadecimal digits of a checksum in the name of an object.
 pub(crate) const NAME_DIGITS: usize = 32;
 const CLUSTER_DIGITS: usize = 12;
 const SECONDS_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -23,7 +23,7 @@ const CONTINUOUS_SUFFIX: &str = "-auto";
 pub struct BackupId(String);
 
 impl BackupId {
-    /// The id of a backup that a command makes.
+    /// Creates the id of a one-off backup.
     pub(crate) fn new(began: Timestamp, cluster: &str, random: u32) -> Self {
         Self(format!(
             "{}-{}-{random:08x}",
@@ -36,7 +36,7 @@ impl BackupId {
         Self(self.0 + CONTINUOUS_SUFFIX)
     }
 
-    /// `None`: the text is not the name of a backup.
+    /// Parses an id, or returns `None` if the text is not the name of a backup.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text
             .strip_suffix(CONTINUOUS_SUFFIX)
@@ -46,6 +46,7 @@ impl BackupId {
         let [began, cluster, random] = parts[..] else {
             return None;
         };
+
         let is_time = parse_time(began, SECONDS_FORMAT)
             .is_some_and(|at| format_time(at, SECONDS_FORMAT) == began);
         (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 8))
@@ -61,12 +62,12 @@ impl BackupId {
             .unwrap_or_default()
     }
 
-    /// See [`cluster_tag`].
+    /// The [`cluster_tag`] of the cluster that made the backup.
     pub(crate) fn cluster_tag(&self) -> &str {
         self.0.split('-').nth(1).unwrap_or_default()
     }
 
-    /// Whether this cluster makes the backup by itself.
+    /// Whether this is a continuous backup of `cluster`.
     pub(crate) fn is_continuous_for(&self, cluster: &str) -> bool {
         self.0.ends_with(CONTINUOUS_SUFFIX) && self.cluster_tag() == cluster_tag(cluster)
     }
@@ -96,7 +97,7 @@ impl fmt::Display for BackupId {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ManifestName {
     pub cut: Timestamp,
-    /// Its place in the chain, from 1.
+    /// The position in the chain, starting at 1.
     pub number: u64,
     /// The beginning of the SHA-256 of its bytes.
     pub checksum: String,
@@ -116,6 +117,7 @@ impl ManifestName {
         let [number, cut, checksum] = parts[..] else {
             return None;
         };
+
         let name = Self {
             cut: parse_time(cut, MICROSECONDS_FORMAT)?,
             number: number.parse().ok()?,
@@ -125,7 +127,7 @@ impl ManifestName {
             .then_some(name)
     }
 
-    /// Its path below the URL.
+    /// The path of the manifest, relative to the URL.
     pub fn path(&self, backup: &BackupId) -> String {
         format!("{backup}/manifests/{self}")
     }
@@ -143,12 +145,12 @@ impl fmt::Display for ManifestName {
     }
 }
 
-/// Stands for a cluster in the ids of its backups.
+/// Returns the hash that identifies a cluster in the ids of its backups.
 pub(crate) fn cluster_tag(cluster: &str) -> String {
     sha256(cluster.as_bytes())[..CLUSTER_DIGITS].to_owned()
 }
 
-/// As `sha256sum` prints it.
+/// Returns the SHA-256 digest in hexadecimal, as `sha256sum` prints it.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     hex::encode(digest(&SHA256, bytes))
 }

@@ -15,13 +15,13 @@ use crate::error::Error;
 use crate::key::BackupKey;
 use crate::names::{BackupId, NAME_DIGITS, sha256};
 
-/// An object ends with the line that brings it to this size, before compression.
+/// The target size of an object before compression. The line that reaches it is the last.
 pub(crate) const OBJECT_BYTES: usize = 4 << 20;
-/// No object or manifest is larger, before or after compression. A line has at most one command of
-/// a log.
+/// The maximum size of an object or manifest, before or after compression. A line has at most one
+/// command of a log.
 pub(crate) const MAX_OBJECT_BYTES: u64 = 256 << 20;
 
-/// What the lines of an object are.
+/// The kind of lines in an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum ObjectContent {
@@ -32,17 +32,17 @@ pub(crate) enum ObjectContent {
 /// An object as its manifest names it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectEntry {
-    /// Its path in the directory of the backup.
+    /// The path within the directory of the backup.
     pub name: String,
     pub content: ObjectContent,
     /// The size as it is stored.
     pub bytes: u64,
-    /// Of the stored bytes.
+    /// The checksum of the stored bytes.
     pub sha256: String,
 }
 
 impl ObjectEntry {
-    /// Makes an object for the manifest with this number. Blocks.
+    /// Packs `lines` into an object for manifest `number`, and returns its entry and bytes. Blocks.
     pub fn pack(
         backup: &BackupId,
         number: u64,
@@ -55,6 +55,7 @@ impl ObjectEntry {
                 "one row or command is too large for an object",
             ));
         }
+
         let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
         encoder.write_all(lines).map_err(Error::stopped)?;
         let compressed = encoder.finish().map_err(Error::stopped)?;
@@ -62,6 +63,7 @@ impl ObjectEntry {
             Some(key) => (key.encrypt(backup.as_str(), compressed)?, ".enc"),
             None => (compressed, ""),
         };
+
         let directory = match content {
             ObjectContent::Rows => "rows",
             ObjectContent::Changes => "changes",
@@ -71,6 +73,7 @@ impl ObjectEntry {
             "{directory}/{number:010}-{}.jsonl.gz{suffix}",
             &sha256[..NAME_DIGITS]
         );
+
         Ok((
             Self {
                 name,
@@ -93,6 +96,7 @@ impl ObjectEntry {
         if sha256(stored) != self.sha256 {
             return Err(Error::corrupt(&path, "its checksum is wrong"));
         }
+
         let decrypted = key.map(|key| key.decrypt(backup.as_str(), stored));
         let compressed = match &decrypted {
             Some(Some(bytes)) => bytes.as_slice(),
@@ -109,7 +113,7 @@ impl ObjectEntry {
         Ok(lines)
     }
 
-    /// Its path below the URL.
+    /// The path of the object, relative to the URL.
     pub fn path(&self, backup: &BackupId) -> String {
         format!("{backup}/{}", self.name)
     }

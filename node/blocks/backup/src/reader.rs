@@ -1,4 +1,4 @@
-//! Lists backups, finds the objects that restore a moment, and reads them through.
+//! Lists backups, finds the objects that restore a moment, and downloads and verifies them.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::record::{BackupRecord, CommandChanges};
 use crate::store::BackupStore;
 use crate::transport::MAX_CONCURRENT_REQUESTS;
 
-/// The stored bytes that are read at a time, unless one object has more.
+/// The maximum number of stored bytes in one batch of downloads, unless a single object is larger.
 const BATCH_BYTES: u64 = 32 << 20;
 
 /// One backup in a list. Only its last manifest was read, without a check of its signature.
@@ -27,8 +27,10 @@ const BATCH_BYTES: u64 = 32 << 20;
 pub struct ListedBackup {
     /// The name of its directory.
     pub id: BackupId,
-    /// `Ok(None)`: it has no manifest, because it is being written or was cut off. An error: a
-    /// manifest is missing, or the last one cannot be read.
+    /// The summary from the last manifest.
+    ///
+    /// `Ok(None)` if there is none, because the backup is being written or was interrupted. An
+    /// error if a manifest is missing, or the last one cannot be read.
     pub summary: Result<Option<BackupSummary>, Error>,
 }
 
@@ -37,32 +39,33 @@ pub struct ListedBackup {
 pub struct RestorePoint {
     /// The backup up to the manifest that covers the moment.
     pub summary: BackupSummary,
-    /// The moment: the wanted one, or the last cut if that is earlier.
+    /// The requested moment, or the last cut if that is earlier.
     pub time: Timestamp,
     /// The path of that manifest below the URL. It has a checksum of all content.
     pub name: String,
-    /// Sentences for the operator about backups that were passed over.
+    /// Messages for the operator about backups that were skipped.
     pub notes: Vec<String>,
     number: u64,
     /// The base, and then the changes in their order.
     objects: Vec<NeededObject>,
 }
 
+/// An object that a restore must read.
 #[derive(Debug, Clone)]
 pub(crate) struct NeededObject {
     pub entry: ObjectEntry,
-    /// Commands with a later clock are left out.
+    /// The time after which commands are left out.
     pub until: Timestamp,
 }
 
-/// What a check of all objects has found.
+/// The result of verifying all objects of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VerifyReport {
     /// How many objects were read, without the manifests.
     pub objects: usize,
-    /// One error for each object that is missing or damaged. Empty: the backup can be restored.
+    /// One error for each missing or corrupt object. If there are none, the backup can be restored.
     pub problems: Vec<Error>,
-    /// Sentences for the operator.
+    /// Messages for the operator.
     pub notes: Vec<String>,
 }
 
@@ -73,8 +76,8 @@ pub(crate) enum ObjectLine<'a> {
 }
 
 impl BackupStore {
-    /// All backups under the URL: those of each cluster in the order of its history, and then its
-    /// unfinished ones. Needs no key.
+    /// Lists all backups under the URL: those of each cluster in the order of its history, and then
+    /// its unfinished ones. Needs no key.
     ///
     /// # Errors
     ///
@@ -92,6 +95,7 @@ impl BackupStore {
                 chain.as_ref().map(ChainOutline::rank),
             )
         });
+
         let read = move |BackupOutline { id, chain }: BackupOutline| async move {
             let summary = match chain {
                 None => Ok(None),
@@ -107,6 +111,7 @@ impl BackupStore {
             };
             ListedBackup { id, summary }
         };
+
         let listed = stream::iter(outlines)
             .map(read)
             .buffered(MAX_CONCURRENT_REQUESTS)
@@ -114,18 +119,19 @@ impl BackupStore {
         Ok(listed.collect().await)
     }
 
-    /// Chooses a backup, and reads its manifests. If that backup is damaged, no older one is taken
-    /// in its place.
+    /// Chooses a backup, and reads its manifests. If it is corrupt, there is no fallback to an
+    /// older one.
     ///
     /// # Errors
     ///
-    /// [`Error::NoChoice`], a manifest is missing or damaged, the key does not fit, or the bucket
+    /// [`Error::NoChoice`], a manifest is missing or corrupt, the key does not match, or the bucket
     /// fails.
     pub async fn choose(&self, choice: BackupChoice) -> Result<RestorePoint, Error> {
         let backups = self.outlines(self.ids().await?, choice.at).await?;
         let chosen = catalog::choose(&backups, &choice);
         let (id, chain) =
             chosen.map_err(|reason| Error::NoChoice(format!("{}: {reason}", self.url())))?;
+
         let time = chain.end.cut.min(choice.at.unwrap_or(Timestamp::MAX));
         Ok(RestorePoint {
             notes: notes_about_others(&backups, id),
@@ -133,8 +139,8 @@ impl BackupStore {
         })
     }
 
-    /// The point with this [name](RestorePoint::name) and time. `None`: the URL does not have its
-    /// backup.
+    /// Finds the restore point with this [name](RestorePoint::name) and time. Returns `None` if its
+    /// backup is not under the URL.
     ///
     /// # Errors
     ///
@@ -151,6 +157,7 @@ impl BackupStore {
         else {
             return Ok(None);
         };
+
         self.load_point(&id, &end, time).await.map(Some)
     }
 
@@ -163,6 +170,7 @@ impl BackupStore {
         let last = self.trusted_manifest(id, end).await?;
         let summary = last.backup.clone();
         let objects = self.objects_up_to(id, end, last, time).await?;
+
         Ok(RestorePoint {
             summary,
             time,
@@ -177,7 +185,7 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// The directory or bucket fails. Damage is no error: it is in the report.
+    /// The directory or bucket fails. Corruption is not an error: it is listed in the report.
     pub async fn verify(
         &self,
         point: &RestorePoint,
@@ -190,6 +198,7 @@ impl BackupStore {
             let (id, key) = (id.clone(), self.key.clone());
             bytes_read = bytes_read.saturating_add(object.entry.bytes);
             report.objects += 1;
+
             match run_blocking(move || object.read_lines(&id, &stored?, key.as_ref(), |_| Ok(())))
                 .await
             {
@@ -201,6 +210,7 @@ impl BackupStore {
             }
             progress(bytes_read);
         }
+
         let next = point.number.saturating_add(1);
         if self.has_changes_from(id, next).await? {
             report.notes.push(format!(
@@ -211,9 +221,10 @@ impl BackupStore {
         Ok(report)
     }
 
-    /// The stored bytes of each object, in order. They are not checked yet. No request is open
-    /// while the caller works on an object: nothing would drive that request, and it would run out
-    /// of time.
+    /// Streams the stored bytes of each object, in order and unverified.
+    ///
+    /// No request is open while the caller processes an object, because nothing would poll it and
+    /// it would time out.
     pub(crate) fn download(
         &self,
         point: &RestorePoint,
@@ -225,6 +236,7 @@ impl BackupStore {
         };
         let read_all =
             move |batch: Vec<NeededObject>| join_all(batch.into_iter().map(read.clone()));
+
         stream::iter(batches(&point.objects))
             .then(read_all)
             .flat_map(stream::iter)
@@ -245,7 +257,7 @@ impl BackupStore {
         outlines.try_collect().await
     }
 
-    /// The place of the latest manifest of a cluster.
+    /// Returns the history position of a cluster's latest manifest.
     pub(crate) async fn latest_position(&self, cluster: &str) -> Result<HistoryPosition, Error> {
         let mut ids = self.ids().await?;
         ids.retain(|id| id.cluster_tag() == cluster_tag(cluster));
@@ -257,6 +269,7 @@ impl BackupStore {
             .unwrap_or_default())
     }
 
+    /// Outlines the latest branch of a backup, or returns `None` if it has no manifest.
     async fn outline_chain(
         &self,
         id: &BackupId,
@@ -267,6 +280,7 @@ impl BackupStore {
         let Some(mut last) = tips.next() else {
             return Ok(None);
         };
+
         let mut position = self.read_position(id, &last).await?;
         for tip in tips {
             let tip_position = self.read_position(id, &tip).await?;
@@ -275,6 +289,7 @@ impl BackupStore {
                 position = tip_position;
             }
         }
+
         let Some(chain) = ChainOutline::new(&names, &last, at) else {
             return Ok(None);
         };
@@ -284,7 +299,8 @@ impl BackupStore {
         Ok(Some(ChainOutline { position, ..chain }))
     }
 
-    /// `None`: the manifest is damaged. Its signature is checked later, if it is chosen.
+    /// Reads the history position of a manifest, or returns `None` if it is corrupt. Its signature
+    /// is checked later, if it is chosen.
     async fn read_position(
         &self,
         id: &BackupId,
@@ -309,7 +325,8 @@ impl BackupStore {
         self.manifest(id, name).await?.trust(self.key.as_ref())
     }
 
-    /// Follows the chain back from its `last` manifest, whose name is `end`.
+    /// Collects the objects that restore `time`, following the chain back from its `last` manifest,
+    /// whose name is `end`.
     async fn objects_up_to(
         &self,
         id: &BackupId,
@@ -317,7 +334,7 @@ impl BackupStore {
         last: BackupManifest,
         time: Timestamp,
     ) -> Result<Vec<NeededObject>, Error> {
-        // A chain may have many thousand manifests. One after the other, they would take too long.
+        // A chain may have thousands of manifests, so they are read concurrently.
         let mut names = self.manifest_names(id).await?;
         names.retain(|name| name.number < end.number);
         let read = move |name: ManifestName| async move {
@@ -326,8 +343,8 @@ impl BackupStore {
                 .await
                 .map(|manifest| (manifest.previous, manifest.objects));
             match link {
-                // Each further manifest would wait for the same failure. Damage counts only within
-                // the chain.
+                // Each further manifest would wait for the same failure. Corruption counts only
+                // within the chain.
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
                 link => Ok((name.to_string(), link)),
             }
@@ -345,6 +362,7 @@ impl BackupStore {
             .rev()
             .map(|entry| NeededObject { entry, until })
             .collect();
+
         let mut previous = last.previous;
         while let Some(name) = previous {
             let missing = || Error::Missing {
@@ -366,15 +384,17 @@ impl BackupStore {
             );
             previous = predecessor;
         }
+
         objects.reverse();
-        // The changes begin before the base, so each of them counts more than any row of the base.
+        // The changes begin before the base, so each of them takes precedence over any row of the
+        // base.
         objects.sort_by_key(|object| object.entry.content);
         Ok(objects)
     }
 }
 
 impl NeededObject {
-    /// Checks the stored bytes, and gives each line to `visit`. Blocks.
+    /// Checks the stored bytes, and passes each line to `visit`. Blocks.
     pub fn read_lines(
         &self,
         backup: &BackupId,
@@ -384,7 +404,7 @@ impl NeededObject {
     ) -> Result<(), Error> {
         let lines = self.entry.unpack(backup, stored, key)?;
         for (index, line) in lines.split_inclusive(|byte| *byte == b'\n').enumerate() {
-            // The text of the parser's error may repeat a value.
+            // The parser's error is discarded, because it may quote a value.
             let unreadable = |_: serde_json::Error| {
                 let reason = format!(
                     "line {} is not valid, or needs a later version of Callboard",
@@ -392,6 +412,7 @@ impl NeededObject {
                 );
                 Error::corrupt(&self.entry.path(backup), reason)
             };
+
             match self.entry.content {
                 ObjectContent::Rows => visit(ObjectLine::Row(
                     &BackupRecord::from_line(line).map_err(unreadable)?,
@@ -408,7 +429,7 @@ impl NeededObject {
     }
 }
 
-/// Many small objects, or a few large ones, in their order.
+/// Splits the objects into consecutive batches, limited by count and by size.
 fn batches(objects: &[NeededObject]) -> Vec<Vec<NeededObject>> {
     let mut batches: Vec<Vec<NeededObject>> = Vec::new();
     let mut bytes = 0_u64;
@@ -427,11 +448,13 @@ fn batches(objects: &[NeededObject]) -> Vec<Vec<NeededObject>> {
     batches
 }
 
+/// Returns messages for the operator about later unfinished backups, and those of other clusters.
 fn notes_about_others(backups: &[BackupOutline], chosen: &BackupId) -> Vec<String> {
     let mut notes = Vec::new();
     let is_foreign = |backup: &BackupOutline| backup.id.cluster_tag() != chosen.cluster_tag();
     let is_later =
         |backup: &BackupOutline| !is_foreign(backup) && backup.id.began() >= chosen.began();
+
     if let Some(BackupOutline { id, .. }) = backups
         .iter()
         .rfind(|backup| backup.chain.is_none() && is_later(backup))
@@ -440,6 +463,7 @@ fn notes_about_others(backups: &[BackupOutline], chosen: &BackupId) -> Vec<Strin
             "The later backup {id} has no manifest: it was cut off, or is being written."
         ));
     }
+
     if let Some(BackupOutline { id, .. }) = backups
         .iter()
         .rfind(|backup| backup.chain.is_some() && is_foreign(backup))

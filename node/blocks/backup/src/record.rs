@@ -36,7 +36,7 @@ pub enum BackupRecord {
     },
     /// A value of an actor or of a bucket of general state, or a row of a topic.
     State {
-        /// The actor, or the place of the bucket.
+        /// The actor, or the key of the bucket.
         actor: ActorKey,
         /// The key within the actor or bucket.
         key: String,
@@ -71,7 +71,7 @@ pub enum RecordName {
     },
     /// One value.
     State {
-        /// The actor, or the place of the bucket.
+        /// The actor, or the key of the bucket.
         actor: ActorKey,
         /// The key within the actor or bucket.
         key: String,
@@ -105,13 +105,13 @@ pub enum RecordChange {
 /// The changes of one command of a log. A restore applies all of them or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandChanges {
-    /// Any number that is different for each log of the cluster. Commands of one log keep their
+    /// A number that identifies the log within the cluster. Commands of one log keep their
     /// order.
     pub log: u32,
     /// The clock of the log when the command was applied.
     #[serde(with = "crate::times")]
     pub clock: Timestamp,
-    /// In the order in which they were applied.
+    /// The changes, in the order in which they were applied.
     pub changes: Vec<RecordChange>,
 }
 

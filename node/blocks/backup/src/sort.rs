@@ -10,23 +10,25 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::path::PathBuf;
 
-/// This many files of one level are merged into one file of the next level.
+/// The number of files of one level that are merged into one file of the next.
 const FAN_IN: usize = 16;
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Entries sort by key. Under one key, the latest comes first.
+/// A row or a bulk deletion. Entries sort by key, and the latest comes first for each key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SortEntry {
     pub key: Vec<u8>,
-    /// False: the key is a prefix of other keys or, with a `line`, the beginning of a range that
-    /// ends before `line`. It is not the same key as that of a row with equal bytes.
+    /// Whether the entry is a single row.
+    ///
+    /// Otherwise `key` is a deleted prefix or, with a `line`, the start of a deleted range that
+    /// ends before `line`. Such a key is distinct from that of a row with equal bytes.
     pub is_row: bool,
     pub sequence: Reverse<u64>,
     pub line: Vec<u8>,
 }
 
 impl SortEntry {
-    /// Whether this prefix or range has a key that does not sort before it.
+    /// Whether this prefix or range covers `key`, which must not sort before it.
     pub fn deletes(&self, key: &[u8]) -> bool {
         if self.line.is_empty() {
             key.starts_with(&self.key)
@@ -64,6 +66,7 @@ impl SortEntry {
         let (mut key, mut line) = (vec![0; key as usize], vec![0; line as usize]);
         file.read_exact(&mut key)?;
         file.read_exact(&mut line)?;
+
         Ok(Some(Self {
             key,
             is_row: is_row == 1,
@@ -73,7 +76,7 @@ impl SortEntry {
     }
 }
 
-/// Takes entries in any order. All methods block.
+/// Collects entries in any order, and spills them to sorted files. All methods block.
 pub(crate) struct EntrySorter {
     directory: PathBuf,
     max_bytes: usize,
@@ -92,13 +95,15 @@ pub(crate) struct MergedEntries {
     files: Vec<BufReader<File>>,
     /// The next entry of each file, with the index of that file.
     heads: BinaryHeap<Reverse<(SortEntry, usize)>>,
-    /// How many entries the files have, and how many of them are taken or left out.
+    /// The number of entries in all files.
     pub total: u64,
+    /// The number of entries that were taken or skipped.
     pub consumed: u64,
 }
 
 impl EntrySorter {
-    /// Holds about `max_bytes` in memory, and the rest in files in `directory`.
+    /// Creates a sorter that holds about `max_bytes` in memory, and the rest in files in
+    /// `directory`.
     pub fn new(directory: PathBuf, max_bytes: usize) -> Self {
         Self {
             directory,
@@ -124,17 +129,20 @@ impl EntrySorter {
         MergedEntries::new(self.levels.into_iter().flatten().collect())
     }
 
+    /// Writes the buffered entries to a sorted file, and merges each level that becomes full.
     fn spill(&mut self) -> io::Result<()> {
         let mut entries = std::mem::take(&mut self.entries);
         self.bytes = 0;
         entries.sort_unstable();
         entries.dedup_by(|later, earlier| later.has_same_key(earlier));
+
         let mut file = self.write(entries.into_iter().map(Ok))?;
         for level in 0..self.levels.len() {
             if self.levels[level].len() + 1 < FAN_IN {
                 self.levels[level].push(file);
                 return Ok(());
             }
+
             let mut files = std::mem::take(&mut self.levels[level]);
             files.push(file);
             let mut merged = MergedEntries::new(files)?;
@@ -152,6 +160,7 @@ impl EntrySorter {
             entry?.write(&mut out)?;
             entries += 1;
         }
+
         let mut file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
         file.rewind()?;
         Ok(SortedFile { file, entries })
@@ -165,6 +174,7 @@ impl MergedEntries {
             .into_iter()
             .map(|sorted| BufReader::with_capacity(BUFFER_BYTES, sorted.file))
             .collect();
+
         let mut merged = Self {
             files,
             heads: BinaryHeap::new(),
@@ -175,11 +185,12 @@ impl MergedEntries {
         Ok(merged)
     }
 
-    /// The latest entry of the next key.
+    /// Returns the latest entry of the next key, and skips the older ones.
     pub fn take_next(&mut self) -> io::Result<Option<SortEntry>> {
         let Some(latest) = self.pop()? else {
             return Ok(None);
         };
+
         while self
             .heads
             .peek()

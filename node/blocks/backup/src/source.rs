@@ -1,4 +1,4 @@
-//! What the driver of a backup needs of a cluster: cuts, rows and changes.
+//! The interface through which the backup driver reads a cluster: cuts, rows and changes.
 //!
 //! A source keeps nothing for its caller, so each call can be repeated, and several drivers can use
 //! one cluster. A **log** is one Raft group. Only the source knows what its number means.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::{BackupRecord, CommandChanges};
 
-/// A cluster that serves while it is read.
+/// A cluster that can be read for a backup while it serves requests.
 #[async_trait]
 pub trait BackupSource: Send + Sync {
     /// Finds a consistent cut. It covers all that earlier pages of [`scan`](Self::scan) have shown.
@@ -25,7 +25,7 @@ pub trait BackupSource: Send + Sync {
     ///
     /// # Errors
     ///
-    /// `Unavailable`: no replica can answer at this moment. `ChangesLost`: the cluster has another
+    /// `Unavailable`: no replica can respond at this moment. `ChangesLost`: the cluster has another
     /// history.
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError>;
 
@@ -33,49 +33,49 @@ pub trait BackupSource: Send + Sync {
     ///
     /// # Errors
     ///
-    /// `Unavailable`: no replica can answer at this moment. `ChangesLost`: no replica has these
+    /// `Unavailable`: no replica can respond at this moment. `ChangesLost`: no replica has these
     /// changes.
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError>;
 }
 
-/// One index for each log. If one write was acknowledged before another was sent, a cut with the
-/// second has the first.
+/// A consistent point across all logs, with one index for each. If one write was acknowledged
+/// before another was sent, a cut with the second has the first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterCut {
     /// The id of the cluster.
     pub cluster: String,
-    /// Its name.
+    /// The name of the cluster.
     pub cluster_name: String,
     /// The id, `-`, and the recovery generation. Indexes of two histories cannot be compared.
     pub history: String,
-    /// The cut has every write that was acknowledged before this time, in microseconds since 1970.
+    /// The time before which every acknowledged write is in the cut, in microseconds since 1970.
     pub at_micros: i64,
-    /// By log: the index of its last entry in the cut.
+    /// The index of each log's last entry in the cut.
     pub ends: BTreeMap<u32, u64>,
-    /// By each log that a split has made: its entries begin after this index. The earlier ones are
+    /// The index after which each log that was created by a split begins. Its earlier entries are
     /// in a log with a lower number.
     pub forks: BTreeMap<u32, u64>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
-    /// it.
+    /// The maximum number of partitions that the cluster can reach. The shards of outboxes and
+    /// actors depend on it.
     pub max_partitions: u32,
     /// The highest revision or epoch that the source knows, or 0.
     pub highest: u64,
 }
 
-/// Asks for a page of rows.
+/// A request for a page of rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BaseScan {
-    /// As in the cut with which the base has begun.
+    /// The history of the cut at which the base began.
     pub history: String,
     /// A key of [`ClusterCut::ends`].
     pub log: u32,
-    /// The rows must show all entries up to this index.
+    /// The index up to which the rows must reflect all entries.
     pub not_before: u64,
-    /// [`BasePage::next`] of the last page. `None`: the first page.
+    /// The [`BasePage::next`] of the previous page, or `None` for the first.
     pub cursor: Option<String>,
-    /// Whether rows with secrets are wanted.
+    /// Whether to include rows with secrets.
     pub has_secrets: bool,
 }
 
@@ -83,17 +83,17 @@ pub struct BaseScan {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BasePage {
-    /// May be empty although more pages follow.
+    /// The rows of this page. There may be none even if more pages follow.
     pub records: Vec<BackupRecord>,
-    /// Where the next page begins, at any replica. `None`: this is the last page.
+    /// The cursor of the next page, valid at any replica, or `None` on the last page.
     pub next: Option<String>,
 }
 
-/// Asks for the changes of the entries `after + 1 ..= until` of a log.
+/// A request for the changes of the entries `after + 1 ..= until` of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangeRange {
-    /// As in the cut that has given `after`.
+    /// The history of the cut from which `after` was taken.
     pub history: String,
     /// A key of [`ClusterCut::ends`].
     pub log: u32,
@@ -101,7 +101,7 @@ pub struct ChangeRange {
     pub after: u64,
     /// The end of the log in a cut.
     pub until: u64,
-    /// Whether rows with secrets are wanted.
+    /// Whether to include rows with secrets.
     pub has_secrets: bool,
 }
 
@@ -109,20 +109,20 @@ pub struct ChangeRange {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangePage {
-    /// In the order of the log. An entry that has changed no row is left out.
+    /// The commands, in log order. An entry that has changed no row is left out.
     pub commands: Vec<CommandChanges>,
     /// The index of the last entry that the page covers: above `after`, and at most `until`.
     pub reached: u64,
 }
 
-/// Why a source has no response.
+/// Why a request to a source failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SourceError {
     /// The same request may succeed later.
     #[error("{0}")]
     Unavailable(String),
-    /// The backup cannot go on. A new one can begin.
+    /// The backup cannot continue. A new one can begin.
     #[error("the cluster does not have the changes since the last cut any more")]
     ChangesLost,
     /// An operator must do something first.

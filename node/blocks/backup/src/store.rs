@@ -1,8 +1,8 @@
-//! The directory or bucket: writes, reads, lists and removes objects through the crate
-//! `object_store`.
+//! Writes, reads, lists and removes the objects of a backup directory or bucket, using the
+//! `object_store` crate.
 //!
-//! An object appears as a whole or not at all. In a directory it is synced, with its directory,
-//! before the write returns.
+//! Writes are atomic. On a file system, the file and its directory are synced before the write
+//! returns.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -31,21 +31,21 @@ use crate::object::MAX_OBJECT_BYTES;
 use crate::transport::BucketTransport;
 use crate::url::{BackupLocation, BackupUrl, CloudStorage, check_setting};
 
-/// One request lists the manifests with this many numbers. A page of a listing has 1,000 names.
+/// The number of manifests that one list request covers. A page of a listing has 1,000 names.
 const MANIFESTS_PER_RANGE: u64 = 990;
-/// The range with this index has all further numbers. So a name with a huge number causes no
-/// endless requests.
+/// The index of the last range, which covers all remaining numbers. This bounds the number of
+/// requests even if a name contains a huge number.
 const LAST_RANGE: u64 = 1_000;
 /// How many ranges of one backup are listed at a time.
 const MAX_CONCURRENT_RANGES: usize = 16;
-/// The pauses before a read is repeated. A restore may need 100,000 reads, and one that fails must
-/// not end it.
+/// The delays before the retries of a read. A restore may need 100,000 reads, and a single failure
+/// must not abort it.
 const READ_RETRY_DELAYS: [Duration; 3] = [
     Duration::ZERO,
     Duration::from_secs(2),
     Duration::from_secs(8),
 ];
-/// The longest text that is taken from the error of a bucket, in characters.
+/// The maximum number of characters kept from a bucket's error message.
 const MAX_ERROR_CHARS: usize = 700;
 /// The object that [`BackupStore::try_write`] writes and removes.
 const WRITE_TEST: &str = "write-test";
@@ -59,8 +59,8 @@ pub struct BackupStore {
 }
 
 impl BackupStore {
-    /// Sends no request and creates nothing. Credentials come from the environment of the process:
-    /// `AWS_*`, `GOOGLE_*` or `AZURE_*`.
+    /// Opens the store at `url`, without sending a request or creating anything. Credentials come
+    /// from the environment of the process: `AWS_*`, `GOOGLE_*` or `AZURE_*`.
     ///
     /// # Errors
     ///
@@ -76,6 +76,7 @@ impl BackupStore {
                 }
             }
         }
+
         let objects = connect(&url.location)
             .map_err(|error| Error::Url(without_secrets(&error.to_string())))?;
         Ok(Self {
@@ -85,7 +86,7 @@ impl BackupStore {
         })
     }
 
-    /// An empty store in memory, for tests.
+    /// Creates an empty in-memory store, for tests.
     pub fn in_memory(key: Option<BackupKey>) -> Self {
         Self {
             objects: Arc::new(InMemory::new()),
@@ -94,18 +95,18 @@ impl BackupStore {
         }
     }
 
-    /// Whether there is a key.
+    /// Whether the store has an encryption key.
     pub fn is_encrypted(&self) -> bool {
         self.key.is_some()
     }
 
-    /// Where the backups lie.
+    /// The location of the backups.
     pub fn url(&self) -> &BackupUrl {
         &self.url
     }
 
-    /// Creates the directory, and checks that it takes files. This blocks. For a bucket it does
-    /// nothing.
+    /// Creates the directory and checks that it is writable. This blocks. Does nothing for a
+    /// bucket.
     ///
     /// # Errors
     ///
@@ -114,6 +115,7 @@ impl BackupStore {
         let Some(directory) = self.url.directory() else {
             return Ok(());
         };
+
         let result =
             create_private_directory(directory).and_then(|()| tempfile::tempfile_in(directory));
         result
@@ -129,18 +131,20 @@ impl BackupStore {
     pub async fn try_write(&self) -> Result<(), Error> {
         let store = self.clone();
         run_blocking(move || store.prepare_directory()).await?;
+
         let path = Path::from(WRITE_TEST);
         let result = self
             .objects
             .put_opts(&path, vec![0_u8].into(), PutOptions::default())
             .await;
         result.map_err(|error| self.request_error("write to", &error))?;
+
         let paths = futures_util::stream::iter([Ok::<_, object_store::Error>(path)]).boxed();
         self.objects.delete_stream(paths).count().await;
         Ok(())
     }
 
-    /// `name` is a path in the directory of the backup.
+    /// Writes an object. `name` is its path relative to the directory of the backup.
     pub(crate) async fn put(
         &self,
         backup: &BackupId,
@@ -158,6 +162,7 @@ impl BackupStore {
             })
             .await?;
         }
+
         let path = Path::from(format!("{backup}/{name}"));
         let result = self
             .objects
@@ -168,6 +173,7 @@ impl BackupStore {
             .map_err(|error| self.request_error("write to", &error))
     }
 
+    /// Reads an object, retrying after transient errors.
     pub(crate) async fn get(&self, object: &str) -> Result<Bytes, Error> {
         for delay in READ_RETRY_DELAYS {
             let result = self.get_once(object).await;
@@ -192,6 +198,7 @@ impl BackupStore {
             }
             found => found.map_err(|error| self.request_error("read from", &error))?,
         };
+
         if found.meta.size > MAX_OBJECT_BYTES {
             return Err(Error::corrupt(object, "it is too large"));
         }
@@ -214,6 +221,7 @@ impl BackupStore {
         }
     }
 
+    /// Reads and decodes a manifest, without verifying its signature.
     pub(crate) async fn manifest(
         &self,
         backup: &BackupId,
@@ -222,8 +230,8 @@ impl BackupStore {
         UntrustedManifest::decode(backup, name, &self.get(&name.path(backup)).await?)
     }
 
-    /// The backups that the URL names, whole or not, by their ids. Other directories and files are
-    /// ignored.
+    /// Lists the sorted ids of the backups under the URL, complete or not. Other directories and
+    /// files are ignored.
     pub(crate) async fn ids(&self) -> Result<Vec<BackupId>, Error> {
         let listing = self
             .objects
@@ -241,8 +249,8 @@ impl BackupStore {
         Ok(ids)
     }
 
-    /// The manifests of a backup, in any order. A day makes some 43,000, so several ranges are
-    /// listed at a time.
+    /// Lists the manifests of a backup, in any order. A day produces some 43,000, so several ranges
+    /// are listed concurrently.
     pub(crate) async fn manifest_names(
         &self,
         backup: &BackupId,
@@ -250,6 +258,7 @@ impl BackupStore {
         if !self.url.location.lists_in_order() {
             return Ok(self.manifests_in(backup, 0..u64::MAX).await?.0);
         }
+
         let list_range = move |index: u64| async move {
             let end = if index == LAST_RANGE {
                 u64::MAX
@@ -264,6 +273,7 @@ impl BackupStore {
             .map(list_range)
             .buffered(MAX_CONCURRENT_RANGES)
             .boxed();
+
         while has_more {
             let (found, has_later_manifest) = later_ranges.try_next().await?.unwrap_or_default();
             names.extend(found);
@@ -272,7 +282,7 @@ impl BackupStore {
         Ok(names)
     }
 
-    /// The manifests with these numbers, and whether a later one follows.
+    /// Lists the manifests with these numbers, and returns whether a later one exists.
     async fn manifests_in(
         &self,
         backup: &BackupId,
@@ -316,8 +326,8 @@ impl BackupStore {
         Ok(false)
     }
 
-    /// The names and sizes of the objects in a directory of a backup that belong to the manifests
-    /// with these numbers.
+    /// Lists the names and sizes of the objects in a directory of a backup that belong to the
+    /// manifests with these numbers.
     pub(crate) async fn objects_in(
         &self,
         backup: &BackupId,
@@ -344,7 +354,7 @@ impl BackupStore {
         Ok(objects)
     }
 
-    /// Leaves out the objects whose names begin with a lower number.
+    /// Lists `directory`, skipping the objects whose names begin with a number below `number`.
     fn list_from(
         &self,
         directory: &str,
@@ -360,7 +370,8 @@ impl BackupStore {
         )
     }
 
-    /// The manifests go first, so that a backup that is partly removed does not look whole.
+    /// Removes a backup. The manifests are deleted first, so that a partly removed backup does not
+    /// look complete.
     pub(crate) async fn remove(&self, backup: &BackupId) -> Result<(), Error> {
         for prefix in [format!("{backup}/manifests"), backup.to_string()] {
             let paths = self
@@ -376,7 +387,8 @@ impl BackupStore {
                 }
             }
         }
-        // A directory also has directories, and perhaps the file of a write that was cut off.
+
+        // On a file system, subdirectories remain, and perhaps the file of an interrupted write.
         let Some(directory) = self
             .url
             .directory()
@@ -393,6 +405,7 @@ impl BackupStore {
         .await
     }
 
+    /// Converts an `object_store` error, removing secrets from its message.
     fn request_error(&self, verb: &str, error: &object_store::Error) -> Error {
         use object_store::Error::{PermissionDenied, Unauthenticated};
         let text = format!(
@@ -400,6 +413,7 @@ impl BackupStore {
             self.url,
             without_secrets(&error.to_string())
         );
+
         if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) {
             Error::Denied(text)
         } else {
@@ -419,6 +433,7 @@ fn manifest_number(object: &ObjectMeta) -> Option<u64> {
     object.location.filename()?.split_once('-')?.0.parse().ok()
 }
 
+/// Builds the `object_store` client for a location.
 fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStore>> {
     let (cloud, bucket, prefix, options) = match location {
         BackupLocation::Memory => return Ok(Arc::new(InMemory::new())),
@@ -436,13 +451,15 @@ fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStor
             options,
         } => (*cloud, bucket, Path::parse(prefix)?, options),
     };
-    // The callers repeat for longer, and report the failure meanwhile.
+
+    // The callers retry for longer, and report the failure meanwhile.
     let retry = RetryConfig {
         max_retries: 4,
         retry_timeout: Duration::from_secs(15),
         ..RetryConfig::default()
     };
     let transport = BucketTransport::default();
+
     match cloud {
         CloudStorage::S3 => {
             let mut builder = AmazonS3Builder::from_env()
@@ -451,7 +468,7 @@ fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStor
             for (name, value) in options {
                 builder = builder.with_config(name.parse()?, value);
                 if name == "endpoint" {
-                    // Otherwise `AWS_ENDPOINT_URL_S3` would come before the URL.
+                    // Otherwise `AWS_ENDPOINT_URL_S3` would take precedence over the URL.
                     builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, value);
                 }
             }
@@ -487,7 +504,7 @@ fn connect(location: &BackupLocation) -> object_store::Result<Arc<dyn ObjectStor
     }
 }
 
-/// Creates a directory and those above it, for this user alone, and syncs their names.
+/// Creates a directory and its missing parents with mode 0700, and syncs their directory entries.
 fn create_private_directory(directory: &std::path::Path) -> io::Result<()> {
     let missing = directory
         .ancestors()
@@ -497,6 +514,7 @@ fn create_private_directory(directory: &std::path::Path) -> io::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
+
     directory
         .ancestors()
         .skip(1)
@@ -508,15 +526,17 @@ fn directory_error(directory: &std::path::Path, error: &io::Error) -> Error {
     Error::Unavailable(format!("cannot write to {}: {error}", directory.display()))
 }
 
-/// The text of an error on one line. A query may have a signature or a token, so queries are left
-/// out. A response in XML may repeat the headers of the request, so only its code and its message
-/// are kept.
+/// Reduces an error message to one line without secrets.
+///
+/// Query strings are removed, because they may contain a signature or a token. An XML response may
+/// echo the request headers, so only its code and message are kept.
 fn without_secrets(text: &str) -> String {
     let (before, xml) = text.split_at(text.find('<').unwrap_or(text.len()));
     let element = |name: &str| Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     let safe_parts = [Some(before), element("Code"), element("Message")]
         .into_iter()
         .flatten();
+
     let words: Vec<&str> = safe_parts
         .flat_map(str::split_whitespace)
         .filter_map(|word| word.split('?').next())

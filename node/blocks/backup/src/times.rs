@@ -1,24 +1,24 @@
-//! Times in JSON: RFC 3339 with microseconds. A time outside the years 0 to 9999 is a number of
-//! microseconds.
+//! Serializes times in JSON as RFC 3339 with microseconds. A time outside the years 0 to 9999 is
+//! written as a number of microseconds.
 
 use callboard_types::Timestamp;
 use chrono::{DateTime, Datelike, SecondsFormat};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The time in UTC as RFC 3339 has it, such as `2026-03-01T12:00:00.000000Z`.
+/// Formats a time as RFC 3339 in UTC, such as `2026-03-01T12:00:00.000000Z`.
 pub fn time_text(at: Timestamp) -> String {
     rfc3339_micros(at).unwrap_or_else(|| format!("{} microseconds after 1970", at.as_micros()))
 }
 
-/// The time in UTC as RFC 3339 with microseconds. `None`: it is outside the years 0 to 9999.
+/// Formats a time as RFC 3339 in UTC with microseconds. Returns `None` outside the years 0 to 9999.
 pub fn rfc3339_micros(at: Timestamp) -> Option<String> {
     let time = DateTime::from_timestamp_micros(at.as_micros())
         .filter(|time| (0..=9_999).contains(&time.year()))?;
     Some(time.to_rfc3339_opts(SecondsFormat::Micros, true))
 }
 
-/// A time as the value of a field.
+/// A timestamp that is serialized in this module's format.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct JsonTime(
     #[serde(serialize_with = "serialize", deserialize_with = "deserialize")] pub Timestamp,

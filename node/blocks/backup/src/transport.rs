@@ -1,7 +1,7 @@
 //! Sends the requests of `object_store` with the HTTP client of the node. So the binary has only
 //! one client.
 //!
-//! Every request that backups make may be repeated. The rules for calls of apps to the outside do
+//! Every request that backups make is safe to retry. The rules for outbound calls of apps do
 //! not apply: the operator names the server, and the credentials may come from the metadata service
 //! of a cloud.
 
@@ -31,8 +31,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::object::MAX_OBJECT_BYTES;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for a request or a response, and one more second for each [`MIN_BYTES_PER_SECOND`]
-/// bytes of it.
+/// The base timeout for a request or a response. One second is added for each
+/// [`MIN_BYTES_PER_SECOND`] bytes of its body.
 const BASE_TIMEOUT: Duration = Duration::from_secs(20);
 const MIN_BYTES_PER_SECOND: u64 = 16 << 10;
 /// How many requests a reader sends at a time. Each has a connection, which stays open for the
@@ -66,6 +66,7 @@ impl HttpService for BucketTransport {
         let server = signed_host(&head.uri);
         let pool = self.pool(&head.uri, &server)?;
         pool.sweep();
+
         let mut target = head
             .uri
             .path_and_query()
@@ -86,6 +87,7 @@ impl HttpService for BucketTransport {
         head.headers
             .entry(USER_AGENT)
             .or_insert(HeaderValue::from_static("callboard"));
+
         let limit = transfer_timeout(body.len() as u64);
         let sent = timeout(
             limit,
@@ -96,6 +98,7 @@ impl HttpService for BucketTransport {
             .map_err(|_| retryable_error("no answer in time"))?
             .map_err(retryable_error)?
             .into_parts();
+
         let limit = transfer_timeout(exchange.declared_length().unwrap_or(0));
         let read = timeout(limit, exchange.collect(MAX_OBJECT_BYTES)).await;
         let body = read
@@ -107,12 +110,14 @@ impl HttpService for BucketTransport {
 }
 
 impl BucketTransport {
+    /// Returns the connection pool for the scheme and server of `url`, creating it on first use.
     fn pool(&self, url: &Uri, server: &str) -> Result<Arc<Http1Pool>, HttpError> {
         let origin = format!("{}://{server}", url.scheme_str().unwrap_or_default());
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(&origin) {
             return Ok(pool.clone());
         }
+
         let host = url.host().unwrap_or_default().to_owned();
         let (tls, default_port) = match url.scheme_str() {
             Some("http") => (None, 80),
@@ -141,6 +146,7 @@ impl BucketTransport {
             timeout: CONNECT_TIMEOUT,
             is_external: false,
         };
+
         let pool = Http1Pool::new(
             ForwardProxies::read(|name| std::env::var(name).ok()).route(address),
             LIMITS,
@@ -150,8 +156,8 @@ impl BucketTransport {
     }
 }
 
-/// The value of `Host`. The signature of S3 covers it in this form: in lower case, and without the
-/// usual port.
+/// Returns the `Host` header in the form that the S3 signature covers: in lower case, and without
+/// the default port.
 fn signed_host(url: &Uri) -> String {
     let host = url.host().unwrap_or_default().to_ascii_lowercase();
     match (url.scheme_str(), url.port_u16()) {
@@ -164,12 +170,12 @@ fn transfer_timeout(bytes: u64) -> Duration {
     BASE_TIMEOUT + Duration::from_secs(bytes.min(MAX_OBJECT_BYTES) / MIN_BYTES_PER_SECOND)
 }
 
-/// `object_store` repeats the request.
+/// Creates an error after which `object_store` retries the request.
 fn retryable_error(reason: impl ToString) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Request, reason.to_string().into())
 }
 
-/// `object_store` does not repeat the request.
+/// Creates an error after which `object_store` does not retry the request.
 fn permanent_error(reason: impl ToString) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Unknown, reason.to_string().into())
 }

@@ -1,5 +1,5 @@
-//! Where backups lie: a directory, or a place in a bucket of S3, Google Cloud Storage or Azure Blob
-//! Storage.
+//! Parses the location of backups: a directory, or a prefix in a bucket of S3, Google Cloud Storage
+//! or Azure Blob Storage.
 //!
 //! A URL is shown in the status, in logs and in the list of processes. So it has no credentials: a
 //! URL with a user, or with an option that is not listed here, is refused, and the error does not
@@ -17,15 +17,17 @@ use percent_encoding::percent_decode_str;
 use crate::error::Error;
 use crate::names::BackupId;
 
-/// A place for backups, or one backup in it if the path ends with the id of that backup. It has no
-/// secret.
+/// A location for backups, or one backup in it if the path ends with the id of that backup. It has
+/// no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupUrl {
     text: String,
     pub(crate) location: BackupLocation,
+    /// The backup whose id ends the path, if any.
     pub(crate) backup_id: Option<BackupId>,
 }
 
+/// The storage backend and the path within it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BackupLocation {
     /// An absolute path without `..`.
@@ -61,7 +63,7 @@ pub(crate) enum CloudStorage {
 }
 
 impl CloudStorage {
-    /// How the names of its environment variables begin.
+    /// The prefix of the provider's environment variables.
     pub(crate) const fn env_prefix(self) -> &'static str {
         match self {
             Self::S3 => "AWS_",
@@ -70,7 +72,7 @@ impl CloudStorage {
         }
     }
 
-    /// The options of a URL. They have the names that `object_store` gives them.
+    /// The options that a URL may have, under their `object_store` names.
     const fn options(self) -> &'static [&'static str] {
         match self {
             Self::S3 => &["endpoint", "region", "virtual_hosted_style_request"],
@@ -81,7 +83,7 @@ impl CloudStorage {
 }
 
 impl BackupUrl {
-    /// Reads a path, or a URL with `file://`, `s3://`, `gs://` or `az://`. A relative path begins
+    /// Parses a path, or a URL with `file://`, `s3://`, `gs://` or `az://`. A relative path begins
     /// at the working directory.
     ///
     /// # Errors
@@ -94,6 +96,7 @@ impl BackupUrl {
         else {
             return Self::from_directory(Path::new(text));
         };
+
         let cloud = match (scheme, rest.strip_prefix("//")) {
             ("file", Some(path)) if path.starts_with('/') => {
                 return Self::from_directory(Path::new(&percent_decode(path)?));
@@ -108,11 +111,13 @@ impl BackupUrl {
                 ));
             }
         };
+
         if percent_decode(rest)?.contains('@') {
             return Err(invalid_url(
                 "it may have no user and no password; credentials come from the environment",
             ));
         }
+
         let (path, query) = rest[2..].split_once('?').unwrap_or((&rest[2..], ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         if !is_word(bucket) {
@@ -120,10 +125,12 @@ impl BackupUrl {
                 "the name of a bucket must follow the scheme; a server is given as ?endpoint=URL",
             ));
         }
+
         let prefix = percent_decode(prefix)?;
         let mut parts: Vec<&str> = prefix.split('/').filter(|part| !part.is_empty()).collect();
         let backup_id = parts.last().and_then(|last| BackupId::parse(last));
         parts.truncate(parts.len() - usize::from(backup_id.is_some()));
+
         let options = query
             .split('&')
             .filter(|pair| !pair.is_empty())
@@ -155,6 +162,7 @@ impl BackupUrl {
         let BackupLocation::Bucket { cloud, .. } = &self.location else {
             return false;
         };
+
         let key = name.to_ascii_lowercase();
         let (is_setting, unprefixed_variable) = match cloud {
             CloudStorage::S3 => (key.parse::<AmazonS3ConfigKey>().is_ok(), None),
@@ -190,6 +198,7 @@ impl BackupUrl {
                 path = path.canonicalize().map_err(url_error)?;
             }
         }
+
         let text = path.display().to_string();
         let backup_id = path
             .file_name()
@@ -205,6 +214,7 @@ impl BackupUrl {
     }
 }
 
+/// Parses and validates one `name=value` pair of the query.
 fn parse_option(cloud: CloudStorage, pair: &str) -> Result<(String, String), Error> {
     let Some((name, value)) = pair
         .split_once('=')
@@ -215,6 +225,7 @@ fn parse_option(cloud: CloudStorage, pair: &str) -> Result<(String, String), Err
             "its options can be {allowed}; credentials come from the environment"
         )));
     };
+
     let value = percent_decode(value)?;
     check_setting(name, &value)?;
     Ok((name.to_owned(), value))
@@ -233,6 +244,7 @@ pub(crate) fn check_setting(name: &str, value: &str) -> Result<(), Error> {
         "endpoint_url_s3",
         "base_url",
     ];
+
     let (is_valid, expected) = if lower == "endpoint" || ends_with_any(&endpoint_suffixes) {
         (
             is_server_url(value),
@@ -248,6 +260,7 @@ pub(crate) fn check_setting(name: &str, value: &str) -> Result<(), Error> {
     } else {
         return Ok(());
     };
+
     if is_valid {
         Ok(())
     } else {

@@ -1,8 +1,8 @@
 //! Writes one backup, and removes those that are no longer needed.
 //!
 //! The writer keeps nothing on disk. It holds one unfinished object of rows, one of changes, and
-//! the lines of one call. A call that fails or is dropped has taken nothing and lost nothing, so
-//! the caller repeats it.
+//! the lines of one call. A call that fails or is dropped neither consumes its input nor loses
+//! data, so the caller can retry it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,12 +22,12 @@ use crate::store::BackupStore;
 /// A moment at which the logs of the cluster are consistent with each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupCut {
-    /// Its time. It is before that of the previous cut if a clock has gone back.
+    /// The time of the cut. It is before that of the previous cut if a clock has gone back.
     pub at: Timestamp,
     /// The highest revision or epoch that the caller knows, or 0. The writer adds the revisions of
     /// the rows.
     pub highest: u64,
-    /// What a writer needs to go on from here. It is not encrypted.
+    /// The state that a writer needs to resume from this cut. It is not encrypted.
     pub resume: serde_json::Value,
 }
 
@@ -35,7 +35,7 @@ pub struct BackupCut {
 /// [`BackupWriter::commit`].
 pub struct BackupWriter {
     store: BackupStore,
-    /// Counts all that was added, committed or not.
+    /// The totals of everything that was added, committed or not.
     summary: BackupSummary,
     /// The first and the latest manifest.
     chain: Option<(ManifestName, ManifestName)>,
@@ -53,13 +53,14 @@ impl BackupStore {
     ///
     /// # Errors
     ///
-    /// [`Error::Url`]: the URL names one backup, and not a place for backups.
+    /// [`Error::Url`]: the URL names one backup, and not a location for backups.
     pub fn begin(&self, origin: BackupOrigin, now: Timestamp) -> Result<BackupWriter, Error> {
         if self.url().backup_id.is_some() {
             return Err(Error::Url(
                 "it names one backup. Leave the id at the end of its path out".to_owned(),
             ));
         }
+
         let id = BackupId::new(now, &origin.cluster, rand::random());
         let summary = BackupSummary {
             id: if origin.is_continuous {
@@ -81,9 +82,11 @@ impl BackupStore {
         Ok(BackupWriter::new(self.clone(), summary, None))
     }
 
-    /// Continues the newest continuous backup of the cluster after its last cut. An earlier writer
-    /// may still run. `None`: there is no such backup, its manifests are damaged, or it has another
-    /// key or differs in its secrets.
+    /// Resumes the newest continuous backup of the cluster after its last cut. An earlier writer
+    /// may still be running.
+    ///
+    /// Returns `None` if there is no such backup, its manifests are corrupt, or it differs in its
+    /// key or in whether it includes secrets.
     ///
     /// # Errors
     ///
@@ -101,6 +104,7 @@ impl BackupStore {
         let Some((id, chain)) = newest.filter(|(_, chain)| chain.gap.is_none()) else {
             return Ok(None);
         };
+
         let summary = match self.trusted_manifest(id, &chain.end).await {
             Ok(manifest) if manifest.backup.origin.has_secrets == origin.has_secrets => {
                 manifest.backup
@@ -108,6 +112,7 @@ impl BackupStore {
             Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => return Err(error),
             Ok(_) | Err(_) => return Ok(None),
         };
+
         let chain = Some((chain.first.clone(), chain.end.clone()));
         Ok(Some((
             BackupWriter::new(self.clone(), summary.clone(), chain),
@@ -116,12 +121,12 @@ impl BackupStore {
     }
 
     /// Removes the continuous backups of the cluster that no moment within `retention` before `now`
-    /// needs, and returns their ids. The newest whole backup always stays, and so do those of
+    /// needs, and returns their ids. The newest complete backup always stays, and so do those of
     /// commands and of other clusters.
     ///
     /// # Errors
     ///
-    /// The directory or bucket fails. A later call goes on.
+    /// The directory or bucket fails. A later call continues the removal.
     pub async fn remove_old(
         &self,
         cluster: &str,
@@ -132,6 +137,7 @@ impl BackupStore {
             .outlines(self.continuous_backup_ids(cluster).await?, None)
             .await?;
         let retention = i64::try_from(retention.as_micros()).unwrap_or(i64::MAX);
+
         let mut needed = None;
         if let Some((id, chain)) =
             catalog::oldest_needed(&backups, Timestamp(now.0.saturating_sub(retention)))
@@ -143,6 +149,7 @@ impl BackupStore {
                 Err(_) => {}
             }
         }
+
         let obsolete = catalog::obsolete(&backups, needed, now);
         for id in &obsolete {
             self.remove(id).await?;
@@ -150,6 +157,7 @@ impl BackupStore {
         Ok(obsolete)
     }
 
+    /// Lists the ids of the cluster's continuous backups.
     async fn continuous_backup_ids(&self, cluster: &str) -> Result<Vec<BackupId>, Error> {
         let mut ids = self.ids().await?;
         ids.retain(|id| id.is_continuous_for(cluster));
@@ -182,7 +190,7 @@ impl BackupWriter {
         &self.summary.id
     }
 
-    /// When its base began.
+    /// The time at which the base of the backup began.
     pub fn began(&self) -> Timestamp {
         self.summary.began
     }
@@ -199,11 +207,12 @@ impl BackupWriter {
     ///
     /// # Errors
     ///
-    /// The directory or bucket fails, or [`Error::BaseHasEnded`] after a commit. No row was taken.
+    /// The directory or bucket fails, or [`Error::BaseHasEnded`] after a commit. No row was added.
     pub async fn add_rows(&mut self, rows: &[BackupRecord]) -> Result<(), Error> {
         if self.chain.is_some() {
             return Err(Error::BaseHasEnded);
         }
+
         self.upload().await?;
         for row in rows {
             row.write_line(&mut self.rows);
@@ -218,9 +227,10 @@ impl BackupWriter {
     ///
     /// # Errors
     ///
-    /// The directory or bucket fails. No command was taken.
+    /// The directory or bucket fails. No command was added.
     pub async fn add_changes(&mut self, commands: &[CommandChanges]) -> Result<(), Error> {
         self.upload().await?;
+
         for command in commands
             .iter()
             .filter(|command| !command.changes.is_empty())
@@ -255,6 +265,7 @@ impl BackupWriter {
         if self.chain.is_some() {
             backup.first_cut = self.summary.first_cut;
         }
+
         self.close_objects(1);
         self.upload().await?;
         (backup.bytes, backup.highest, backup.resume) = (
@@ -262,6 +273,7 @@ impl BackupWriter {
             backup.highest.max(cut.highest),
             cut.resume,
         );
+
         let previous = self.chain.as_ref().map(|(_, latest)| latest.to_string());
         let manifest = BackupManifest {
             previous,
@@ -273,6 +285,7 @@ impl BackupWriter {
         self.store
             .put(&self.summary.id, &format!("manifests/{name}"), bytes)
             .await?;
+
         self.inventory.add_manifest(&name);
         let first = self
             .chain
@@ -298,6 +311,7 @@ impl BackupWriter {
                 }
             }
         }
+
         self.inventory
             .check(&self.store, &self.summary.id, self.next_number())
             .await
@@ -319,7 +333,7 @@ impl BackupWriter {
         self.summary.highest = self.summary.highest.max(revision);
     }
 
-    /// Ends the objects that have at least this many bytes.
+    /// Queues each unfinished object that has at least `min_bytes` for upload.
     fn close_objects(&mut self, min_bytes: usize) {
         for (content, lines) in [
             (ObjectContent::Rows, &mut self.rows),
@@ -332,6 +346,7 @@ impl BackupWriter {
         }
     }
 
+    /// Packs and stores the queued objects. An object leaves the queue only once it is stored.
     async fn upload(&mut self) -> Result<(), Error> {
         while let Some((content, lines)) = self.pending_uploads.front().cloned() {
             let (id, number, key) = (
@@ -343,6 +358,7 @@ impl BackupWriter {
                 run_blocking(move || ObjectEntry::pack(&id, number, content, &lines, key.as_ref()))
                     .await?;
             self.store.put(&self.summary.id, &entry.name, bytes).await?;
+
             self.pending_uploads.pop_front();
             self.summary.bytes = self.summary.bytes.saturating_add(entry.bytes);
             self.inventory.add_object(number, &entry);

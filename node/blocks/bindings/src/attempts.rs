@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 
 use crate::call::{BindingFailure, BindingResult};
 
-/// Begins one attempt.
+/// A function that begins one attempt.
 type BeginAttempt<'a> = &'a (dyn Fn() -> BoxFuture<'a, BindingResult> + Sync);
 
-/// The result of the last attempt. Each binding has its own circuit breaker, also under a default
-/// policy.
+/// Runs attempts under `policy` and returns the result of the last one. Each binding has its own
+/// circuit breaker, also under a default policy.
 pub(crate) fn run<'a>(
     policy: Option<&'a PolicyExecutor>,
     binding: &'a str,
@@ -28,7 +28,7 @@ pub(crate) fn run<'a>(
     })
 }
 
-/// Gives the work up after `limit`. It may have had an effect by then.
+/// Cancels `work` after `limit`. It may have had an effect by then.
 pub(crate) async fn with_timeout(
     limit: Duration,
     work: BoxFuture<'_, BindingResult>,

@@ -8,21 +8,21 @@ use callboard_policy::resiliency::retry::FailureKind;
 use callboard_resources::executor::AttemptOutcome;
 use http::HeaderMap;
 
-/// What an app asks of an output binding.
+/// An app's request to an output binding.
 #[derive(Debug, Clone, Default)]
 pub struct BindingRequest {
-    /// Such as `create` or `get`.
+    /// The operation, such as `create` or `get`.
     pub operation: String,
     /// JSON text if the app has called over HTTP, and any bytes over gRPC.
     pub data: Bytes,
-    /// Each type of binding has its own keys.
+    /// The parameters of the operation. Each type of binding has its own keys.
     pub metadata: BTreeMap<String, String>,
     /// The headers of the app's call. Only those of its trace are passed on.
     pub headers: HeaderMap,
 }
 
 impl BindingRequest {
-    /// A value of the metadata, unless it is empty.
+    /// Returns the metadata value for `key`, unless it is empty.
     pub(crate) fn metadata_value(&self, key: &str) -> Option<&str> {
         self.metadata
             .get(key)
@@ -30,18 +30,18 @@ impl BindingRequest {
             .filter(|text| !text.is_empty())
     }
 
-    /// The text if the data is a JSON string, and else the data itself.
+    /// Returns the decoded text if the data is a JSON string, and otherwise the data itself.
     pub(crate) fn unquoted_data(&self) -> Bytes {
         serde_json::from_slice::<String>(&self.data).map_or_else(|_| self.data.clone(), Bytes::from)
     }
 }
 
-/// What an output binding answers.
+/// The response of an output binding.
 #[derive(Debug, Default)]
 pub struct BindingResponse {
-    /// `None`: the operation has no result, which is 204 over HTTP.
+    /// The result of the operation. `None` if it has none, which is 204 over HTTP.
     pub data: Option<Bytes>,
-    /// Such as the status and the headers of a web server.
+    /// Details of the result, such as the status and the headers of a web server.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -58,18 +58,18 @@ impl BindingResponse {
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct BindingFailure {
-    /// For the caller. It contains no secret of the binding.
+    /// The message for the caller. It contains no secret of the binding.
     reason: String,
-    /// As [`BindingResponse::metadata`], if a server has answered.
+    /// The metadata of the server's response, if there was one. See [`BindingResponse::metadata`].
     pub metadata: BTreeMap<String, String>,
     /// How the user's policies count it.
     pub(crate) outcome: AttemptOutcome,
-    /// An event has certainly not reached the app.
+    /// Whether the event is known not to have reached the app.
     pub(crate) is_unsent: bool,
 }
 
 impl BindingFailure {
-    /// Another attempt would fail in the same way.
+    /// Creates a permanent failure: another attempt would fail in the same way.
     pub(crate) fn refused(reason: impl Display) -> Self {
         Self {
             reason: reason.to_string(),
@@ -79,7 +79,7 @@ impl BindingFailure {
         }
     }
 
-    /// The user's retry policy decides by `kind` whether another attempt follows.
+    /// Creates a failure that the user's retry policy may retry, depending on `kind`.
     pub(crate) fn failed(kind: FailureKind, reason: impl Display) -> Self {
         Self {
             outcome: AttemptOutcome::Failed(kind),
@@ -87,7 +87,7 @@ impl BindingFailure {
         }
     }
 
-    /// A failure without a status of HTTP or gRPC. Another attempt may succeed.
+    /// Creates a failure without an HTTP or gRPC status. Another attempt may succeed.
     pub(crate) fn no_response(reason: impl Display) -> Self {
         Self::failed(FailureKind::NoResponse, reason)
     }
@@ -96,6 +96,7 @@ impl BindingFailure {
         Self { metadata, ..self }
     }
 
+    /// Marks the event as not having reached the app.
     pub(crate) fn unsent(self) -> Self {
         Self {
             is_unsent: true,

@@ -1,8 +1,8 @@
 //! `bindings.cron`: each tick reaches one instance of the app.
 //!
-//! A schedule is a job of the app. Each node whose app wants the binding makes that job unless it
+//! A schedule is a job of the app. Each node whose app wants the binding creates that job unless it
 //! exists, so a restart or a further instance does not move the ticks. The owner of the job chooses
-//! a healthy instance for each tick, and leaves missed ticks out. The node of that instance gives
+//! a healthy instance for each tick, and skips missed ticks. The node of that instance gives
 //! the tick to its app, under the binding's inbound policy.
 //!
 //! The name of the job depends on the schedule, so a job never changes. If no instance has its
@@ -43,12 +43,12 @@ use crate::strays::RefusedTicks;
 /// How often a node checks that the jobs of its bindings exist. An operator or a restore may have
 /// removed one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The pause after a check that has failed.
+/// The delay before a failed check is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long the app has for the question whether it wants a binding.
+/// The timeout for querying whether the app subscribes to a binding.
 const SUBSCRIPTION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The owner tries again only if an instance has refused a tick. A tick that the app has failed is
-/// dropped.
+/// The failure policy of cron jobs. The owner retries only if an instance has refused a tick. A
+/// tick that the app has failed is dropped.
 const TRY_OTHER_INSTANCES: FailurePolicy = FailurePolicy::Constant {
     interval_micros: 100_000,
     max_retries: Some(3_000),
@@ -56,8 +56,8 @@ const TRY_OTHER_INSTANCES: FailurePolicy = FailurePolicy::Constant {
 /// The header with the number of a tick.
 const TICK_NUMBER: &str = "callboard-job-occurrence";
 
-/// Keeps the jobs of the cron bindings of this node's app, and brings their ticks to the app, until
-/// the node stops. An app that speaks gRPC may answer a tick with data for `outputs`.
+/// Starts the task that maintains the jobs of the app's cron bindings, and delivers their ticks to
+/// the app until the node stops. A gRPC app may respond to a tick with data for `outputs`.
 pub fn start_ticks(
     config: &Config,
     app: &AppChannel,
@@ -69,6 +69,7 @@ pub fn start_ticks(
     if !app.is_initialized() {
         return;
     }
+
     let ticks = Arc::new(CronTicks {
         app: app.clone(),
         app_id: config.app_id.clone(),
@@ -81,6 +82,7 @@ pub fn start_ticks(
     });
     let receiver: Weak<CronTicks> = Arc::downgrade(&ticks);
     app.set_tick_receiver(receiver);
+
     let stop = tasks.stop_token();
     tasks.spawn(TaskKind::Service, "cron", async move {
         tokio::select! {
@@ -91,6 +93,7 @@ pub fn start_ticks(
     });
 }
 
+/// Maintains the jobs of the app's cron bindings and receives their ticks.
 struct CronTicks {
     app: AppChannel,
     app_id: String,
@@ -100,8 +103,8 @@ struct CronTicks {
     /// The time for all attempts of a tick. It is shorter than the limit of a job, after which the
     /// owner tries again.
     tick_timeout: Duration,
-    /// Whether the app's current process wants a binding, by its job. Cleared when the resources
-    /// change.
+    /// Whether the app's current process subscribes to a binding, by job name. Cleared when the
+    /// resources change.
     subscriptions: Mutex<BTreeMap<String, bool>>,
     refused_ticks: Mutex<RefusedTicks>,
 }
@@ -116,6 +119,7 @@ impl CronTicks {
             if std::mem::replace(&mut queried_process, view.app_process) != view.app_process {
                 self.subscriptions.lock().clear();
             }
+
             let resources = self.outputs.resources.current();
             let is_in_use = view.healthy
                 && resources
@@ -127,6 +131,7 @@ impl CronTicks {
             } else {
                 None
             };
+
             if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
                 tracing::warn!("{reason}; trying again");
             }
@@ -136,6 +141,7 @@ impl CronTicks {
                 CHECK_INTERVAL
             };
             last_failure = failure;
+
             tokio::select! {
                 biased;
                 Ok(()) = changes.changed() => self.subscriptions.lock().clear(),
@@ -162,15 +168,18 @@ impl CronTicks {
         failure
     }
 
+    /// Creates the job of a binding if the app subscribes to the binding and the job is missing.
     async fn ensure_job(&self, name: &str, cron: &CronBinding) -> Result<(), String> {
         if !self.query_subscription(name, cron).await? {
             return Ok(());
         }
+
         let key = self.job_key(&cron.job);
         match self.actors.reminder(&key, &cron.job).await {
             Err(ActorsError::ReminderNotFound(_)) => {}
             found => return found.map(drop).map_err(|error| error.to_string()),
         }
+
         let now = clock::wall();
         let plan = JobSchedule::new("", &cron.schedule, None, "", now)
             .map_err(|error| error.to_string())?
@@ -196,7 +205,7 @@ impl CronTicks {
         }
     }
 
-    /// Whether the app wants the binding. `None`: it has not said so yet.
+    /// Returns whether the app subscribes to the binding, or `None` if that is not known yet.
     fn known_subscription(&self, cron: &CronBinding) -> Option<bool> {
         if cron.is_declared {
             Some(true)
@@ -205,10 +214,13 @@ impl CronTicks {
         }
     }
 
+    /// Returns whether the app subscribes to the binding, querying the app if that is not known
+    /// yet.
     async fn query_subscription(&self, name: &str, cron: &CronBinding) -> Result<bool, String> {
         if let Some(is_subscribed) = self.known_subscription(cron) {
             return Ok(is_subscribed);
         }
+
         let result = tokio::time::timeout(
             SUBSCRIPTION_QUERY_TIMEOUT,
             self.app.wants_binding(name, &cron.route),
@@ -217,6 +229,7 @@ impl CronTicks {
         let is_subscribed =
             result.map_err(|_| "the app does not say whether it wants it".to_owned())?;
         let is_subscribed = is_subscribed.map_err(|error| error.to_string())?;
+
         if !is_subscribed {
             tracing::info!(name, route = %cron.route, "the app has no handler for the cron binding, and gets no ticks");
         }
@@ -230,6 +243,7 @@ impl CronTicks {
         job::key_for(self.actors.namespace(), &self.app_id, job)
     }
 
+    /// Delivers a tick to the app, or refuses it. Returns the response for the owner of the job.
     async fn on_tick(
         &self,
         job: &str,
@@ -239,6 +253,7 @@ impl CronTicks {
         if self.shutdown.graceful.is_cancelled() || self.app.is_draining() {
             return Ok(refusal("this instance of the app is stopping"));
         }
+
         let resources = self.outputs.resources.current();
         let found = resources.bindings.iter().find_map(|binding| {
             binding
@@ -255,6 +270,7 @@ impl CronTicks {
             }
             Some((_, _, Some(false))) | None => return Ok(self.refuse(job, &headers).await),
         };
+
         let mut span = Span::root(&mut headers, || format!("bindings/{name}"));
         let event = InputEvent {
             binding: name,
@@ -266,6 +282,7 @@ impl CronTicks {
             .executors
             .as_ref()
             .and_then(|executors| executors.inbound.for_binding(name));
+
         let started_at = clock::monotonic();
         let begin = || self.deliver(&event).boxed();
         let result =
@@ -273,10 +290,12 @@ impl CronTicks {
         if let Some(failure) = result.as_ref().err().filter(|failure| failure.is_unsent) {
             return Err(AppError::NotSent(failure.to_string()));
         }
+
         self.outputs.metrics.record_input(name, started_at, &result);
         let Err(failure) = result else {
             return Ok(Response::default());
         };
+
         span.set_error(&failure);
         let mut response = Response::new(Bytes::from(failure.to_string()));
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
@@ -286,8 +305,8 @@ impl CronTicks {
         Ok(response)
     }
 
-    /// One attempt. It includes the calls of the output bindings that the app names in its
-    /// response.
+    /// Makes one delivery attempt, which includes calling the output bindings that the app names in
+    /// its response.
     async fn deliver(&self, event: &InputEvent<'_>) -> BindingResult {
         let handled = match self.app.send_binding_event(event.clone()).await {
             Ok(InputResponse::Handled(handled)) => handled,
@@ -338,6 +357,7 @@ impl CronTicks {
             );
             return Response::default();
         }
+
         refusal("this instance of the app does not have the cron binding with this schedule")
     }
 }
@@ -352,14 +372,15 @@ impl TickReceiver for CronTicks {
     }
 }
 
-/// The response after which the owner tries an instance again.
+/// Builds a 503 response, after which the owner retries the tick.
 fn refusal(reason: &'static str) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from_static(reason.as_bytes()));
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     response
 }
 
-/// What Dapr says about a tick: the time zone of the schedule, and the time as Go prints it.
+/// Returns the metadata that Dapr sends with a tick: the time zone of the schedule, and the time as
+/// Go prints it.
 fn tick_metadata(schedule: &str) -> Vec<(&'static str, String)> {
     let zone = schedule
         .split_once("TZ=")

@@ -1,12 +1,13 @@
 //! `bindings.localstorage`: files in one directory. The calls here block.
 //!
-//! No name leaves the directory. A name may not have `..`, and each of its parts is opened relative
-//! to the open directory before it, without following a symbolic link (`openat` with `O_NOFOLLOW`).
-//! So it does not help to replace a directory by a link while a call runs. A file is written under
-//! another name, synced, and then renamed: a reader sees the old content or the new one.
+//! No file name can escape the directory. A name may not have `..`, and each of its parts is opened
+//! relative to the open directory before it, without following a symbolic link (`openat` with
+//! `O_NOFOLLOW`). This holds even if a directory is replaced by a link during a call. A file is
+//! written under another name, synced, and then renamed: a reader sees the old content or the new
+//! one.
 //!
-//! The directory may be a parent of files that belong to a node, as `/tmp` is. These stay closed,
-//! and no list shows them.
+//! The directory may be a parent of files that belong to a node, as `/tmp` is. Such files are
+//! inaccessible and are never listed.
 //!
 //! Source: Dapr's reference page "Local Storage binding spec".
 
@@ -36,7 +37,7 @@ const MAX_FILE_BYTES: u64 = 100 << 20;
 const MAX_LISTED: usize = 100_000;
 /// How many parts a name may have.
 const MAX_PARTS: usize = 32;
-/// The names of files that are being written begin with this.
+/// The name prefix of files that are still being written.
 const TEMP_PREFIX: &str = ".callboard-";
 
 const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY
@@ -53,6 +54,7 @@ pub(crate) fn run(binding: &DirectoryBinding, request: &BindingRequest) -> Bindi
     };
     let parts = split_file_name(&name)?;
     let root = &BindingRoot::open(binding).map_err(|error| io_failure("rootPath", &error))?;
+
     let result = match (operation, parts.split_last()) {
         ("list", _) => {
             list(root, &parts).map(|files| BindingResponse::from_data(json!(files).to_string()))
@@ -78,10 +80,12 @@ pub(crate) fn run(binding: &DirectoryBinding, request: &BindingRequest) -> Bindi
     result.map_err(|error| io_failure(&name, &error))
 }
 
+/// Converts an I/O error. Errors that the name or its permissions cause are not retried.
 fn io_failure(name: &str, error: &io::Error) -> BindingFailure {
     let invalid_name_errors = [Errno::LOOP, Errno::NOTDIR, Errno::ISDIR, Errno::NAMETOOLONG];
     let is_invalid_name =
         Errno::from_io_error(error).is_some_and(|errno| invalid_name_errors.contains(&errno));
+
     if error.kind() == ErrorKind::NotFound {
         BindingFailure::refused(format!("file not found: {name}"))
     } else if is_invalid_name
@@ -96,14 +100,15 @@ fn io_failure(name: &str, error: &io::Error) -> BindingFailure {
     }
 }
 
-/// The parts of a name. As in Dapr, a name with a slash in front begins at the binding's directory,
-/// too.
+/// Splits a file name into validated path components. As in Dapr, a name with a leading slash is
+/// also relative to the binding's directory.
 fn split_file_name(name: &str) -> Result<Vec<&str>, BindingFailure> {
     let parts: Vec<_> = name
         .split('/')
         .filter(|part| !matches!(*part, "" | "."))
         .take(MAX_PARTS + 1)
         .collect();
+
     if parts.contains(&"..") {
         return Err(BindingFailure::refused("fileName may not contain .."));
     }
@@ -115,7 +120,8 @@ fn split_file_name(name: &str) -> Result<Vec<&str>, BindingFailure> {
     Ok(parts)
 }
 
-/// As in Dapr, data that is valid base64 is decoded. Line breaks in it do not count.
+/// Returns the content to write. As in Dapr, data that is valid base64 (ignoring line breaks) is
+/// decoded.
 fn decode_content(request: &BindingRequest) -> Bytes {
     let data = request.unquoted_data();
     let encoded: Vec<u8> = data
@@ -130,7 +136,7 @@ fn decode_content(request: &BindingRequest) -> Bytes {
         .map_or(data, Bytes::from)
 }
 
-/// Opens a directory in `parent`.
+/// Opens a directory in `parent`, without following a symbolic link.
 fn open_subdirectory(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
     Ok(openat(
         parent,
@@ -143,15 +149,19 @@ fn open_subdirectory(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
 /// The directory of a binding, open for one call.
 struct BindingRoot {
     directory: OwnedFd,
-    /// Its absolute path as the Component names it, for answers.
+    /// The absolute path as the Component names it. Responses use this path.
     configured_path: PathBuf,
-    /// Its path without links.
+    /// The path with symbolic links resolved.
     real_path: PathBuf,
+    /// The files of nodes, which the binding must not access.
     closed: ProtectedFiles,
 }
 
 impl BindingRoot {
-    /// The path of the root may have links. They can change, so each call checks where it leads.
+    /// Opens the root directory, creating it if needed.
+    ///
+    /// Its path may contain symbolic links. They can change, so each call checks where the path
+    /// leads.
     fn open(binding: &DirectoryBinding) -> io::Result<Self> {
         let closed = binding.own_files.protected_from_bindings();
         let configured_path = std::path::absolute(&binding.root)?;
@@ -162,6 +172,7 @@ impl BindingRoot {
                 .try_for_each(|ancestor| closed.check(ancestor))?;
             std::fs::create_dir_all(&configured_path)?;
         }
+
         let directory = open(&configured_path, DIRECTORY_FLAGS, Mode::empty())?;
         Ok(Self {
             real_path: closed.check_open(&directory)?,
@@ -187,9 +198,11 @@ impl BindingRoot {
     }
 }
 
+/// Writes a file atomically and durably, creating its parent directories if needed.
 fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) -> io::Result<()> {
     root.closed
         .check_change(&root.file_path(directories, name))?;
+
     let mut parent = root.open_directory(&[])?;
     for next in directories {
         match mkdirat(&parent, *next, Mode::from_raw_mode(0o777)) {
@@ -199,6 +212,7 @@ fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) 
         }
         parent = open_subdirectory(&parent, next)?;
     }
+
     let temp_name = format!("{TEMP_PREFIX}{}", Uuid::new_v4());
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | NO_FOLLOW_FLAGS;
     let mut file = File::from(openat(
@@ -207,6 +221,7 @@ fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) 
         flags,
         Mode::from_raw_mode(0o666),
     )?);
+
     let written = file.write_all(content).and_then(|()| file.sync_all());
     let renamed = written.and_then(|()| {
         renameat(&parent, temp_name.as_str(), &parent, name).map_err(io::Error::from)
@@ -221,6 +236,7 @@ fn create(root: &BindingRoot, directories: &[&str], name: &str, content: &[u8]) 
 
 fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Bytes> {
     root.closed.check(&root.file_path(directories, name))?;
+
     // Without `NONBLOCK`, a named pipe would hold the thread for ever.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | NO_FOLLOW_FLAGS;
     let file = File::from(openat(
@@ -234,6 +250,7 @@ fn read(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<Byte
         let reason = format!("it is not a plain file, or it has more than {MAX_FILE_BYTES} bytes");
         return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
+
     let memory = HeldMemory::for_body(metadata.len()).map_err(io::Error::other)?;
     let mut content = Vec::with_capacity(metadata.len() as usize);
     file.take(metadata.len()).read_to_end(&mut content)?;
@@ -248,10 +265,11 @@ fn delete(root: &BindingRoot, directories: &[&str], name: &str) -> io::Result<()
     Ok(rustix::fs::fsync(&parent)?)
 }
 
-/// The absolute paths of all files below a directory, as Dapr answers, in alphabetical order.
+/// Lists all files below a directory in alphabetical order. As in Dapr, the paths are absolute.
 fn list(root: &BindingRoot, directories: &[&str]) -> io::Result<Vec<String>> {
     let path = PathBuf::from_iter(directories);
     root.closed.check(&root.real_path.join(&path))?;
+
     let mut files = Vec::new();
     walk(
         root,
@@ -264,8 +282,8 @@ fn list(root: &BindingRoot, directories: &[&str]) -> io::Result<Vec<String>> {
     Ok(files)
 }
 
-/// `path`: that of the directory below the root. Closed files, and those with more parts than a
-/// name may have, are left out.
+/// Recursively collects the files in `directory`, whose `path` is relative to the root. Closed
+/// files, and those with more parts than a name may have, are left out.
 fn walk(
     root: &BindingRoot,
     directory: &OwnedFd,
@@ -282,11 +300,13 @@ fn walk(
         if depth == MAX_PARTS || matches!(name, "." | "..") || name.starts_with(TEMP_PREFIX) {
             continue;
         }
+
         *visited += 1;
         if *visited > MAX_LISTED {
             let reason = format!("it has more than {MAX_LISTED} files and folders");
             return Err(io::Error::new(ErrorKind::InvalidInput, reason));
         }
+
         let kind = match statat(directory, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(metadata) => FileType::from_raw_mode(metadata.st_mode),
             // Another call has just deleted it.
@@ -297,6 +317,7 @@ fn walk(
         if root.closed.contains(&root.real_path.join(&path)) {
             continue;
         }
+
         if kind == FileType::Directory {
             walk(
                 root,

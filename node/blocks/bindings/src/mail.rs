@@ -1,4 +1,4 @@
-//! Writes the mail of a request to `bindings.smtp`.
+//! Composes the mail for a request to `bindings.smtp`.
 //!
 //! The data is the HTML of the mail, or a JSON object with `body` and `attachments`. The metadata
 //! of the request names sender, recipients and subject, and the settings of the binding fill in
@@ -31,11 +31,11 @@ struct MailAttachment {
     filename: String,
     #[serde(default, rename = "content-type")]
     content_type: String,
-    /// In base64.
+    /// The content, in base64.
     data: String,
 }
 
-/// The mail, with a new message id. `defaults`: the settings of the binding.
+/// Composes the mail, with a new message id. `defaults` holds the settings of the binding.
 pub(crate) fn compose(
     defaults: &[(&str, String)],
     request: &BindingRequest,
@@ -58,6 +58,7 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
             format!("{key} property not supplied in configuration- or request-metadata")
         })
     };
+
     let from = parse_mailbox("emailFrom", required("emailFrom")?)?;
     let to = parse_mailboxes("emailTo", required("emailTo")?)?;
     let cc = parse_mailboxes("emailCC", setting("emailCC").unwrap_or_default())?;
@@ -66,6 +67,7 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
     if !["1", "2", "3", "4", "5"].contains(&priority) {
         return Err("priority must be a number from 1 to 5".to_owned());
     }
+
     let builder = Message::builder()
         .message_id(Some(format!(
             "<{}@{}>",
@@ -83,6 +85,7 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
     let builder = bcc
         .into_iter()
         .fold(builder, |builder, one| builder.bcc(one));
+
     let MailContent { body, attachments } = parse_content(&request.unquoted_data());
     let message = if attachments.is_empty() {
         builder.singlepart(SinglePart::html(body))
@@ -96,6 +99,7 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
     message.map_err(|error| error.to_string())
 }
 
+/// Parses a JSON object with a body or attachments. Any other data becomes the body.
 fn parse_content(data: &[u8]) -> MailContent {
     let content = serde_json::from_slice::<MailContent>(data)
         .ok()
@@ -129,7 +133,7 @@ fn attachment_part(
     Ok(Attachment::new(name.to_owned()).body(data, kind))
 }
 
-/// Reads addresses with semicolons between them.
+/// Parses a semicolon-separated list of addresses.
 fn parse_mailboxes(key: &str, list: &str) -> Result<Vec<Mailbox>, String> {
     let addresses = list.split(';').filter(|address| !address.trim().is_empty());
     if addresses.clone().count() > MAX_RECIPIENTS {
@@ -146,6 +150,8 @@ fn parse_mailbox(key: &str, text: &str) -> Result<Mailbox, String> {
         .map_err(|error| format!("{key} has no valid address: {error}"))
 }
 
+/// Trims and validates a header value.
+///
 /// A line break in a header would begin another header (CWE-93). RFC 5322 allows 998 characters in
 /// a line.
 fn validate_header<'a>(key: &str, text: &'a str) -> Result<&'a str, String> {

@@ -1,4 +1,5 @@
-//! Events of input bindings, and calls of output bindings. Names and labels are those of Dapr.
+//! Metrics for events of input bindings and calls of output bindings. Names and labels are those of
+//! Dapr.
 
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
@@ -16,7 +17,7 @@ pub struct BindingMetrics {
 }
 
 impl BindingMetrics {
-    /// Adds empty metrics for the bindings of `namespace` to the page.
+    /// Registers the metrics for the bindings of `namespace`.
     pub fn register(spec: &MetricsSpec, namespace: &str, metrics: &Metrics) -> Self {
         let input = latency_histogram(
             spec,
@@ -25,6 +26,7 @@ impl BindingMetrics {
         );
         let labels = ["component", "namespace", "operation", "success"];
         let output = latency_histogram(spec, "dapr_component_output_binding_latencies", &labels);
+
         for (latency, count, help) in [
             (
                 &input,
@@ -40,6 +42,7 @@ impl BindingMetrics {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
         }
+
         Self {
             namespace: namespace.to_owned(),
             input,

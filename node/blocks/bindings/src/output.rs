@@ -1,4 +1,5 @@
-//! The entry for calls of output bindings, over HTTP and gRPC. The texts of its errors are Dapr's.
+//! The entry point for calls of output bindings, over HTTP and gRPC. The texts of its errors are
+//! Dapr's.
 //!
 //! Source: Dapr's "Bindings API reference", the part "Invoking Output Bindings".
 
@@ -16,7 +17,7 @@ use crate::call::{BindingFailure, BindingRequest, BindingResponse, BindingResult
 use crate::metrics::BindingMetrics;
 use crate::{attempts, files, mail, smtp, web};
 
-/// The longest time of an attempt, unless the binding has `responseTimeout`.
+/// The timeout of an attempt, unless the binding has `responseTimeout`.
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How many connections to mail servers a node has at a time. Further calls wait.
 const MAX_MAIL_CONNECTIONS: usize = 16;
@@ -33,7 +34,7 @@ pub struct OutputBindings {
 }
 
 impl OutputBindings {
-    /// `invoker` has the node's connections to web servers.
+    /// Creates the output bindings. `invoker` holds the node's connections to web servers.
     pub fn new(
         resources: Arc<LiveResources>,
         invoker: ServiceInvoker,
@@ -66,6 +67,7 @@ impl OutputBindings {
                 "operation field is missing from request",
             ));
         }
+
         let target = resources
             .binding(name)
             .and_then(|binding| binding.target.as_ref());
@@ -80,6 +82,7 @@ impl OutputBindings {
             );
             return Err(BindingFailure::refused(reason));
         }
+
         let policy = resources
             .executors
             .as_ref()
@@ -92,6 +95,7 @@ impl OutputBindings {
         result
     }
 
+    /// Makes one attempt of the call, with a timeout.
     fn attempt<'a>(
         &'a self,
         target: &'a BindingTarget,
@@ -112,7 +116,7 @@ impl OutputBindings {
             }
             BindingTarget::LocalStorage(binding) => {
                 let work = async move {
-                    // The thread keeps the permit, also if the caller leaves.
+                    // The thread keeps the permit, even if the call is cancelled.
                     let permit = self.file_threads.clone().acquire_owned().await;
                     let binding = binding.clone();
                     let request = request.clone();
@@ -129,6 +133,7 @@ impl OutputBindings {
                 std::future::ready(Err(BindingFailure::refused("it is an input binding"))).boxed(),
             ),
         };
+
         attempts::with_timeout(timeout.unwrap_or(DEFAULT_ATTEMPT_TIMEOUT), work).boxed()
     }
 }

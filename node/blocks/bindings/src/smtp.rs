@@ -1,4 +1,4 @@
-//! `bindings.smtp`: brings one mail to a server, over a connection of its own.
+//! `bindings.smtp`: sends one mail to a server, over a connection of its own.
 //!
 //! The library `lettre` speaks the protocol. The node opens the connection and begins TLS itself.
 //! So the rules for calls that leave a node apply, and the node trusts the same authorities as for
@@ -29,15 +29,16 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::call::{BindingFailure, BindingResponse, BindingResult};
 
-/// On this port, a connection begins with TLS.
+/// The port of implicit TLS, on which a connection begins with the handshake.
 const TLS_PORT: u16 = 465;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the node waits for the response to `QUIT`. The server has the mail by then.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The library begins each session by reading a greeting. A server sends none after `STARTTLS`.
+/// A synthetic server greeting. The library begins each session by reading a greeting. A server
+/// sends none after `STARTTLS`.
 const GREETING: &[u8] = b"220 ready\r\n";
 
-/// Succeeds when the server has accepted the mail for all its recipients.
+/// Sends a mail. Succeeds once the server has accepted it for all recipients.
 pub(crate) async fn send(server: &SmtpBinding, message: &Message) -> BindingResult {
     let address = server_address(server)?;
     let tcp = address
@@ -68,7 +69,8 @@ fn server_address(server: &SmtpBinding) -> Result<ServerAddress, BindingFailure>
     })
 }
 
-/// `opened`: the result of [`open`]. `peer`: the address of the server.
+/// Logs in if the server offers it, and sends the mail. `opened` is the result of [`open`], and
+/// `peer` is the address of the server.
 async fn send_over(
     server: &SmtpBinding,
     opened: (AsyncSmtpConnection, bool),
@@ -77,7 +79,8 @@ async fn send_over(
 ) -> BindingResult {
     let (mut session, is_encrypted) = opened;
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
-    // Many servers for development ask for no login, and their examples have one all the same.
+
+    // Many development servers offer no login, although their example configurations include one.
     let offers_auth = session
         .server_info()
         .get_auth_mechanism(DEFAULT_MECHANISMS)
@@ -94,6 +97,7 @@ async fn send_over(
             .await
             .map_err(smtp_failure)?;
     }
+
     session
         .send(message.envelope(), &message.formatted())
         .await
@@ -102,8 +106,8 @@ async fn send_over(
     Ok(BindingResponse::default())
 }
 
-/// Begins a session, and says whether it has TLS. If the server offers TLS, the session has it or
-/// fails.
+/// Begins a session, and returns whether it has TLS. If the server offers TLS, the session has it
+/// or fails.
 async fn open(
     address: &ServerAddress,
     tcp: TcpStream,
@@ -116,14 +120,16 @@ async fn open(
         if !plain.can_starttls() {
             return Ok((plain, false));
         }
+
         plain.command(Starttls).await.map_err(smtp_failure)?;
-        // This also drops what the server has sent behind its response, so no plain text counts as
+        // This also drops what the server has sent after its response, so no plain text counts as
         // encrypted.
         drop(plain);
         let tcp = Arc::into_inner(shared_tcp)
             .ok_or_else(|| BindingFailure::refused("the connection is still in use"))?;
         (tcp.into_inner(), GREETING)
     };
+
     let (secured, _) = address
         .secure(tcp)
         .await
@@ -150,7 +156,7 @@ where
     .map_err(smtp_failure)
 }
 
-/// A reply 5xx is final.
+/// Converts an SMTP error. A 5xx reply is a permanent failure.
 fn smtp_failure(error: SmtpError) -> BindingFailure {
     let reason = format!("error from smtp binding, sending email failed: {error}");
     if error.is_permanent() {
@@ -183,6 +189,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MailStream<S> {
         if greeting.is_empty() {
             return Pin::new(&mut *self.stream.lock()).poll_read(cx, buf);
         }
+
         let (chunk, rest) = greeting.split_at(greeting.len().min(buf.remaining()));
         buf.put_slice(chunk);
         self.greeting = rest;

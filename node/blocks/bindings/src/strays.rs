@@ -4,17 +4,18 @@
 //! others do not. A node without it refuses the tick, and the owner tries an instance at random
 //! again. If one node has refused the same tick many times, each other instance has very probably
 //! refused it, too: the chance that it was never asked is about `2^-REFUSALS`, with any number of
-//! instances. Then the node deletes the job. If that was wrong, an instance with the binding makes
-//! the job again.
+//! instances. Then the node deletes the job. If that was wrong, an instance with the binding
+//! recreates the job.
 
 use std::collections::BTreeMap;
 
 /// How often one node refuses a tick before it deletes the job.
 const REFUSALS: u32 = 20;
-/// For how many jobs a node counts.
+/// The maximum number of jobs for which a node counts refusals.
 const MAX_JOBS: usize = 1_024;
 
-/// The ticks that this node has refused: by job, the number of its latest tick, and how often.
+/// The ticks that this node has refused. Maps each job to its latest tick number and the count of
+/// refusals.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedTicks(BTreeMap<String, (u64, u32)>);
 
@@ -24,6 +25,7 @@ impl RefusedTicks {
         if self.0.len() >= MAX_JOBS {
             self.0.clear();
         }
+
         let earlier_refusals = self
             .0
             .remove(job)

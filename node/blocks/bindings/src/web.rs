@@ -55,6 +55,7 @@ pub(crate) async fn call(
         .call_endpoint(&server.endpoint, request)
         .await
         .map_err(BindingFailure::no_response)?;
+
     let (head, body) = response.into_parts();
     let metadata = response_metadata(head.status, &head.headers);
     if !head.status.is_success()
@@ -69,6 +70,7 @@ pub(crate) async fn call(
         );
         return Err(failure.with_metadata(metadata));
     }
+
     let data = body
         .counted(HeldMemory::unread())
         .collect(server.response_bytes)
@@ -89,7 +91,7 @@ pub(crate) async fn call(
     }
 }
 
-/// The path and the query of the binding's URL, with those of the request's `path` behind them.
+/// Appends the path and query in `suffix`, the request's `path`, to those of the binding's URL.
 fn target_uri(path: &str, query: &str, suffix: Option<&str>) -> Result<Uri, BindingFailure> {
     let (mut target, mut query) = (path.to_owned(), query.to_owned());
     if let Some(suffix) = suffix {
@@ -101,6 +103,7 @@ fn target_uri(path: &str, query: &str, suffix: Option<&str>) -> Result<Uri, Bind
         }
         push_verbatim(&mut query, suffix_query.as_bytes());
     }
+
     if path_readings::has_traversal(&target) {
         return Err(BindingFailure::refused("the path may not contain .."));
     }
@@ -121,11 +124,14 @@ fn build_request(
             .map_err(BindingFailure::refused)?,
     };
     let has_body = [Method::POST, Method::PUT, Method::PATCH].contains(&method);
+
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static(JSON));
     if has_body {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     }
+
+    // Metadata keys that begin with an upper-case letter are headers.
     let header_entries = binding_request
         .metadata
         .iter()
@@ -145,6 +151,7 @@ fn build_request(
             headers.insert(name, value);
         }
     }
+
     for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
         let from_metadata = binding_request
             .metadata_value(name.as_str())
@@ -166,7 +173,7 @@ fn build_request(
     Ok(request)
 }
 
-/// The status, and the headers under their usual names, such as `Content-Type`.
+/// Returns the status, and the headers under their canonical names, such as `Content-Type`.
 fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String, String> {
     let capital = |word: &str| {
         let mut letters = word.chars();
@@ -186,8 +193,9 @@ fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String
         let words: Vec<_> = name.as_str().split('-').map(capital).collect();
         metadata.insert(words.join("-"), values.collect::<Vec<_>>().join(", "));
     }
+
     // These come last in the order of the keys, so no header of the server replaces them in the
-    // answer's headers.
+    // response's headers.
     metadata.insert("statusCode".to_owned(), status.as_str().to_owned());
     metadata.insert("status".to_owned(), status.to_string());
     metadata

@@ -1,10 +1,10 @@
-//! Which operations the access list must allow for a request. The node of the callee checks this,
-//! where the call arrives.
+//! Determines which operations the access list must allow for a request. The node of the callee
+//! checks this, where the call arrives.
 //!
 //! The list must allow every reading of the path ([`path_readings`]). If there is a list, a path
 //! with a backslash, a malformed escape or a hidden `..` is always denied.
 //!
-//! A gRPC call that is passed on is checked by its path alone, never by its metadata. Callers may
+//! A proxied gRPC call is checked by its path alone, never by its metadata. Callers may
 //! not use the callback service through which nodes invoke apps, because the method would be hidden
 //! in the message.
 
@@ -30,8 +30,7 @@ pub fn allows_http(verb: &str, path: &str, allows: impl Fn(CalledOperation<'_>) 
             .all(|reading| is_allowed(reading))
 }
 
-/// Whether `allows` holds for the method of an app that speaks gRPC, with and without its empty
-/// names.
+/// Whether `allows` holds for the method of a gRPC app, both with and without its empty segments.
 pub fn allows_grpc(method: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -> bool {
     let collapsed = method
         .split('/')

@@ -1,4 +1,4 @@
-//! Takes the calls that other nodes send to the app of this node.
+//! Serves the calls that other nodes send to the app of this node.
 
 use callboard_http::body::Body;
 use callboard_http::{internal_headers, tunnel};
@@ -16,7 +16,7 @@ use crate::metrics::CallKind;
 
 /// Receives the calls that other nodes send to this node's app.
 pub struct AppService {
-    /// Leads to the app.
+    /// The invoker through which calls reach the app.
     pub invoker: ServiceInvoker,
     /// The largest request body in bytes.
     pub limit: u64,
@@ -29,10 +29,12 @@ impl PeerRequests for AppService {
     ) -> BoxFuture<'static, Response<tonic::body::Body>> {
         let invoker = self.invoker.clone();
         tunnel::decode_request(&mut request);
-        // These may stream without a limit, because the node does not hold their body.
+        // Tunnels and proxied calls may stream without a limit, because the node does not hold
+        // their body.
         let is_streaming = tunnel::is_tunnel(&request)
             || request.headers().contains_key(internal_headers::PROXIED);
         let limit = if is_streaming { u64::MAX } else { self.limit };
+
         Box::pin(async move {
             let app = invoker.local_app();
             let (head, body) = request.into_parts();
@@ -64,6 +66,7 @@ impl PeerRequests for AppService {
             if let Some(reason) = app.denial_reason(&request) {
                 return refusal_response(StatusCode::FORBIDDEN, &reason);
             }
+
             let caller = request.headers().get(&CALLER_APP_ID).cloned();
             let caller = caller
                 .as_ref()
@@ -75,6 +78,7 @@ impl PeerRequests for AppService {
                 Ok(permit) => permit,
                 Err(error) => return refusal_response(StatusCode::BAD_GATEWAY, &error.to_string()),
             };
+
             let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
             let kind = if is_proxied {
                 CallKind::Streaming
@@ -82,6 +86,7 @@ impl PeerRequests for AppService {
                 CallKind::Unary
             };
             app.metrics.record_request_received(caller, kind);
+
             identity::strip(request.headers_mut());
             let is_head = request.method() == http::Method::HEAD;
             match app.receive(route_access(request.headers()), request).await {
@@ -90,10 +95,11 @@ impl PeerRequests for AppService {
                         .record_response_sent(caller, kind, response.status());
                     // Only nodes may set this header, not apps.
                     response.headers_mut().remove(&REFUSED);
+
                     // HTTP/2 shows where a body ends. Only the response to HEAD needs this header,
                     // as it has no body.
                     if is_head {
-                        // Apps that speak gRPC answer HEAD with a body, too.
+                        // Apps that speak gRPC respond to HEAD with a body, too.
                         *response.body_mut() = Body::empty();
                     } else {
                         response.headers_mut().remove(http::header::CONTENT_LENGTH);

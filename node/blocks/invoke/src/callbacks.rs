@@ -1,6 +1,6 @@
 //! Protects the paths of an app that only the app's own node may call. The node uses them to run
-//! turns, to end actors, to run jobs, to report changes of configuration items, and to read the
-//! app's settings. Another caller could run an actor's code during one of its turns.
+//! turns, to deactivate actors, to run jobs, to report changes of configuration items, and to read
+//! the app's settings. Another caller could run an actor's code during one of its turns.
 //!
 //! These paths are the same for all apps, and are closed to all callers. The routes of
 //! subscriptions and bindings are closed only to callers from outside the cluster: see
@@ -19,13 +19,16 @@ use http::{HeaderMap, Method, Uri};
 
 use super::failure::LocalError;
 
-/// In the extensions of a request of the ingress: its route has opened this path by name. That
-/// never opens the paths of actors and of `/dapr`.
+/// A request extension that marks a callback path as explicitly opened by an ingress route.
+///
+/// It never opens the paths of actors or of `/dapr`.
 #[derive(Debug, Clone, Copy)]
 pub struct OpenedCallback;
 
-/// Refuses calls that only the node may make. An app without actors may use the paths of actors for
-/// itself. Until the app has named its types, it may host any type, so such a call waits.
+/// Refuses calls that only the node may make.
+///
+/// An app without actors may use actor paths for its own purposes. Until the app has declared its
+/// types it may host any, so such a call waits.
 pub(super) async fn refuse_callback(
     channel: &AppChannel,
     request: &Parts,
@@ -38,6 +41,7 @@ pub(super) async fn refuse_callback(
         ..
     } = request;
     let path = uri.path();
+
     let blocks_notifications =
         !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
     if is_grpc_callback(path)
@@ -48,11 +52,13 @@ pub(super) async fn refuse_callback(
     if !is_reserved(path, |_| true) {
         return Ok(());
     }
+
     // Boxed, because it is rare.
     let hosted = Box::pin(wait_for_hosted_types(channel, headers)).await?;
     let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else {
         return Ok(());
     };
+
     let hosts = |actor_type: &str| {
         hosted
             .types
@@ -70,7 +76,7 @@ pub(super) fn refusal(path: &str) -> LocalError {
     LocalError::Denied(format!("only the node of the app may call {path}"))
 }
 
-/// Waits until the app has named its actor types.
+/// Waits until the app has declared its actor types.
 async fn wait_for_hosted_types(
     channel: &AppChannel,
     headers: &HeaderMap,
@@ -80,6 +86,7 @@ async fn wait_for_hosted_types(
     } else {
         APP_START_TIMEOUT
     };
+
     let mut app = channel.watch();
     if let Ok(Ok(view)) = tokio::time::timeout(timeout, app.wait_for(|view| view.config_read)).await
     {
@@ -97,6 +104,7 @@ fn is_grpc_callback(path: &str) -> bool {
         "ontopicevent",
         "onbulktopicevent",
     ];
+
     path_readings::readings(path).iter().any(|reading| {
         let reading = fold_case(reading);
         let rest = reading
@@ -106,8 +114,9 @@ fn is_grpc_callback(path: &str) -> bool {
     })
 }
 
-/// Whether an app could read the path as one of an actor, or as a question for its settings.
-/// `hosts`: whether the app hosts an actor type, which it gets in small letters.
+/// Whether an app could read the path as an actor path, or as a request for its settings.
+///
+/// `hosts` receives a lowercase actor type and returns whether the app hosts it.
 pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
     any_reading(path, |first, rest| match (first, rest) {
         ("actors", [kind, ..]) => hosts(kind),
@@ -117,7 +126,7 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
 
 /// Whether an app could read the request as the run of a job, or as the change of a configuration
 /// item. A handler may take any verb, and a job needs no data. So each request for `/job/NAME`
-/// counts, and others with a body. `length`: that of the body, if it is known.
+/// counts, and others with a body. `length` is the length of the body, if known.
 pub fn is_notification(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
     let query = uri.query().unwrap_or_default();
     let is_post =
@@ -140,8 +149,8 @@ pub fn fires_reminder_or_timer(method: &str) -> bool {
         })
 }
 
-/// Whether this is true of the first name and the other names in any reading, all in small letters.
-/// A path with `..` may lead anywhere.
+/// Whether `predicate` holds for the first and the remaining segments of any lowercase reading of
+/// the path. A path with `..` always matches, since it may lead anywhere.
 fn any_reading(path: &str, predicate: impl Fn(&str, &[&str]) -> bool) -> bool {
     path_readings::readings(path).iter().any(|reading| {
         let reading = fold_case(reading);

@@ -1,5 +1,4 @@
-//! The contract of this node's app: the registry asks the app for it, and Java Chassis 3 asks the
-//! node.
+//! Lets the registry fetch the contract of this node's app, and serves it to Java Chassis 3.
 
 use std::sync::Arc;
 
@@ -14,14 +13,17 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use super::ServiceInvoker;
 use super::local::LocalApp;
 
-/// The chassis calls an instance only while this path answers `true` for the id of the instance.
+/// The health path of Java Chassis, which calls an instance only while this returns `true` for its
+/// id.
 const CHASSIS_HEALTH: &str = "/scb/management/health";
 const NO_CONTRACT: &str = "the app tells no OpenAPI document at /v3/api-docs or /openapi.json: \
                            name one with --app-contract";
 
 impl ServiceInvoker {
-    /// How the registry calls this node's app. Every client of the registry may see the result, so
-    /// the access list sees a caller without a name.
+    /// Returns the callback through which the registry calls this node's app.
+    ///
+    /// Every client of the registry may see the result, so the access list treats the caller as
+    /// anonymous.
     pub fn own_app_call(&self) -> OwnAppCall {
         // The invoker holds the registry, so the registry must not hold the invoker.
         let (inner, origin) = (Arc::downgrade(&self.inner), self.origin);
@@ -48,8 +50,8 @@ async fn call_app(app: &LocalApp, request: Request<Body>) -> Option<Response<Bod
     app.receive(RouteAccess::All, request).await.ok()
 }
 
-/// Answers the requests with which Java Chassis 3 prepares its calls of an instance. `None`: this
-/// is another request.
+/// Handles the requests with which Java Chassis 3 prepares to call an instance. Returns `None` for
+/// any other request.
 pub(super) async fn handle_chassis_request(
     registry: &ServiceRegistry,
     app: &LocalApp,
@@ -65,10 +67,12 @@ pub(super) async fn handle_chassis_request(
                 .to_string(),
         ));
     }
+
     let (verb, path) = ContractDocument::ChassisSchemas.request();
     if uri.path() != path || *method != verb {
         return None;
     }
+
     // Boxed, because it is large and rare.
     Some(match Box::pin(registry.chassis_contracts()).await {
         Some(contracts) => json(contracts),

@@ -1,8 +1,7 @@
-//! Calls of this node's app by clients that found it in the registry: every path is a method of the
-//! app.
+//! Serves clients that found this node's app in the registry. Every path is a method of the app.
 //!
-//! Nothing proves who these clients are. So the access list sees a caller without a name, and the
-//! routes of the app's subscriptions and bindings are closed.
+//! These clients are unauthenticated. So the access list treats them as anonymous, and the routes
+//! of the app's subscriptions and bindings are closed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,9 +26,9 @@ use super::{ServiceInvoker, callbacks, headers, identity};
 /// The endpoint of a node's app; clones share it.
 #[derive(Clone)]
 pub struct AppEndpoint {
-    /// Leads to the app, and limits the calls in progress.
+    /// The invoker that calls the app and limits the calls in flight.
     pub invoker: ServiceInvoker,
-    /// Knows the contract of the app.
+    /// The registry, which provides the contract of the app.
     pub registry: Arc<ServiceRegistry>,
     /// The largest request body in bytes.
     pub limit: u64,
@@ -58,10 +57,12 @@ impl RequestHandler for AppEndpoint {
                 .into_response()
                 .map(ServedResponse::from);
         };
+
         let (head, body) = request.into_parts();
         if let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Refused) {
             return text(StatusCode::FORBIDDEN, refusal).map(ServedResponse::from);
         }
+
         let (body, _until_response) = Body::received(body, head.version, self.limit);
         let request = Request::from_parts(head, body);
         let response = self
@@ -90,24 +91,28 @@ impl AppEndpoint {
         let method = method.map_err(|reason| invalid_method(app_id, &reason))?;
         *request.uri_mut() = callee_uri(&method, request.uri().query())
             .map_err(|reason| ApiError::invoke(app_id, reason))?;
+
         internal_headers::strip(request.headers_mut());
         identity::remove_claims(request.headers_mut());
         headers::filter_request(request.headers_mut());
+
         let call = InvokeRequest::without_key(app_id);
         if let Some(reason) = app.denial_reason(&request) {
             return Err(call.failure(&LocalError::Denied(reason)).into());
         }
         let (http_method, path) = (request.method().clone(), request.uri().path());
-        // These are closed to strangers even if the app hosts no actors.
+        // These are closed to unauthenticated clients even if the app hosts no actors.
         if callbacks::is_reserved(path, |_| false) {
             return Err(call.failure(&callbacks::refusal(path)).into());
         }
+
         let uri = request.uri().clone();
         if let Some(response) =
             handle_chassis_request(&self.registry, app, &http_method, &uri).await
         {
             return Ok(response);
         }
+
         let mut response = app
             .receive(RouteAccess::WithoutCallbacks, request)
             .await

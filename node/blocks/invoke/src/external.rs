@@ -36,10 +36,10 @@ use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
-/// For instances of services. Short, because another instance can answer, but enough for one lost
-/// packet.
+/// The dial timeout for instances of services. It is short because another instance can respond,
+/// but allows for one lost packet.
 const INSTANCE_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Many servers close a connection that was idle for 5 seconds.
+/// How long an idle connection is kept. Many servers close one after 5 seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const LIMITS: PoolLimits = PoolLimits {
     connections: 1_024,
@@ -55,6 +55,7 @@ const MAX_REDIRECTS: usize = 10;
 /// Bodies up to this size are kept, so that they can be sent again after a redirect.
 const MAX_REPLAY_BYTES: u64 = 64 << 10;
 
+/// Why a call to an external server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("invalid URL {0:?}")]
@@ -71,7 +72,7 @@ pub enum Error {
     MissingSecret(String),
 }
 
-/// Calls share connections if all of this is equal.
+/// The key of a connection pool. Calls with equal keys share connections.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ConnectionOrigin {
     /// The HTTPEndpoint whose TLS settings are used. Empty if the URL comes from the call.
@@ -123,7 +124,7 @@ impl ExternalClient {
         self.send(&url, None, DIAL_TIMEOUT, request).await
     }
 
-    /// Calls an instance of a service, as [`ExternalClient::call_url`].
+    /// Calls an instance of a service, like [`ExternalClient::call_url`].
     pub(crate) async fn call_instance(
         &self,
         url: &str,
@@ -151,6 +152,7 @@ impl ExternalClient {
         if let Some(secret) = &endpoint.missing_secret {
             return Err(Error::MissingSecret(secret.clone()));
         }
+
         let mut url = join_url(&endpoint.base_url, request.uri())?;
         for (name, value) in &endpoint.headers {
             request.headers_mut().insert(name, value.clone());
@@ -158,6 +160,7 @@ impl ExternalClient {
         if tunnel::is_tunnel(&request) {
             return self.send(&url, Some(endpoint), DIAL_TIMEOUT, request).await;
         }
+
         let mut replay = RequestReplay::capture(&mut request).await?;
         for _ in 0..=MAX_REDIRECTS {
             let response = self
@@ -189,6 +192,7 @@ impl ExternalClient {
             HOST,
             HeaderValue::from_str(host).map_err(|_| Error::Url(url.to_string()))?,
         );
+
         let path = url.path_and_query().map_or("/", |path| path.as_str());
         let http_proxy = pool
             .route()
@@ -201,10 +205,12 @@ impl ExternalClient {
         };
         *request.uri_mut() = target.parse().map_err(|_| Error::Url(url.to_string()))?;
         *request.version_mut() = http::Version::HTTP_11;
+
         if tunnel::is_tunnel(&request) {
             let (stream, _) = pool.route().dial_server().await.map_err(SendError::from)?;
             return Ok(tunnel::open_on(stream, pool.address(), request, &self.tasks).await?);
         }
+
         if let Some(credentials) = http_proxy.and_then(|proxy| proxy.credentials.clone()) {
             request
                 .headers_mut()
@@ -215,7 +221,8 @@ impl ExternalClient {
         Ok(Response::from_parts(head, body))
     }
 
-    /// The connections to the origin of `url`, with the TLS settings of `endpoint`. Opens none.
+    /// Returns the pool for the origin of `url`, with the TLS settings of `endpoint`. Opens no
+    /// connection.
     ///
     /// # Errors
     ///
@@ -245,10 +252,12 @@ impl ExternalClient {
             port,
             dial_timeout,
         };
+
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(&origin) {
             return Ok(pool.clone());
         }
+
         let tls = if https {
             let bare_host = host
                 .trim_start_matches('[')
@@ -263,13 +272,15 @@ impl ExternalClient {
         } else {
             None
         };
+
         if pools.len() >= MAX_POOLS {
-            // Calls that are under way keep their pool alive.
+            // Calls in flight keep their pool alive.
             pools.retain(|_, pool| !pool.is_unused());
             if pools.len() >= MAX_POOLS {
                 pools.clear();
             }
         }
+
         let address = ServerAddress {
             host: host.to_owned(),
             port,
@@ -305,9 +316,11 @@ pub fn join_url(base: &str, uri: &Uri) -> Result<Uri, Error> {
     if path_readings::has_traversal(uri.path()) {
         return Err(Error::Url(uri.path().to_owned()));
     }
+
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let url = format!("{}{path}", base.trim_end_matches('/'));
     let parsed: Uri = url.parse().map_err(|_| Error::Url(url.clone()))?;
+
     // The parser accepts `http:` without a host.
     let is_absolute =
         parsed.scheme().is_some() && parsed.host().is_some_and(|host| !host.is_empty());
@@ -318,7 +331,7 @@ pub fn join_url(base: &str, uri: &Uri) -> Result<Uri, Error> {
     }
 }
 
-/// The URL of a redirect. `None` if the response is not one.
+/// Returns the URL to which the response redirects, if it is a redirect.
 fn redirect_target(response: &Response<Body>, from: &Uri) -> Option<Uri> {
     let redirects = [
         StatusCode::MOVED_PERMANENTLY,
@@ -366,15 +379,16 @@ fn clean_target(target: &str) -> String {
     }
 }
 
-/// What is needed to send a request again after a redirect.
+/// A copy of a request, for resending it after a redirect.
 struct RequestReplay {
     method: Method,
     headers: HeaderMap,
-    /// `None` if the body was streamed and is not available any more.
+    /// The body, or `None` if it was streamed and cannot be resent.
     body: Option<Bytes>,
 }
 
 impl RequestReplay {
+    /// Copies the request, buffering its body if that is known to be small.
     async fn capture(request: &mut Request<Body>) -> Result<Self, Error> {
         let is_small = request
             .body()
@@ -386,6 +400,7 @@ impl RequestReplay {
                 .await?;
             *request.body_mut() = Body::full(whole);
         }
+
         let body = request.body().as_full();
         Ok(Self {
             method: request.method().clone(),
@@ -401,6 +416,7 @@ impl RequestReplay {
         if repeats && self.body.is_none() {
             return false;
         }
+
         if !repeats {
             if self.method != Method::GET && self.method != Method::HEAD {
                 self.method = Method::GET;
@@ -409,6 +425,7 @@ impl RequestReplay {
             self.headers.remove(CONTENT_LENGTH);
             self.headers.remove(CONTENT_TYPE);
         }
+
         let loses_tls = from.scheme_str() == Some("https") && to.scheme_str() != Some("https");
         if from.authority() != to.authority() || loses_tls {
             let sensitive = self

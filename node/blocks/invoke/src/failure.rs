@@ -1,4 +1,4 @@
-//! Why a call fails, and what its caller gets.
+//! The errors of invocations, and their conversion into responses for the caller.
 
 use callboard_app::Error as AppError;
 use callboard_base::held::BodyMemoryFull;
@@ -16,6 +16,7 @@ use super::headers::REFUSED;
 use super::method::MethodError;
 use super::request::InvokeRequest;
 
+/// Why a call to an app or a service inside the cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LocalError {
     #[error("cannot invoke local endpoint: app channel not initialized")]
@@ -35,7 +36,8 @@ pub(super) enum LocalError {
     /// The call to the app has failed at the app's node. The text is that node's.
     #[error("{0}")]
     Refused(String),
-    /// The same, and nothing was sent to the app: its node stops, or the app is not there.
+    /// The app's node sent nothing to the app, because it is stopping or the app is absent. The
+    /// text is that node's.
     #[error("{0}")]
     Away(String),
     /// Access control on the app's node denies the call. The text is that node's.
@@ -43,9 +45,9 @@ pub(super) enum LocalError {
     Denied(String),
 }
 
-/// Why no app of another node has answered a call.
+/// Why no app of another node has responded to a call.
 pub(super) enum UnansweredCall {
-    /// What has happened at the last instance.
+    /// The error from the last instance that was tried.
     Failed(LocalError),
     /// There is no further instance.
     NotFound(CallFailure),
@@ -69,11 +71,11 @@ pub(super) fn check_refusal(mut response: Response<Body>) -> Result<Response<Bod
 }
 
 impl LocalError {
-    /// The status and the text for the caller's node, from which [`check_refusal`] reads what has
-    /// happened.
+    /// Returns the status and text for the caller's node, which decodes them with
+    /// [`check_refusal`].
     pub(super) fn for_node(&self) -> (StatusCode, String) {
         let status = match self {
-            // The caller's node adds the other words of this error again.
+            // The caller's node adds the prefix of this message again.
             LocalError::Denied(reason) => return (StatusCode::FORBIDDEN, reason.clone()),
             LocalError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
             LocalError::NoApp | LocalError::Draining => StatusCode::MISDIRECTED_REQUEST,
@@ -114,6 +116,7 @@ impl InvokeRequest<'_> {
         }
     }
 
+    /// Converts an error into the caller's response and the outcome that resiliency policies see.
     pub(super) fn failure(&self, error: &LocalError) -> CallFailure {
         let response = ApiError::invoke(self.target, error).unsent(error.is_unsent());
         let (error, outcome) = match error {
@@ -152,6 +155,7 @@ impl InvokeRequest<'_> {
             | external::Error::Redirects
             | external::Error::MissingSecret(_) => AttemptOutcome::Refused,
         };
+
         let is_unsent = match error {
             external::Error::Send(error) => error.is_unsent(),
             external::Error::Body(_) => false,
@@ -160,6 +164,7 @@ impl InvokeRequest<'_> {
             | external::Error::Redirects
             | external::Error::MissingSecret(_) => true,
         };
+
         CallFailure::new(
             ApiError::invoke(self.target, error).unsent(is_unsent),
             outcome,

@@ -65,9 +65,10 @@ impl AttemptSource {
     }
 }
 
-/// The policies for a target: the executor of its rule, if it has one, and how often the target is
-/// looked up. If a resource names the target, each attempt looks it up once and does not wait for
-/// an app that starts, because the user's policy decides how often to try.
+/// Returns the executor for a target, if it has one, and the retry policy for looking it up.
+///
+/// If a resource names the target, the user's policy decides how often to try. Each attempt then
+/// looks the target up once, and does not wait for an app that is starting.
 fn policies_for<'a>(
     resources: &'a Resources,
     invocation: &mut InvokeRequest<'_>,
@@ -89,6 +90,7 @@ fn breaker_key(invocation: &InvokeRequest<'_>) -> String {
     format!("{}{}", invocation.target, invocation.method)
 }
 
+/// An invocation that a policy executor may attempt several times.
 struct GuardedInvocation<'a> {
     invoker: &'a ServiceInvoker,
     executor: &'a PolicyExecutor,
@@ -98,7 +100,7 @@ struct GuardedInvocation<'a> {
 }
 
 impl ServiceInvoker {
-    /// Like [`ServiceInvoker::send`], under the policies for the target.
+    /// Sends an invocation like [`ServiceInvoker::send`], under the policies for the target.
     pub(super) async fn send_guarded(
         &self,
         resources: &Resources,
@@ -112,6 +114,7 @@ impl ServiceInvoker {
                 .await
                 .map_err(ApiError::from);
         };
+
         let (head, body) = request.into_parts();
         // The ingress forwards bodies of any length. A body above this limit is sent only once.
         let limit = self.inner.max_message;
@@ -126,6 +129,7 @@ impl ServiceInvoker {
         } else {
             AttemptBody::Once(Some(body))
         };
+
         let key = breaker_key(&invocation);
         let mut call = GuardedInvocation {
             invoker: self,
@@ -137,7 +141,7 @@ impl ServiceInvoker {
         executor.run(&key, &mut call).await.map_err(ApiError::from)
     }
 
-    /// Like [`ServiceInvoker::pass`], under the policies for the target.
+    /// Proxies a gRPC call like [`ServiceInvoker::pass`], under the policies for the target.
     pub(super) async fn pass_guarded(
         &self,
         resources: &Resources,
@@ -151,6 +155,7 @@ impl ServiceInvoker {
                 .await
                 .map_err(|failure| failure.status);
         };
+
         let (head, body) = request.into_parts();
         let is_streaming = head
             .headers
@@ -162,6 +167,7 @@ impl ServiceInvoker {
             }
             Some(_) | None => AttemptBody::Once(Some(body)),
         };
+
         let key = breaker_key(&invocation);
         let mut call = GuardedProxyCall {
             invoker: self,
@@ -192,6 +198,7 @@ impl RepeatableCall for GuardedInvocation<'_> {
             .rule
             .timeout
             .and_then(|limit| started_at.checked_add(limit));
+
         let sent = self
             .executor
             .with_timeout(
@@ -212,6 +219,7 @@ impl RepeatableCall for GuardedInvocation<'_> {
             Ok(response) => response,
             Err(failure) => return failure.outcome,
         };
+
         // If the app speaks gRPC, its status counts, not the HTTP status.
         if let Some(status) = response.headers().get(internal_headers::STATUS) {
             let code =
@@ -240,6 +248,7 @@ impl GuardedInvocation<'_> {
     }
 }
 
+/// Applies the rest of the rule's timeout to the body of the response.
 fn with_body_deadline(
     response: Response<Body>,
     rule: &ResiliencyRule,
@@ -251,6 +260,7 @@ fn with_body_deadline(
     }
 }
 
+/// A proxied gRPC call that a policy executor may attempt several times.
 struct GuardedProxyCall<'a> {
     invoker: &'a ServiceInvoker,
     executor: &'a PolicyExecutor,
@@ -283,6 +293,7 @@ impl RepeatableCall for GuardedProxyCall<'_> {
                 with_first_frame(response).await
             })
         };
+
         let response = self
             .executor
             .with_timeout(call)
@@ -306,6 +317,7 @@ impl RepeatableCall for GuardedProxyCall<'_> {
             Ok(response) => response,
             Err(failure) => return failure.outcome,
         };
+
         let ended = response
             .extensions()
             .get::<EndedStatus>()
@@ -331,7 +343,7 @@ impl RepeatableCall for GuardedProxyCall<'_> {
     }
 }
 
-/// The gRPC status in these headers. -1 if it is not a number.
+/// Returns the gRPC status code in these headers, or -1 if it is not a number.
 fn grpc_code(headers: &HeaderMap) -> Option<i32> {
     headers.get(GRPC_STATUS).map(|code| {
         code.to_str()
@@ -351,6 +363,7 @@ async fn with_first_frame(response: Response<Body>) -> Response<Body> {
     if grpc_code(&head.headers).is_some() {
         return Response::from_parts(head, body);
     }
+
     let first = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
     if let Some(Ok(frame)) = &first
         && let Some(trailers) = frame.trailers_ref()
@@ -362,6 +375,7 @@ async fn with_first_frame(response: Response<Body>) -> Response<Body> {
         head.extensions
             .insert(EndedStatus(Code::Unavailable as i32));
     }
+
     Response::from_parts(head, Body::stream(ResumedBody { first, rest: body }))
 }
 
@@ -413,10 +427,12 @@ async fn read_single_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcSt
             }
             .into());
         }
+
         let frame_len = length.map(|length| PREFIX_LEN + length as usize);
         if frame_len.is_some_and(|frame_len| buffer.len() > frame_len) {
             return Err(streaming_error());
         }
+
         let next_chunk = body.next_chunk_paced(&mut pace);
         // A client that streams does not end its request after the first message.
         let next = match frame_len == Some(buffer.len()) {

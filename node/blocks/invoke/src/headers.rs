@@ -13,8 +13,9 @@ use http::header::{
 };
 use http::{HeaderMap, Method};
 
-/// Why the app's node has not called the app. The response then does not come from the app. Status
-/// 403 means that access control denies it, 421 that nothing was sent to the app.
+/// The header that says why the app's node has not called the app. The response then does not come
+/// from the app. Status 403 means that access control denies it, 421 that nothing was sent to the
+/// app.
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");
 
 pub(super) const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
@@ -44,7 +45,7 @@ pub(crate) struct CallParties {
 pub struct CallerMachine([(HeaderName, HeaderValue); 3]);
 
 impl CallerMachine {
-    /// `ip` and `host` are those of this node's machine.
+    /// Builds the headers from the address and host name of this node's machine.
     pub fn new(ip: IpAddr, host: &str) -> Self {
         let node = if ip.is_ipv6() {
             format!("\"[{ip}]\"")
@@ -54,6 +55,7 @@ impl CallerMachine {
         let value = |text: String| {
             HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static(""))
         };
+
         Self([
             (
                 HeaderName::from_static("x-forwarded-for"),
@@ -71,7 +73,7 @@ impl CallerMachine {
     }
 }
 
-/// Tells another node's app where a call comes from. Values that the caller has sent stay in front.
+/// Appends the headers that say where a call comes from, after any values that the caller sent.
 pub(crate) fn append_forwarded(headers: &mut HeaderMap, machine: &CallerMachine) {
     for (name, value) in &machine.0 {
         headers.append(name, value.clone());
@@ -83,7 +85,7 @@ pub fn filter_request(headers: &mut HeaderMap) {
     filter(headers, request_action);
 }
 
-/// Names caller and callee. Replaces the values that the caller has sent.
+/// Sets the headers that name caller and callee, replacing any values that the caller sent.
 pub(crate) fn set_parties(headers: &mut HeaderMap, parties: &CallParties) {
     headers.insert(CALLER_APP_ID, parties.caller.clone());
     headers.insert(CALLER_NAMESPACE, parties.caller_namespace.clone());
@@ -95,8 +97,8 @@ pub fn filter_response(headers: &mut HeaderMap) {
     filter(headers, response_action);
 }
 
-/// The same for the response to a request with this method. The response to HEAD keeps its length,
-/// because it has no body.
+/// Filters the headers of the response to a request with this method. A response to HEAD keeps its
+/// length, because it has no body.
 pub(crate) fn filter_response_for(method: &Method, headers: &mut HeaderMap) {
     let length = headers
         .remove(CONTENT_LENGTH)
@@ -128,6 +130,7 @@ pub(crate) fn mark_events(headers: &mut HeaderMap, version: http::Version) {
     {
         return;
     }
+
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if version <= http::Version::HTTP_11 {
         headers.insert(CONNECTION, HeaderValue::from_static("keep-alive"));
@@ -145,6 +148,7 @@ fn filter(headers: &mut HeaderMap, action: fn(&str) -> HeaderAction) {
             HeaderAction::Prefix => prefixed.push(name.clone()),
         }
     }
+
     if headers.contains_key(CONNECTION) {
         let listed = headers
             .get_all(CONNECTION)
@@ -156,9 +160,11 @@ fn filter(headers: &mut HeaderMap, action: fn(&str) -> HeaderAction) {
                 .filter_map(|name| name.trim().parse().ok()),
         );
     }
+
     for name in dropped {
         headers.remove(name);
     }
+
     for name in prefixed {
         let Ok(renamed) = HeaderName::try_from(format!("dapr-{name}")) else {
             continue;

@@ -34,7 +34,7 @@ pub(crate) fn set_trust_domain(headers: &mut HeaderMap, trust_domain: &str) {
     }
 }
 
-/// The caller of a request. `None` if neither the certificate nor the headers name one.
+/// Returns the caller of a request, or `None` if neither the certificate nor the headers name one.
 pub(crate) fn from_request<B>(request: &Request<B>) -> Option<CallerIdentity> {
     if let RequestCaller::Proven(app) = peer::caller(request) {
         let SpiffeId {
@@ -55,6 +55,7 @@ pub(crate) fn from_request<B>(request: &Request<B>) -> Option<CallerIdentity> {
             app_id,
         });
     }
+
     let headers = request.headers();
     let text = |name| {
         headers

@@ -1,5 +1,5 @@
-//! The way of an invocation: reads the request, finds the callee, sends the request, and goes to
-//! another instance if the first one has not read it.
+//! Runs an invocation: parses the request, finds the callee, sends the request, and fails over to
+//! another instance if the first has not read it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -40,8 +40,8 @@ use super::target::{self, RequestedTarget};
 use super::{headers, identity};
 use crate::metrics::{CallKind, InvocationMetrics};
 
-/// Why a server outside the cluster gave no response. It has no path or query of a URL: these may
-/// contain secrets.
+/// Why a server outside the cluster gave no response. It omits the path and query of URLs, which
+/// may contain secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointCallError {
     /// The URL of the request or of a redirect is invalid.
@@ -65,16 +65,16 @@ pub(crate) struct ServiceInvokerInner {
     external: Arc<ExternalClient>,
     /// The largest body that is kept in memory for retries, in bytes.
     pub max_message: u64,
-    /// Calls in progress of clients that found this node's app in the registry.
+    /// Counts the in-flight calls of clients that found this node's app in the registry.
     pub client_calls: Arc<OpenCounter>,
-    /// The same calls, by client.
+    /// Divides the limit of `client_calls` among the clients.
     pub client_shares: Arc<FairShares>,
     calls: CallShares,
     tasks: Tasks,
 }
 
 impl ServiceInvoker {
-    /// An invoker for this node's app. It reaches only that app and URLs, until
+    /// Starts an invoker for this node's app. It reaches only that app and URLs, until
     /// [`connect`](Self::connect) and [`connect_services`](Self::connect_services) are called.
     pub fn start(
         config: &Config,
@@ -144,7 +144,7 @@ impl ServiceInvoker {
         let _ = self.inner.resolver.remote.set(remote);
     }
 
-    /// Calls between this node and others.
+    /// The metrics of calls between this node and others.
     pub fn metrics(&self) -> &InvocationMetrics {
         &self.inner.local.metrics
     }
@@ -164,7 +164,7 @@ impl ServiceInvoker {
         }
     }
 
-    /// Answers a request of the HTTP API that matches no other route.
+    /// Handles a request of the HTTP API that matches no other route.
     pub async fn handle(&self, mut request: Request<Body>) -> Response<Body> {
         match target::find(request.uri().path(), request.headers()) {
             Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
@@ -175,6 +175,7 @@ impl ServiceInvoker {
                     Ok(permit) => permit,
                     Err(overloaded) => return overloaded.into_response(),
                 };
+
                 let upgrade =
                     tunnel::is_requested(&request).then(|| hyper::upgrade::on(&mut request));
                 let begin = |upgrade| {
@@ -188,6 +189,7 @@ impl ServiceInvoker {
                             .into_response();
                     }
                 };
+
                 match self
                     .invoke(&target, RequestedMethod::Path(&method), request)
                     .await
@@ -231,6 +233,7 @@ impl ServiceInvoker {
             request.body_mut().discard().await;
             return Err(invoke_error(&BodyError::TooLarge));
         }
+
         *request.uri_mut() =
             callee_uri(&method, request.uri().query()).map_err(|reason| invoke_error(&reason))?;
         let (version, wants_events) = (request.version(), headers::wants_events(request.headers()));
@@ -247,6 +250,7 @@ impl ServiceInvoker {
         };
         headers::filter_request(request.headers_mut());
         let http_method = request.method().clone();
+
         // Resiliency policies do not apply to websockets.
         let policies = Some(ResourcePart::Resiliency).filter(|_| !tunnel::is_tunnel(&request));
         let watch = self.watch(target, &method.path, request.headers());
@@ -258,7 +262,9 @@ impl ServiceInvoker {
                     .map_err(ApiError::from),
                 Some(resources) => Box::pin(self.send_guarded(&resources, call, request)).await,
             };
-        // The message names the target.
+
+        // The error message contains the target, so only the code is recorded if that may hold a
+        // secret.
         let has_secret = redact_target(target) != target;
         watch.end(response_status(&result).map_err(|error| {
             if has_secret {
@@ -267,6 +273,7 @@ impl ServiceInvoker {
                 &*error.message
             }
         }));
+
         let mut response = result?;
         headers::filter_response_for(&http_method, response.headers_mut());
         // The HTTP version of the connection to the callee means nothing to the caller.
@@ -308,6 +315,7 @@ impl ServiceInvoker {
     ) -> Result<Response<Body>, CallFailure> {
         let lookup_retry = lookup_retry.filter(|_| request.body().known_length().is_some());
         let destination = self.search(call).find(lookup_retry).await?;
+
         if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
             internal_headers::add(&mut request, call.name);
             if call.is_opened {
@@ -321,6 +329,7 @@ impl ServiceInvoker {
                     .insert(internal_headers::FAIL_FAST, HeaderValue::from_static("1"));
             }
         }
+
         let external = &self.inner.external;
         // The futures of remote calls are larger and rarer, so they are boxed.
         match destination {
@@ -376,6 +385,7 @@ impl ServiceInvoker {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+
             let is_away = matches!(error, LocalError::Away(_));
             let is_unread = is_away
                 || matches!(
@@ -389,6 +399,7 @@ impl ServiceInvoker {
             if !request.prepare_retry(is_unread, is_lost) {
                 return Err(UnansweredCall::Failed(error));
             }
+
             if is_away {
                 self.search(call).wait_for_other_node().await;
             }
@@ -427,6 +438,7 @@ impl ServiceInvoker {
         self.inner
             .local
             .set_caller_headers(self.origin, request.headers_mut(), target);
+
         self.metrics().record_request_sent(target, kind);
         let started_at = clock::monotonic();
         let result = match kind {
@@ -434,6 +446,7 @@ impl ServiceInvoker {
             CallKind::Streaming => remote.pass(node, request).await,
         };
         let response = check_refusal(result.map_err(LocalError::Node)?)?;
+
         self.metrics().record_response_received(
             target,
             kind,
@@ -452,11 +465,12 @@ impl ServiceInvoker {
         request: Request<Body>,
     ) -> Result<Response<Body>, CallFailure> {
         // While the caller still sends its body, the instance may not be the reason for a late
-        // answer.
+        // response.
         let deadline = call
             .deadline
             .filter(|_| request.body().length_in_memory().is_some());
         let mut request = RepeatableRequest::new(request, lookup_retry);
+
         loop {
             let error = match instance
                 .call(&self.inner.external, request.next(), deadline)
@@ -470,6 +484,7 @@ impl ServiceInvoker {
                 }
                 Err(error) => error,
             };
+
             let external::Error::Send(send_error) = &error else {
                 return Err(call.external_failure(&error));
             };
@@ -480,6 +495,7 @@ impl ServiceInvoker {
             if !request.prepare_retry(is_unread, matches!(send_error, SendError::Lost(_))) {
                 return Err(call.external_failure(&error));
             }
+
             match self.search(call).find(lookup_retry).await? {
                 CalleeLocation::Service(next) => instance = next,
                 CalleeLocation::Local
@@ -529,8 +545,8 @@ impl ServiceInvoker {
     }
 }
 
-/// The target as readers of the statistics may see it. A URL may have a password or a key, so only
-/// its host is shown.
+/// Returns the target as the statistics may show it. A URL may contain a password or a key, so only
+/// its host remains.
 fn redact_target(target: &str) -> &str {
     let Some((_scheme, rest)) = target.split_once("://") else {
         return target;

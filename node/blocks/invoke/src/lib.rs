@@ -1,8 +1,8 @@
 //! Service invocation: a request names an app or a URL, and gets its response unchanged.
-//! [`ServiceInvoker`] is the entry.
+//! [`ServiceInvoker`] is the entry point.
 //!
 //! ```text
-//!   invoker      the way of a call; `proxy` is the same for gRPC calls that are passed on
+//!   invoker      the path of a call; `proxy` is the same for proxied gRPC calls
 //!     target       finds the callee and the method in the request; `method` checks the method
 //!     headers      drops the headers that must not be passed on
 //!     guarded      applies the user's resiliency policies; `timed` their time limit to a body
@@ -17,11 +17,11 @@
 //!   shares       limits the calls of the API for each callee
 //!   metrics      counts calls between nodes, and the decisions of access control
 //!   endpoint     serves clients that found this node's app in the registry
-//!     contract     lets the registry ask the app for its contract, and answers Java Chassis 3
+//!     contract     lets the registry ask the app for its contract, and serves Java Chassis 3
 //! ```
 //!
 //! Bodies stream in both directions. The callee's status, headers and body are returned as they
-//! are. Errors of the node itself are 500 `ERR_DIRECT_INVOKE`. Once the callee has answered, with
+//! are. Errors of the node itself are 500 `ERR_DIRECT_INVOKE`. Once the callee has responded, with
 //! any status, the request is not sent again, unless the user's policy says so. The API is that of
 //! Dapr's "Service invocation API reference".
 

@@ -25,7 +25,7 @@ use super::request::CallOrigin;
 use super::{access, identity, redirects};
 use crate::metrics::InvocationMetrics;
 
-/// The app of this node: its name, its channel, and who may call it.
+/// The app of this node: its name, its channel, and its access control.
 pub struct LocalApp {
     pub app_id: String,
     pub namespace: String,
@@ -36,7 +36,7 @@ pub struct LocalApp {
     max_message: u64,
     /// Caller and callee when the app calls itself.
     parties: CallParties,
-    /// Its calls to and from other nodes, and the decisions of its access list.
+    /// The metrics of its calls to and from other nodes, and of its access list.
     pub metrics: InvocationMetrics,
 }
 
@@ -76,6 +76,7 @@ impl LocalApp {
         if !self.channel.is_initialized() {
             return Err(LocalError::NoApp);
         }
+
         if origin == CallOrigin::Ingress {
             self.set_caller_headers(origin, request.headers_mut(), &self.app_id);
             if let Some(reason) = self.denial_reason(&request) {
@@ -85,13 +86,14 @@ impl LocalApp {
         } else {
             headers::set_parties(request.headers_mut(), &self.parties);
         }
+
         let access = route_access(request.headers());
         self.forward_to_app(access, self.buffer_for_grpc(request).await?)
             .await
     }
 
-    /// Passes a call from outside this node to the app. The caller of this function has asked the
-    /// access list.
+    /// Passes a call from outside this node to the app. The caller of this function must have
+    /// checked the access list.
     pub async fn receive(
         &self,
         access: RouteAccess,
@@ -105,6 +107,7 @@ impl LocalApp {
             request.body_mut().discard().await;
             return Err(AppError::Invalid(BodyError::TooLarge.to_string()).into());
         }
+
         let is_proxied = request
             .headers_mut()
             .remove(internal_headers::PROXIED)
@@ -116,8 +119,8 @@ impl LocalApp {
             .await
     }
 
-    /// Why the access list denies the request. `None` if it is allowed. An app may always call its
-    /// own instances.
+    /// Returns the reason if the access list denies the request. An app may always call its own
+    /// instances.
     pub fn denial_reason<B>(&self, request: &Request<B>) -> Option<String> {
         let resources = self.resources.current_with(ResourcePart::AccessControl)?;
         let list = resources.configuration.access.as_ref()?;
@@ -128,6 +131,7 @@ impl LocalApp {
         {
             return None;
         }
+
         let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
         let path = request.uri().path();
         let method = if is_proxied {
@@ -138,6 +142,7 @@ impl LocalApp {
         let method = method.unwrap_or_default();
         let method = String::from_utf8_lossy(&method);
         let method = method.trim_matches('/');
+
         let allows = |operation: CalledOperation<'_>| list.allows(caller.as_ref(), operation);
         let is_allowed = match self.speaks_grpc {
             true => {
@@ -158,6 +163,7 @@ impl LocalApp {
                         .all(|verb| access::allows_http(verb, path, allows))
             }
         };
+
         self.metrics.record_decision(
             caller.as_ref(),
             list.has_policy_for(caller.as_ref()),
@@ -166,6 +172,7 @@ impl LocalApp {
         if is_allowed {
             return None;
         }
+
         let caller = caller.map(|caller| caller.to_string()).unwrap_or_default();
         let verb = if is_proxied {
             "NONE"
@@ -202,6 +209,7 @@ impl LocalApp {
                 ..self.parties.clone()
             },
         );
+
         let resources = self.resources.current_with(ResourcePart::AccessControl);
         let trust_domain = resources
             .as_ref()
@@ -209,11 +217,12 @@ impl LocalApp {
         identity::set_trust_domain(headers, trust_domain.unwrap_or(DEFAULT_TRUST_DOMAIN));
     }
 
-    /// An app that speaks gRPC gets the body in one message.
+    /// Buffers the body if the app speaks gRPC, because such an app receives it in one message.
     async fn buffer_for_grpc(&self, request: Request<Body>) -> Result<Request<Body>, LocalError> {
         if !self.speaks_grpc {
             return Ok(request);
         }
+
         let (head, body) = request.into_parts();
         match body.collect_request(self.max_message).await {
             Ok(whole) => Ok(Request::from_parts(head, Body::full(whole))),
@@ -242,6 +251,7 @@ impl LocalApp {
         let original_uri = request.uri().clone();
         let is_for_ingress = is_from_ingress(request.headers());
         let (run, mut request) = self.admit(request).await?;
+
         let app_id = &self.app_id;
         let name = |path: &str| format!("CallLocal/{app_id}/{}", path.trim_start_matches('/'));
         let mut span = self.span(&mut request, name);
@@ -249,12 +259,14 @@ impl LocalApp {
             self.channel
                 .stats()
                 .app_invocation(app_id, request.uri().path(), request.headers());
+
         let response = run_pipeline(run, request, Body::full, |request| {
             self.channel.forward_with(access, request)
         })
         .await;
         span.set_outcome(&response);
         watch.end(response_status(&response));
+
         match response {
             Err(AppError::Forbidden) => Err(refusal(original_uri.path())),
             Ok(mut response) if is_for_ingress => {
@@ -276,6 +288,7 @@ impl LocalApp {
             request.headers(),
         );
         write_trace(request.headers_mut());
+
         let response = run_pipeline(run, request, Body::full, |request| {
             self.channel.proxy(request, span)
         })
@@ -284,7 +297,7 @@ impl LocalApp {
         Ok(response?)
     }
 
-    /// The span of a call of this node's app. `name` makes its name from the path.
+    /// Starts the span for a call to this node's app. `name` derives its name from the path.
     fn span(&self, request: &mut Request<Body>, name: impl FnOnce(&str) -> String) -> Span {
         let uri = request.uri().clone();
         let mut span = Span::child(request.headers_mut(), span::SpanKind::Server, || {
@@ -306,7 +319,8 @@ impl LocalApp {
     }
 }
 
-/// What the caller of a request may reach. The caller's node has written these headers.
+/// Returns the routes that the caller of a request may reach. The caller's node has written these
+/// headers.
 pub fn route_access(headers: &HeaderMap) -> RouteAccess {
     if is_from_ingress(headers) && !headers.contains_key(internal_headers::OPENED) {
         RouteAccess::WithoutCallbacks

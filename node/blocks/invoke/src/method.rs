@@ -19,11 +19,11 @@ use callboard_policy::path_readings::decode_fully;
 pub struct InvokedMethod {
     /// The path of the URL, escaped, with its first slash.
     pub path: String,
-    /// What an app that speaks gRPC gets, if it is not the decoded path.
+    /// The name that a gRPC app receives, if it differs from the decoded path.
     pub name: Option<Vec<u8>>,
 }
 
-/// A method as its caller has given it.
+/// A method as the caller sent it, before validation.
 #[derive(Debug, Clone, Copy)]
 pub enum RequestedMethod<'a> {
     /// The rest of a URL's path.
@@ -33,10 +33,11 @@ pub enum RequestedMethod<'a> {
 }
 
 impl InvokedMethod {
+    /// Validates and normalizes a requested method.
+    ///
     /// # Errors
     ///
-    /// Apps could read the path as another one: it has control characters, or hides a `..` behind
-    /// escapes.
+    /// Apps could misread the path: it has control characters, or hides a `..` behind escapes.
     pub fn parse(requested: RequestedMethod<'_>) -> Result<Self, MethodError> {
         let method = match requested {
             RequestedMethod::Path(path) => Self {
@@ -55,6 +56,7 @@ impl InvokedMethod {
                 }
             }
         };
+
         let decoded = percent_decode(method.path.as_bytes(), PlusMeaning::Literal)?;
         check_control(&decoded)?;
         if decode_fully(&method.path)
@@ -67,8 +69,8 @@ impl InvokedMethod {
     }
 }
 
-/// The path with one slash in front, and without `.` and `..`. A path that ends with one of them
-/// names a directory, so it keeps a slash at its end (RFC 3986, 5.2.4).
+/// Resolves `.` and `..`, and returns the path with one leading slash. A path that ends with one of
+/// them names a directory, so it keeps a slash at its end (RFC 3986, 5.2.4).
 fn remove_dot_segments(path: &str) -> String {
     let mut segments: Vec<&str> = Vec::new();
     for segment in path.trim_start_matches('/').split('/') {
@@ -80,6 +82,7 @@ fn remove_dot_segments(path: &str) -> String {
             segment => segments.push(segment),
         }
     }
+
     if matches!(path.rsplit('/').next(), Some("." | "..")) {
         segments.push("");
     }
@@ -98,20 +101,20 @@ pub enum MethodError {
     /// An app that decodes the method could leave the root with it.
     #[error("method hides a '..' behind escapes: {0}")]
     Hidden(String),
-    /// It has a character that would change the target of the request.
+    /// The method has a character that would change the target of the request.
     #[error("method contains forbidden character: {0}")]
     Forbidden(String),
-    /// It has a control character, such as a line break.
+    /// The method has a control character, such as a line break.
     #[error("method contains control character at position {position}: {method}")]
     Control {
-        /// Where the character is, from 0.
+        /// The zero-based byte offset of the character.
         position: usize,
-        /// For the text of the error.
+        /// The quoted method.
         method: String,
     },
 }
 
-/// The normal form of an actor's method.
+/// Returns the normal form of an actor's method.
 ///
 /// # Errors
 ///
@@ -121,6 +124,7 @@ pub fn normalize(method: &str) -> Result<String, MethodError> {
     if !method.contains(['/', '.']) {
         return Ok(method.to_owned());
     }
+
     let mut segments: Vec<&str> = Vec::new();
     for segment in method.split('/') {
         match segment {
@@ -180,6 +184,7 @@ fn quote(bytes: &[u8]) -> String {
             let _ = write!(quoted, "\\x{byte:02x}");
         }
     }
+
     quoted.push('"');
     quoted
 }

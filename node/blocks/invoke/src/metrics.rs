@@ -1,4 +1,4 @@
-//! Invocations between the apps of different nodes. Names and labels are those of Dapr.
+//! Metrics of invocations between the apps of different nodes. Names and labels are those of Dapr.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 
-/// How requests and answers are passed on.
+/// Whether a call is unary or streaming.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallKind {
     /// One request with one response. Only such calls have a latency.
@@ -41,12 +41,13 @@ pub struct InvocationMetrics {
     origins: BoundedLabel,
 }
 
-/// What access control has decided, by the policy of the caller's app or by the default action.
+/// Counts the calls that access control has allowed and blocked.
 struct AccessDecisions {
     allowed: DecisionCounters,
     blocked: DecisionCounters,
 }
 
+/// Counts one outcome, by whether the caller's own policy or the default action decided.
 struct DecisionCounters {
     app: IntCounterVec,
     default: IntCounterVec,
@@ -70,13 +71,14 @@ impl DecisionCounters {
 }
 
 impl InvocationMetrics {
-    /// Empty metrics, with the buckets of `spec`. The page shows them after
+    /// Creates the metrics with the buckets of `spec`. They are exported after
     /// [`InvocationMetrics::register`].
     pub fn new(spec: &MetricsSpec) -> Self {
         let counter = |name, help, labels: &[&str]| {
             let opts = Opts::new(format!("dapr_runtime_service_invocation_{name}"), help);
             IntCounterVec::new(opts, labels).expect("the names are valid")
         };
+
         let latency = "dapr_runtime_service_invocation_res_recv_latency_ms";
         Self {
             requests_sent: counter(
@@ -109,7 +111,7 @@ impl InvocationMetrics {
         }
     }
 
-    /// Adds them to the page.
+    /// Registers the metrics for export.
     pub fn register(&self, metrics: &Metrics) {
         for counter in [
             &self.requests_sent,
@@ -126,8 +128,8 @@ impl InvocationMetrics {
         metrics.register(Ok(self.latency.clone()));
     }
 
-    /// Access control has decided about a call of another app. `is_named`: the caller has a policy
-    /// of its own.
+    /// Records an access control decision. `is_named` says whether the caller has a policy of its
+    /// own.
     pub fn record_decision(
         &self,
         caller: Option<&CallerIdentity>,
@@ -144,6 +146,7 @@ impl InvocationMetrics {
         } else {
             &outcome.default
         };
+
         let origin = caller.map_or(["", ""], |caller| {
             [&*caller.trust_domain, &*caller.namespace]
         });
@@ -156,14 +159,14 @@ impl InvocationMetrics {
             .inc();
     }
 
-    /// This node sends a request to the app `callee`.
+    /// Records a request to the app `callee`.
     pub fn record_request_sent(&self, callee: &str, kind: CallKind) {
         self.requests_sent
             .with_label_values(&[&*self.app_label(callee), kind.label()])
             .inc();
     }
 
-    /// The app `callee` has answered after `elapsed`.
+    /// Records a response from the app `callee`, and the latency of a unary call.
     pub fn record_response_received(
         &self,
         callee: &str,
@@ -182,21 +185,22 @@ impl InvocationMetrics {
         }
     }
 
-    /// The app `caller` has sent this node a request.
+    /// Records a request from the app `caller`.
     pub fn record_request_received(&self, caller: &str, kind: CallKind) {
         self.requests_received
             .with_label_values(&[&*self.app_label(caller), kind.label()])
             .inc();
     }
 
-    /// This node's app has answered `caller`.
+    /// Records a response to the app `caller`.
     pub fn record_response_sent(&self, caller: &str, kind: CallKind, status: StatusCode) {
         self.responses_sent
             .with_label_values(&[&*self.app_label(caller), status.as_str(), kind.label()])
             .inc();
     }
 
-    /// Only the apps of nodes get here: a call to an invented app id finds no node.
+    /// Returns the label for an app id. The id counts as confirmed, because a call to an invented
+    /// one finds no node.
     fn app_label<'a>(&self, app_id: &'a str) -> Cow<'a, str> {
         self.apps
             .bound(Cow::Borrowed(app_id), LabelEvidence::Confirmed)

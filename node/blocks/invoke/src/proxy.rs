@@ -59,6 +59,7 @@ impl ServiceInvoker {
             })?;
         headers.remove(HOST);
         internal_headers::strip(headers);
+
         let method = method::normalize(request.uri().path()).map_err(|reason| {
             GrpcStatus::new(Code::InvalidArgument, format!("invalid method: {reason}"))
         })?;
@@ -73,9 +74,11 @@ impl ServiceInvoker {
             deadline: None,
             is_opened: false,
         };
+
         let permit = self.calls().acquire_for_target(Version::HTTP_2, &target);
         let permit =
             permit.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;
+
         let watch = self.watch(&target, &method, request.headers());
         let response = match self
             .inner
@@ -147,7 +150,7 @@ fn not_found(failure: CallFailure) -> ProxyFailure {
     }
 }
 
-/// The status for a failed call. `Unavailable` tells the client that it may retry.
+/// Builds the status for a failed call. `Unavailable` tells the client that it may retry.
 fn to_proxy_failure(target: &str, error: LocalError) -> ProxyFailure {
     let code = match &error {
         LocalError::Denied(reason) => {
@@ -182,6 +185,7 @@ fn to_proxy_failure(target: &str, error: LocalError) -> ProxyFailure {
             SendError::Dial(_) | SendError::NotSent(_) | SendError::Busy(_) | SendError::Forbidden,
         ) => Code::Unavailable,
     };
+
     let is_permanent = code == Code::FailedPrecondition;
     let outcome = if is_permanent {
         AttemptOutcome::Refused

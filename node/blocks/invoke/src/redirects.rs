@@ -7,8 +7,9 @@ use callboard_util::parse::location::{
 use http::HeaderMap;
 use http::header::{HeaderValue, LOCATION};
 
-/// Makes a `Location` at the callee a path, as its callers write it. `callee`: host and port, or a
-/// URL.
+/// Rewrites a `Location` that points at the callee into the path that its callers use.
+///
+/// `callee` is a host and port, or a URL.
 pub fn remove_address(response: &mut HeaderMap, callee: &str) {
     let location = response
         .get(LOCATION)

@@ -53,7 +53,8 @@ pub(crate) const HASH_KEY: HeaderName = HeaderName::from_static("callboard-hash-
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluster");
 /// How long to wait for a new connection to another node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// If only the connections for apps need a tunnel, the node's port is tried again after this time.
+/// How long app connections stay on a tunnel that the links do not need, before the node's port is
+/// tried again.
 const TUNNEL_FALLBACK_TTL: Duration = Duration::from_secs(60);
 
 /// The apps of other nodes, and the connections to these nodes.
@@ -64,7 +65,7 @@ pub struct RemoteApps {
     view: watch::Receiver<Arc<ClusterView>>,
     directory: AddressDirectory,
     reach: PeerReach,
-    /// `None` if links between nodes are not encrypted.
+    /// The TLS settings, if links between nodes are encrypted.
     secured: Option<SecuredLinks>,
     nodes: Mutex<BTreeMap<NodeId, Arc<NodeConnection>>>,
     /// Apps whose only node stops, by namespace and id.
@@ -75,7 +76,7 @@ pub struct RemoteApps {
 /// The connections to one node.
 pub(crate) struct NodeConnection {
     address: String,
-    /// The certificate that this node shows. With a new certificate, new calls use a new
+    /// The certificate that this node presents. With a new certificate, new calls use a new
     /// `NodeConnection`; the old one closes when its calls have ended.
     certificate: Option<Arc<TlsMaterial>>,
     /// Whether the links to the node use a tunnel. When that changes, new calls use a new
@@ -96,8 +97,8 @@ pub(crate) enum InstanceLocation {
 }
 
 impl RemoteApps {
-    /// `node`, `machine` and `cluster` are those of this node. Connections are opened when a call
-    /// needs them.
+    /// Creates the client from this node's `node`, `machine` and `cluster`. Connections are opened
+    /// on demand.
     pub fn new(
         node: NodeId,
         machine: CallerMachine,
@@ -122,8 +123,10 @@ impl RemoteApps {
         }
     }
 
-    /// Chooses an instance of an app. `None` if there is no healthy instance with a known address.
-    /// `allows_local`: whether this node's own app may be chosen.
+    /// Chooses an instance of an app, or returns `None` if there is no healthy one with a known
+    /// address.
+    ///
+    /// This node's own app is a candidate only if `allows_local`.
     pub(crate) fn choose(
         &self,
         namespace: &str,
@@ -166,6 +169,8 @@ impl RemoteApps {
                 None => pick(&candidates, [rand::random(), rand::random()]),
             }
         };
+
+        // Ejected instances are the last resort.
         let node = NodeId(choose(false).or_else(|| choose(true))?.0);
         if node == self.node {
             Some(InstanceLocation::Local)
@@ -182,8 +187,9 @@ impl RemoteApps {
             .is_some_and(|instances| !instances.nodes().is_empty())
     }
 
-    /// Whether a node of this app stops in order, or has just stopped and may restart. Only these
-    /// calls notice a stop, so a caller that waits must ask again from time to time.
+    /// Whether a node of this app is stopping gracefully, or has just stopped and may restart.
+    ///
+    /// A stop is only noticed during this call, so a waiting caller must poll.
     pub(crate) fn awaits_restart(&self, namespace: &str, app_id: &str) -> bool {
         let view = self.view.borrow().clone();
         let name = (namespace.to_owned(), app_id.to_owned());
@@ -192,12 +198,13 @@ impl RemoteApps {
             report.presence == NodePresence::Leaving && *report.namespace == *namespace && has_app
         };
         let stopping_app = view.nodes().any(is_stopping).then(|| name.clone());
+
         let mut restarting = self.restarting.lock();
         restarting.observe(clock::monotonic(), stopping_app);
         restarting.contains(&name)
     }
 
-    /// See [`ClusterView::local_namespace`].
+    /// Finds the namespace of an app on this machine. See [`ClusterView::local_namespace`].
     pub(crate) fn namespace_here(&self, app_id: &str) -> Option<Arc<str>> {
         self.view
             .borrow()
@@ -205,12 +212,12 @@ impl RemoteApps {
             .cloned()
     }
 
-    /// Notified when the view of the cluster changes.
+    /// Subscribes to changes of the cluster view.
     pub(crate) fn views(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.view.clone()
     }
 
-    /// How many calls the node has not answered yet, and whether it is ejected.
+    /// Returns the number of in-flight calls to the node, and whether it is ejected.
     fn load(&self, node: NodeId) -> (u32, bool) {
         let nodes = self.nodes.lock();
         nodes.get(&node).map_or((0, false), |node| {
@@ -229,6 +236,7 @@ impl RemoteApps {
         if request.headers().get(CALLER_APP_ID) != Some(&identity::INGRESS) {
             append_forwarded(request.headers_mut(), &self.machine);
         }
+
         tunnel::encode_request(&mut request);
         let mut response = self.send(node, request).await?;
         tunnel::decode_response(&mut response);
@@ -239,8 +247,8 @@ impl RemoteApps {
         ))
     }
 
-    /// Like [`call`](Self::call), for a gRPC call that is passed on unchanged. The response keeps
-    /// its trailers.
+    /// Forwards a gRPC call unchanged. Unlike with [`call`](Self::call), the response keeps its
+    /// trailers.
     pub(crate) async fn pass(
         &self,
         node: &NodeConnection,
@@ -267,6 +275,7 @@ impl RemoteApps {
         *request.uri_mut() = Uri::try_from(format!("{INVOKE_PATH}{path}"))
             .map_err(|error| SendError::NotSent(error.to_string()))?;
         request.headers_mut().insert(CLUSTER, self.cluster.clone());
+
         let _in_flight = CountedCall::new(node);
         let mut span = Span::child(request.headers_mut(), span::SpanKind::Client, || {
             "InvokeNode".to_owned()
@@ -277,6 +286,8 @@ impl RemoteApps {
         response
     }
 
+    /// Returns the connections to a node, replacing them if its address, the certificate or the
+    /// route has changed.
     fn connection(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
         let address = self.directory.addresses(node).into_iter().next()?;
         let secured = self
@@ -286,6 +297,7 @@ impl RemoteApps {
         let certificate = secured.map(SecuredLinks::material);
         self.reach.keep_link(node);
         let is_tunnelled = self.reach.is_tunnelled(node);
+
         let is_reusable = |cached: &&Arc<NodeConnection>| {
             cached.address == address
                 && cached.certificate.as_ref().map(Arc::as_ptr)
@@ -299,6 +311,7 @@ impl RemoteApps {
         if let Some(cached) = nodes.get(&node).filter(is_reusable) {
             return Some(cached.clone());
         }
+
         let (host, port) = address.rsplit_once(':')?;
         let host = host
             .trim_start_matches('[')
@@ -327,6 +340,7 @@ impl RemoteApps {
                 shared_fell_back_at.clone(),
             ))
         }));
+
         let connection = Arc::new(NodeConnection {
             address,
             certificate,
@@ -336,6 +350,7 @@ impl RemoteApps {
             in_flight: AtomicU32::new(0),
             outlier: OutlierDetector::default(),
         });
+
         // A node without data has a new id at each start, so the former ones would add up.
         nodes.retain(|cached, _| !self.directory.addresses(*cached).is_empty());
         nodes.insert(node, connection.clone());
@@ -360,6 +375,7 @@ async fn connect(
     {
         return Ok(stream);
     }
+
     let error = match server.connect().await {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
@@ -383,7 +399,7 @@ impl NodeConnection {
         self.outlier.eject(&CALLEE_EJECTION, clock::monotonic());
     }
 
-    /// Whether it has refused or lost a call a moment ago.
+    /// Whether the node has recently refused or lost a call.
     pub fn is_ejected(&self) -> bool {
         self.outlier.is_ejected(clock::monotonic)
     }

@@ -1,4 +1,4 @@
-//! When a request that has failed at one instance of an app or a service is sent to another one.
+//! Decides whether a request that failed at one instance of an app or a service is sent to another.
 
 use bytes::Bytes;
 use callboard_http::body::Body;
@@ -14,7 +14,7 @@ const MAX_RETRIES: usize = 3;
 /// How many bytes of a streaming body are kept for the next instance.
 const MAX_REPLAY_BYTES: usize = 64 << 10;
 
-/// A request that goes to one instance after the other until one of them answers.
+/// A request that goes to one instance after the other until one of them responds.
 ///
 /// If an instance has certainly not read the request, the next one gets it. A request with a safe
 /// method, such as GET, is also sent again if an instance fails before the response, because it
@@ -33,11 +33,14 @@ enum RepeatableBody {
 }
 
 impl RepeatableRequest {
-    /// `lookup_retry`: `None` if a policy of the user names the target, or if the length of the
-    /// request is not known.
+    /// Wraps a request so that it can be resent.
+    ///
+    /// `lookup_retry` is `None` if a policy of the user names the target, or if the length of the
+    /// request is unknown.
     pub fn new(request: Request<Body>, lookup_retry: Option<&RetryPolicy>) -> Self {
         let may_retry_lost = request.method().is_safe() && lookup_retry.is_some();
-        // After its first data, a websocket stays where it is.
+
+        // A websocket cannot move to another instance once it has sent data.
         let replay_limit = if tunnel::is_tunnel(&request) {
             0
         } else {
@@ -48,6 +51,7 @@ impl RepeatableRequest {
             Some(whole) => RepeatableBody::Whole(whole),
             None => RepeatableBody::Streamed(ReplayableBody::new(body, replay_limit)),
         };
+
         Self {
             head,
             body,
@@ -65,13 +69,16 @@ impl RepeatableRequest {
         Request::from_parts(self.head.clone(), body)
     }
 
-    /// Whether another instance gets the request. `is_unread`: the last one has not read it.
-    /// `is_lost`: it may have.
+    /// Prepares a retry at another instance, and returns whether one is allowed.
+    ///
+    /// `is_unread` means that the last instance has not read the request, `is_lost` that it may
+    /// have.
     pub fn prepare_retry(&mut self, is_unread: bool, is_lost: bool) -> bool {
         let may_repeat = is_unread || (is_lost && std::mem::take(&mut self.may_retry_lost));
         if !may_repeat || self.retries_left == 0 {
             return false;
         }
+
         self.retries_left -= 1;
         match &self.body {
             RepeatableBody::Whole(_) => true,

@@ -1,4 +1,4 @@
-//! A request's body that another instance can get, although it streams from the client.
+//! Makes a streaming request body replayable for another instance.
 //!
 //! The body streams as usual, and the node keeps a copy of what was read. If an attempt fails, the
 //! next one gets this part again, and then the rest of the stream. If more than the limit was read,
@@ -21,31 +21,31 @@ use parking_lot::Mutex;
 /// The body of a request that may go to several instances, one after the other.
 pub(super) struct ReplayableBody(Arc<Mutex<SharedStream>>);
 
-/// What the attempts share.
+/// The state that all attempts share.
 struct SharedStream {
-    /// What no attempt has read yet.
+    /// The part of the body that no attempt has read yet.
     rest: Body,
-    /// `None` if there can be no further attempt.
+    /// The part that was already read, or `None` if no further attempt is possible.
     buffer: Option<BodyReplayBuffer>,
-    /// The number of the present attempt.
+    /// The number of the current attempt.
     attempt: usize,
     /// The task that waits for the next frame.
     reader: Option<Waker>,
 }
 
-/// What was read of a body.
+/// A copy of the part of a body that was already read.
 struct BodyReplayBuffer {
     /// A body that came in one frame. It is not copied.
     whole: Option<Bytes>,
     data: Vec<u8>,
     trailers: Option<HeaderMap>,
-    /// The most bytes of data.
+    /// The maximum number of bytes to buffer.
     limit: usize,
     memory: Arc<HeldMemory>,
 }
 
 impl ReplayableBody {
-    /// `limit`: how many bytes may be read before the body cannot be sent again.
+    /// Wraps `body`, which stays replayable until more than `limit` bytes have been read.
     pub(super) fn new(body: Body, limit: usize) -> Self {
         let buffer = BodyReplayBuffer {
             whole: None,
@@ -62,7 +62,7 @@ impl ReplayableBody {
         })))
     }
 
-    /// The whole body, for the present attempt.
+    /// Returns the whole body for the current attempt.
     pub(super) fn body(&self) -> Body {
         let (attempt, memory) = {
             let stream = self.0.lock();
@@ -78,6 +78,7 @@ impl ReplayableBody {
             };
             (attempt, stream.rest.memory())
         };
+
         let body = Body::stream(attempt);
         match memory {
             Some(memory) => body.counted(memory),
@@ -96,6 +97,7 @@ impl ReplayableBody {
             stream.attempt += 1;
             stream.reader.take()
         };
+
         // The last attempt may wait for a frame that only the next one gets.
         if let Some(reader) = reader {
             reader.wake();
@@ -105,7 +107,7 @@ impl ReplayableBody {
 }
 
 impl Drop for ReplayableBody {
-    /// There is no further attempt, but the present one may still read.
+    /// Frees the buffer, since no further attempt follows. The current one may still read.
     fn drop(&mut self) {
         self.0.lock().buffer = None;
     }
@@ -131,6 +133,7 @@ impl SharedStream {
         if let Some(trailers) = frame.trailers_ref() {
             buffer.trailers = Some(trailers.clone());
         }
+
         let Some(data) = frame.data_ref() else { return };
         let length = buffer.data.len() + data.len();
         if length > buffer.limit || buffer.memory.grow_to(length as u64).is_err() {
@@ -154,7 +157,7 @@ impl BodyReplayBuffer {
 /// The body of one attempt.
 struct BodyAttempt {
     number: usize,
-    /// What earlier attempts have read.
+    /// The data that earlier attempts have read.
     data: Bytes,
     trailers: Option<HeaderMap>,
     stream: Arc<Mutex<SharedStream>>,
@@ -180,6 +183,7 @@ impl HttpBody for BodyAttempt {
                 "the request goes to another instance".to_owned(),
             ))));
         }
+
         if !data.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(data)))));
         }

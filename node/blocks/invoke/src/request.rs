@@ -1,5 +1,4 @@
-//! What the node knows about one call while it finds the callee: who calls, which method, and how
-//! long it may wait.
+//! The parameters of a call that are needed to find its callee: origin, method and timeouts.
 
 use std::time::Duration;
 
@@ -24,19 +23,20 @@ pub struct InvokeRequest<'a> {
     pub target: &'a str,
     /// The path of the method.
     pub method: &'a str,
-    /// See [`InvokedMethod::name`].
+    /// The method name for a gRPC app. See [`InvokedMethod::name`].
     pub name: Option<&'a [u8]>,
     /// The hash key that selects an instance, if the caller has sent one.
     pub key: Option<HeaderValue>,
     pub timeout: StartTimeout,
-    /// When the user's policy cuts this attempt off.
+    /// The deadline that the user's policy sets for this attempt.
     pub deadline: Option<tokio::time::Instant>,
-    /// A route of the ingress has opened this method, although it may be a callback.
+    /// Whether a route of the ingress has opened this method, although it may be a callback.
     pub is_opened: bool,
 }
 
 impl<'a> InvokeRequest<'a> {
-    /// A call of this node's own app, which does not wait for its start.
+    /// Creates a call from this node's app that has no hash key and does not wait for the callee to
+    /// start.
     pub const fn without_key(target: &'a str) -> Self {
         Self {
             origin: CallOrigin::App,
@@ -51,7 +51,7 @@ impl<'a> InvokeRequest<'a> {
     }
 }
 
-/// The URI for the callee. The query stays unchanged.
+/// Builds the URI for the callee. The query stays unchanged.
 pub fn callee_uri(
     method: &InvokedMethod,
     query: Option<&str>,
@@ -79,7 +79,8 @@ impl StartTimeout {
         restart: Duration::ZERO,
     };
 
-    /// A little less than the caller's own time limit, so that the caller gets the reason.
+    /// Caps the timeouts slightly below the caller's own, so that the caller still receives the
+    /// reason.
     pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let limit = timeout(headers).map_or(Duration::MAX, |timeout| timeout / 10 * 9);
         Self {

@@ -26,7 +26,7 @@ pub enum CalleeLocation {
 }
 
 impl CalleeLocation {
-    /// Whether it has failed a moment ago, so that calls avoid it.
+    /// Whether calls avoid the callee because it has failed recently.
     pub fn is_ejected(&self) -> bool {
         match self {
             Self::Node(node) => node.is_ejected(),
@@ -42,9 +42,9 @@ pub enum ResolveError {
     Unknown,
     /// Nodes with such an app are known, but none of the apps is healthy yet.
     Starting,
-    /// No instance is healthy, and a node of the app stops in order, or has done so a moment ago.
+    /// No instance is healthy, and a node of the app is stopping gracefully or has just done so.
     Restarting,
-    /// It is this node's own app, the node is stopping, and no other instance is healthy.
+    /// The callee is this node's own app, the node is stopping, and no other instance is healthy.
     Stopping,
     /// No app can have this name, and there is no such service.
     Invalid(String),
@@ -54,17 +54,17 @@ pub enum ResolveError {
     Refused,
 }
 
-/// Knows where callees are at this moment. It never waits;
+/// Resolves a target to its current location. It never waits;
 /// [`CalleeSearch`](super::search::CalleeSearch) does.
 pub struct AppResolver {
     pub app_id: String,
     pub namespace: String,
     pub resources: Arc<LiveResources>,
     pub app: AppChannel,
-    /// Set once the node has joined its cluster.
+    /// The apps of other nodes. Set once the node has joined its cluster.
     pub remote: OnceLock<RemoteApps>,
-    /// For calls of the node's app, and for calls of its ingress: a service may admit only some
-    /// callers.
+    /// The services as the node's app sees them, and as its ingress does. They differ because a
+    /// service may admit only some callers.
     pub services: OnceLock<[ServiceDirectory; 2]>,
 }
 
@@ -77,6 +77,7 @@ impl AppResolver {
         {
             return Ok(CalleeLocation::Endpoint(endpoint.clone()));
         }
+
         let not_found = match target::parse(target) {
             Ok(InvokeTarget::Url(url)) => return Ok(CalleeLocation::Url(url.to_owned())),
             Ok(InvokeTarget::App(name)) => match self.resolve_app(name, call) {
@@ -87,6 +88,8 @@ impl AppResolver {
                 "{invalid}, and no service of this name is registered"
             )),
         };
+
+        // No node has such an app, so try the registry.
         match self
             .services(call.origin)
             .map(|services| services.choose(target))
@@ -108,8 +111,8 @@ impl AppResolver {
         }
     }
 
-    /// The services of the registry, as this caller sees them. `None`: the node has not joined its
-    /// cluster yet.
+    /// The services of the registry, as this caller sees them. Returns `None` if the node has not
+    /// joined its cluster yet.
     pub fn services(&self, origin: CallOrigin) -> Option<&ServiceDirectory> {
         self.services
             .get()
@@ -119,10 +122,11 @@ impl AppResolver {
             })
     }
 
-    /// The instance of an app. As with Dapr, apps of one machine need not name their namespaces.
-    /// The ingress must: otherwise a route could publish the app of another namespace. If names
-    /// have owners, apps must, too: otherwise an app of another namespace would get the calls of a
-    /// stopped app with the same id.
+    /// Finds an instance of an app, falling back to another namespace on this machine.
+    ///
+    /// As in Dapr, apps on one machine may omit the namespace. The ingress may not, or a route
+    /// could publish an app of another namespace. If names have owners, apps may not either, or an
+    /// app of another namespace would get the calls for a stopped app with the same id.
     fn resolve_app(
         &self,
         name: AppName<'_>,
@@ -130,6 +134,7 @@ impl AppResolver {
     ) -> Result<CalleeLocation, ResolveError> {
         let (remote, key) = (self.remote.get(), call.key.as_ref());
         let found = self.choose_instance(name, remote, key);
+
         if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)
             && call.origin == CallOrigin::App
             && !self
@@ -149,8 +154,8 @@ impl AppResolver {
         found
     }
 
-    /// Prefers this node's own app, unless a hash key selects another instance, or only other
-    /// instances are healthy or ready, or this node is stopping.
+    /// Chooses an instance of an app. Prefers this node's own app, unless a hash key selects
+    /// another instance, or only other instances are healthy or ready, or this node is stopping.
     fn choose_instance(
         &self,
         name: AppName<'_>,

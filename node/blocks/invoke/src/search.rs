@@ -1,8 +1,8 @@
 //! The search for a callee that can be reached: lookups, and the waits between them.
 //!
 //! If the callee cannot be reached, the search takes another instance. If there is none, or the
-//! callee is not found, it looks again as a retry policy says. Without a policy it waits once, for
-//! a callee that may have started a moment ago.
+//! callee is not found, it retries the lookup according to a retry policy. Without a policy it
+//! waits once, for a callee that may have started a moment ago.
 //!
 //! An app may still be starting: its node runs, but the app does not accept connections yet. The
 //! call then waits before it sends anything, so that nothing is sent twice. If the app does not
@@ -26,7 +26,7 @@ use super::services::ServiceDirectory;
 
 /// How many unreachable instances a call skips before it waits.
 const MAX_SKIPPED: usize = 5;
-/// Longer than gossip needs to report that an app is gone.
+/// An upper bound on the time that gossip needs to report that an app is gone.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 
 type ResolvedCallee = Result<CalleeLocation, ResolveError>;
@@ -41,8 +41,8 @@ pub(super) struct CalleeSearch<'a> {
 }
 
 impl<'a> CalleeSearch<'a> {
-    /// Returns a callee that can be reached. `lookup_retry`: how often it is looked up again, and
-    /// after which pauses.
+    /// Returns a callee that can be reached. `lookup_retry` sets the number of lookups and the
+    /// backoff between them.
     pub async fn find(
         self,
         lookup_retry: Option<&RetryPolicy>,
@@ -52,6 +52,7 @@ impl<'a> CalleeSearch<'a> {
             lookup_retry.map(|lookup_retry| RetryAttempts::new(lookup_retry, clock::monotonic()));
         let mut skips_left = MAX_SKIPPED;
         let mut has_waited = lookup_retry.is_some();
+
         loop {
             let (mut reach_error, mut hint) = (None, "");
             let unloaded = self.services().filter(|services| !services.is_loaded());
@@ -60,6 +61,7 @@ impl<'a> CalleeSearch<'a> {
                 // Boxed, because it is rare.
                 resolved = Box::pin(self.wait_for_start()).await?;
             }
+
             match resolved {
                 // A node that has just failed may still be in the view. The next lookup finds
                 // another one.
@@ -107,6 +109,8 @@ impl<'a> CalleeSearch<'a> {
                 }
                 Err(ResolveError::Unknown | ResolveError::Starting | ResolveError::Restarting) => {}
             }
+
+            // Another instance can be tried without a backoff.
             if reach_error.is_some()
                 && skips_left > 0
                 && self.lookup().is_ok_and(|other| !other.is_ejected())
@@ -114,6 +118,7 @@ impl<'a> CalleeSearch<'a> {
                 skips_left -= 1;
                 continue;
             }
+
             let next_backoff = |attempts: &mut RetryAttempts<'_>| {
                 attempts.next(FailureKind::NoResponse, clock::monotonic(), rand::random())
             };
@@ -132,6 +137,7 @@ impl<'a> CalleeSearch<'a> {
                     outcome,
                 ));
             };
+
             match reach_error {
                 None | Some(LocalError::Draining) => self.wait_until_found(backoff).await,
                 Some(_) => tokio::time::sleep(backoff).await,
@@ -154,6 +160,7 @@ impl<'a> CalleeSearch<'a> {
             if !self.is_starting(&resolved) {
                 return Ok(resolved);
             }
+
             // An app may end before its node says that it stops, so a start may turn out to be a
             // restart.
             let waited = clock::monotonic().saturating_since(started_at);
@@ -170,6 +177,7 @@ impl<'a> CalleeSearch<'a> {
             if waited >= timeout {
                 break resolved;
             }
+
             tokio::select! {
                 _ = local_app.changed() => {}
                 () = changed(&mut views) => {}
@@ -211,6 +219,7 @@ impl<'a> CalleeSearch<'a> {
         let Some(mut views) = self.remote().map(RemoteApps::views) else {
             return;
         };
+
         let other = async {
             while self.lookup().is_ok_and(|callee| callee.is_ejected()) {
                 if views.changed().await.is_err() {
@@ -267,8 +276,8 @@ impl<'a> CalleeSearch<'a> {
     }
 }
 
-/// Waits until `is_found`, which is asked again when the cluster's view or the registry's rows have
-/// changed.
+/// Waits until `is_found` returns true, checking whenever the cluster view or the registry's rows
+/// change.
 async fn wait_until<V, R>(
     (mut views, mut rows): (Option<watch::Receiver<V>>, Option<watch::Receiver<R>>),
     is_found: impl Fn() -> bool,

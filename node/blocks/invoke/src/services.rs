@@ -1,6 +1,6 @@
 //! Services of the registry that no node serves: their instances are called at their own endpoints.
 //!
-//! A call goes to the instance with the fewest calls under way. An instance that could not be
+//! A call goes to the instance with the fewest calls in flight. An instance that could not be
 //! reached, or that has failed several times in a row, is ejected for a while, if there are others.
 
 use std::collections::HashMap;
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::external::{self, ExternalClient};
 
-/// How many services are remembered. With more, all are looked up again.
+/// The maximum number of cached services. A full cache is cleared.
 const MAX_SERVICES: usize = 10_000;
 /// How long a call waits until its node has read the registry.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,8 +36,10 @@ struct ServiceInstance {
     outlier: OutlierDetector,
 }
 
-/// The instance that was chosen for a call. The call counts as under way until this is dropped,
-/// also while the node connects: otherwise all calls would go to an instance that does not answer.
+/// The instance that was chosen for a call.
+///
+/// The call counts as in flight until this is dropped, including while the node connects. Otherwise
+/// all calls would go to an unresponsive instance.
 pub(crate) struct CalledInstance(Arc<ServiceInstance>);
 
 impl CalledInstance {
@@ -56,7 +58,7 @@ impl CalledInstance {
         self.0.outlier.is_ejected(clock::monotonic)
     }
 
-    /// Opens a connection if there is none. Sends no request. `deadline`: see
+    /// Opens a connection if there is none. Sends no request. For `deadline`, see
     /// [`InstanceTimeoutGuard`].
     pub async fn reach(
         &self,
@@ -86,6 +88,7 @@ impl CalledInstance {
         };
         let result = client.call_instance(self.url(), request).await;
         drop(guard);
+
         match &result {
             Ok(response) => self.record_response(response.status()),
             // The instance is not the reason if the caller's body has failed, or this node calls it
@@ -97,8 +100,8 @@ impl CalledInstance {
         result
     }
 
-    /// The instance has answered. These statuses say that it cannot serve, and not what is wrong
-    /// with the request.
+    /// Counts a response for outlier detection. Only 502, 503 and 504 are failures, because they
+    /// concern the instance and not the request.
     fn record_response(&self, status: StatusCode) {
         match status {
             StatusCode::BAD_GATEWAY
@@ -119,8 +122,9 @@ impl CalledInstance {
     }
 }
 
-/// A call waits for an instance. If this is dropped after the time limit of the call, the instance
-/// has failed. If it is dropped earlier, the instance has answered, or the caller has left.
+/// A guard that records a failure of the instance if it is dropped after the call's deadline.
+///
+/// If it is dropped earlier, the instance has responded or the caller has left.
 struct InstanceTimeoutGuard<'a> {
     instance: &'a CalledInstance,
     deadline: Option<Instant>,
@@ -146,7 +150,7 @@ impl Drop for CalledInstance {
 /// The result of a lookup.
 pub(crate) enum FoundService {
     Unknown,
-    /// Only nodes serve it.
+    /// The service is served only by nodes.
     ServedByNodes,
     Refused,
     /// The service exists, and no instance of it is up.
@@ -154,12 +158,12 @@ pub(crate) enum FoundService {
     Instance(CalledInstance),
 }
 
-/// What the registry has said about a service.
+/// The cached result of looking a service up in the registry.
 #[derive(Default)]
 struct CachedService {
-    /// The log index at which this was true.
+    /// The log index at which the entry was last refreshed.
     index: u64,
-    /// See [`ServiceRegistry::find_callable`].
+    /// The revision that [`ServiceRegistry::find_callable`] returned.
     revision: Option<u64>,
     callees: ServiceCallees,
 }
@@ -182,13 +186,14 @@ pub struct ServiceDirectory {
     tenant: Tenant,
     /// The app that calls.
     caller: String,
-    /// Each service has its own lock, because it may take long to read thousands of instances.
+    /// The cached services by target. Each has its own lock, because it may take long to read
+    /// thousands of instances.
     cache: Mutex<HashMap<String, Arc<Mutex<CachedService>>>>,
 }
 
 impl ServiceDirectory {
-    /// `scope`: where a name without an application is looked up. `caller`: the app id that access
-    /// rules see.
+    /// Creates a directory for `caller`, the app id that access rules see. Names without an
+    /// application are looked up in `scope`.
     pub fn new(registry: Arc<ServiceRegistry>, scope: RegistryScope, caller: String) -> Self {
         let tenant = Tenant {
             domain: scope.domain.clone(),
@@ -212,6 +217,7 @@ impl ServiceDirectory {
             self.refresh(target, &mut service);
             service.index = index;
         }
+
         match &service.callees {
             ServiceCallees::Unknown => FoundService::Unknown,
             ServiceCallees::ServedByNodes => FoundService::ServedByNodes,
@@ -232,7 +238,7 @@ impl ServiceDirectory {
         self.registry.index() > 0
     }
 
-    /// Waits until this node has read the registry. False: it takes too long.
+    /// Waits until this node has read the registry. Returns `false` on timeout.
     pub(crate) async fn wait_until_loaded(&self) -> bool {
         tokio::time::timeout(
             LOAD_TIMEOUT,
@@ -242,7 +248,7 @@ impl ServiceDirectory {
         .is_ok()
     }
 
-    /// Wakes when this node has other rows of the registry.
+    /// Subscribes to changes of the registry's rows on this node.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.registry.watch()
     }
@@ -258,7 +264,7 @@ impl ServiceDirectory {
         cache.entry(target.to_owned()).or_default().clone()
     }
 
-    /// Updates what is known about the service.
+    /// Refreshes a cache entry from the registry.
     fn refresh(&self, target: &str, service: &mut CachedService) {
         let (app_id, name) = target
             .split_once(':')
@@ -273,6 +279,7 @@ impl ServiceDirectory {
         let Some((revision, found)) = found else {
             return;
         };
+
         service.revision = Some(revision);
         let previous = match &service.callees {
             ServiceCallees::Instances(instances) => &instances[..],
@@ -294,7 +301,8 @@ impl ServiceDirectory {
     }
 }
 
-/// The known instance, with its state from earlier calls, or a new one.
+/// Returns the matching instance of `previous`, to keep its state from earlier calls, or else a new
+/// one.
 fn reuse_or_create(
     instance: CallableInstance,
     previous: &[Arc<ServiceInstance>],
@@ -313,10 +321,12 @@ fn reuse_or_create(
     })
 }
 
-/// Chooses at random among instances with the same load.
+/// Chooses the instance with the fewest calls in flight, preferring those not ejected. Ties are
+/// broken at random.
 fn least_loaded(instances: &[Arc<ServiceInstance>]) -> Option<CalledInstance> {
     let first = rand::random_range(0..instances.len().max(1));
     let (head, tail) = instances.split_at(first.min(instances.len()));
+
     let load = |instance: &&Arc<ServiceInstance>| {
         (
             instance.outlier.is_ejected(clock::monotonic),

@@ -1,5 +1,5 @@
 //! Limits the calls of the API for each callee. If one actor type, app or server hangs, calls of
-//! others still get places.
+//! others still get permits.
 
 use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
@@ -13,18 +13,18 @@ use http::{HeaderMap, Version};
 pub struct CallShares(RequestShares);
 
 impl CallShares {
-    /// `requests`: how many calls may be in progress.
+    /// Creates the shares, with at most `requests` calls in flight.
     pub(crate) fn new(requests: usize) -> Self {
         // The app needs as many connections again, for the state of the turns that these calls
         // begin.
         Self(RequestShares::new(requests, descriptors::budget().api / 2))
     }
 
-    /// A place for a call of an actor. `version` is that of the caller's request.
+    /// Acquires a permit for a call of an actor. `version` is that of the caller's request.
     ///
     /// # Errors
     ///
-    /// The type has its share of the calls.
+    /// The actor type has used up its share.
     pub fn acquire_for_actor_type(
         &self,
         version: Version,
@@ -33,12 +33,13 @@ impl CallShares {
         self.take(version, "actor type", actor_type)
     }
 
-    /// The same for a call of a method. A reentrant call needs no place: the turn that waits for it
-    /// has one.
+    /// Acquires a permit for a call of an actor's method.
+    ///
+    /// A reentrant call needs none, because the turn that waits for it has one.
     ///
     /// # Errors
     ///
-    /// The type has its share of the calls.
+    /// The actor type has used up its share.
     pub fn acquire_for_actor_call(
         &self,
         version: Version,
@@ -50,11 +51,11 @@ impl CallShares {
             .transpose()
     }
 
-    /// A place for an invocation of an app, a service or a URL.
+    /// Acquires a permit for an invocation of an app, a service or a URL.
     ///
     /// # Errors
     ///
-    /// The target has its share of the calls.
+    /// The target has used up its share.
     pub fn acquire_for_target(
         &self,
         version: Version,
@@ -74,7 +75,7 @@ impl CallShares {
     }
 }
 
-/// The same name for all ways to write a target: the server of a URL, or an app without its
+/// Returns the canonical name of a target: the server of a URL, or an app without its
 /// namespace.
 fn canonical_name(target: &str) -> &str {
     let name = match target.split_once("://") {

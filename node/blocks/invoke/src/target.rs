@@ -4,7 +4,7 @@
 //! `dapr-app-id`, Basic credentials of the user `dapr-app-id`, or the path
 //! `/v1.0/invoke/<target>/method/<method>`. With the first two, the whole path is the method.
 //!
-//! The path is not cleaned first, because that would damage `http://` targets. Extra slashes around
+//! The path is not cleaned first, because that would mangle `http://` targets. Extra slashes around
 //! the segments are ignored. The name of the target is decoded, and the method stays as it was
 //! sent.
 
@@ -29,10 +29,10 @@ pub enum RequestedTarget {
     },
     /// The path names a target but no method.
     NoMethod {
-        /// For the text of the error.
+        /// The target, for the error message.
         target: String,
     },
-    /// The request is no invocation.
+    /// The request is not an invocation.
     NoTarget,
 }
 
@@ -48,9 +48,9 @@ pub enum InvokeTarget<'a> {
 /// A target of the form `app` or `app.namespace`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppName<'a> {
-    /// Never empty.
+    /// The app id, which is never empty.
     pub app_id: &'a str,
-    /// `None` stands for the caller's namespace.
+    /// The namespace, or `None` for the caller's.
     pub namespace: Option<&'a str>,
 }
 
@@ -71,6 +71,7 @@ pub fn find(path: &str, headers: &HeaderMap) -> Result<RequestedTarget, Unescape
             method: path.to_owned(),
         });
     }
+
     match find_in_path(path)? {
         RequestedTarget::NoTarget => find_in_path(&clean(path)),
         found @ (RequestedTarget::Call { .. } | RequestedTarget::NoMethod { .. }) => Ok(found),
@@ -89,6 +90,7 @@ fn find_in_headers(headers: &HeaderMap) -> Option<String> {
     if let Some(target) = app_id.filter(|target| !target.is_empty()) {
         return Some(target);
     }
+
     let credentials = headers
         .get(AUTHORIZATION)?
         .to_str()
@@ -106,6 +108,7 @@ fn find_in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
     else {
         return Ok(RequestedTarget::NoTarget);
     };
+
     let rest = rest.trim_start_matches('/');
     let (target, method) = match rest.split_once("/method/") {
         Some((target, method)) => (target, Some(method)),
@@ -118,6 +121,7 @@ fn find_in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
     if target.is_empty() {
         return Ok(RequestedTarget::NoTarget);
     }
+
     Ok(match method {
         Some(method) => RequestedTarget::Call {
             target,
@@ -131,7 +135,7 @@ fn find_in_path(path: &str) -> Result<RequestedTarget, UnescapeError> {
     })
 }
 
-/// What follows the segment `name`, if the path begins with it. Extra slashes before it are
+/// Returns what follows the segment `name`, if the path begins with it. Extra slashes before it are
 /// ignored.
 fn after_segment<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let inner = path.strip_prefix('/')?;
@@ -150,6 +154,7 @@ pub fn parse(target: &str) -> Result<InvokeTarget<'_>, InvalidAppId> {
     if is_url(target) {
         return Ok(InvokeTarget::Url(target));
     }
+
     let invalid = || InvalidAppId(target.to_owned());
     let mut parts = target.split('.');
     let name = match (parts.next(), parts.next(), parts.next()) {
@@ -163,6 +168,7 @@ pub fn parse(target: &str) -> Result<InvokeTarget<'_>, InvalidAppId> {
         },
         _ => return Err(invalid()),
     };
+
     if name.app_id.is_empty() {
         Err(invalid())
     } else {

@@ -1,5 +1,5 @@
-//! A response whose body must end by a given time. The time limit of an attempt covers the whole
-//! answer.
+//! Applies a deadline to the body of a response, because the timeout of an attempt covers the whole
+//! response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -45,6 +45,7 @@ impl HttpBody for TimedBody {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
+
         std::task::ready!(self.deadline.as_mut().poll(cx));
         self.body = Body::empty();
         Poll::Ready(Some(Err(Error::Aborted(self.timeout.to_string()))))

@@ -1,4 +1,5 @@
-//! One app for operators: its Components, its subscriptions, and the values in its state stores.
+//! Responses that describe an app: its Components, its subscriptions, and the values in its state
+//! stores.
 //!
 //! No response has a setting of a Component or the metadata of a subscription, because these may be
 //! secrets.
@@ -7,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::ActorStateLine;
 
-/// The apps that run, also those without a port.
+/// The running apps, including those without a port.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AppRoster {
-    /// By id, then by namespace.
+    /// The apps, sorted by id, then by namespace.
     pub apps: Vec<AppRosterLine>,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -42,11 +43,11 @@ pub struct AppDetails {
     pub namespaces: Vec<String>,
     /// The nodes of its instances.
     pub nodes: Vec<String>,
-    /// The ignored ones first, then by name. At most 1,000 of each node.
+    /// The Components: ignored ones first, then sorted by name. At most 1,000 per node.
     pub components: Vec<AppComponentLine>,
-    /// By Component and topic.
+    /// The subscriptions, sorted by Component and topic.
     pub subscriptions: Vec<AppSubscriptionLine>,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -60,11 +61,11 @@ pub struct AppComponentLine {
     /// `spec.type`, or else the kind of the resource.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Why it has no effect. `None`: it is in use.
+    /// The reason why the resource is ignored, or `None` if it is in use.
     pub ignored: Option<String>,
-    /// For a state store: the prefix of the app's keys, which may be empty.
+    /// The prefix of the app's keys, if this is a state store. It may be empty.
     pub key_prefix: Option<String>,
-    /// It is a state store that encrypts its values.
+    /// Whether it is a state store that encrypts its values.
     pub is_encrypted: bool,
     /// The nodes that have it.
     pub nodes: Vec<String>,
@@ -81,12 +82,12 @@ pub struct AppSubscriptionLine {
     pub topic: String,
     /// `DECLARATIVE`, `PROGRAMMATIC` or `STREAMING`.
     pub kind: String,
-    /// Its consumer group. `None`: it gets no events, because its Component is missing or does not
-    /// allow the topic.
+    /// The consumer group. `None` if the subscription gets no events, because its Component is
+    /// missing or does not allow the topic.
     pub group: Option<String>,
     /// The paths of its first rules, or `Type.method` of its actors.
     pub targets: Vec<String>,
-    /// Where the events go that it gives up.
+    /// The topic that receives undeliverable events.
     pub dead_letter_topic: Option<String>,
     /// The nodes that have it.
     pub nodes: Vec<String>,
@@ -97,9 +98,9 @@ pub struct AppSubscriptionLine {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct StoreValuePage {
-    /// By partition key, then by key.
+    /// The values, sorted by partition key, then by key.
     pub values: Vec<StoreValueLine>,
-    /// Send it as `after` to get the next page. `None`: this is the last one.
+    /// The cursor to send as `after` for the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -111,6 +112,6 @@ pub struct StoreValueLine {
     /// The key and the value.
     #[serde(flatten)]
     pub line: ActorStateLine,
-    /// The `partitionKey` of its write. Mostly empty.
+    /// The `partitionKey` of its write. Usually empty.
     pub partition_key: String,
 }

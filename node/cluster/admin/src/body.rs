@@ -11,14 +11,14 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 pub(crate) const BINARY: &str = "application/octet-stream";
 
-/// How a value becomes the body of a request or a response, and back.
+/// The encoding of a request or response body.
 pub trait BodyFormat {
-    /// What callers and handlers see.
+    /// The decoded type that callers and handlers see.
     type Value;
     /// Whether there is a body to read.
     const HAS_BODY: bool = true;
 
-    /// The status of a response with this value.
+    /// Returns the status of a response with this value.
     fn status(_value: &Self::Value) -> StatusCode {
         if Self::HAS_BODY {
             StatusCode::OK
@@ -27,7 +27,7 @@ pub trait BodyFormat {
         }
     }
 
-    /// The header `Content-Type`. A node does not check that of a request.
+    /// Returns the `Content-Type` header. A node does not check that of a request.
     fn content_type(_value: &Self::Value) -> Option<&'static str> {
         Self::HAS_BODY.then_some(JSON)
     }
@@ -43,17 +43,17 @@ pub trait BodyFormat {
     ///
     /// # Errors
     ///
-    /// It has another format.
+    /// The body has another format.
     fn decode(body: Bytes) -> Result<Self::Value, InvalidBody>;
 }
 
 /// A body does not fit its format.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidBody {
-    /// It is not the JSON of its type.
+    /// The body is not the JSON of its type.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    /// It is not text.
+    /// The body is not UTF-8 text.
     #[error("the value is not text in UTF-8")]
     NotText,
     /// The route takes no body.
@@ -96,7 +96,7 @@ impl BodyFormat for Binary {
     }
 }
 
-/// A text as it is. It is sent as bytes, because some generators of clients cannot send
+/// Plain UTF-8 text. It is sent as bytes, because some generators of clients cannot send
 /// `text/plain`.
 pub struct Utf8Text;
 
@@ -133,11 +133,11 @@ impl<T: Serialize + DeserializeOwned> BodyFormat for Json<T> {
 
 /// A response that may come before its work has ended.
 pub trait LongOperation {
-    /// Whether the work goes on after the response.
+    /// Whether the work continues after the response.
     fn is_in_progress(&self) -> bool;
 }
 
-/// A `T` as JSON, with the status 202 if the work goes on.
+/// A `T` as JSON, with the status 202 if the work is still in progress.
 pub struct JsonOr202<T>(PhantomData<T>);
 
 impl<T: Serialize + DeserializeOwned + LongOperation> BodyFormat for JsonOr202<T> {
@@ -181,7 +181,7 @@ impl<T> BodyFormat for JsonLike<T> {
 pub struct RawJson(pub Bytes);
 
 impl RawJson {
-    /// Writes a value.
+    /// Serializes a value.
     ///
     /// # Errors
     ///
@@ -200,7 +200,7 @@ impl RawJson {
     }
 }
 
-/// JSON values, each with a line break behind it.
+/// JSON values, each followed by a line break.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JsonLines(pub Vec<u8>);
 
@@ -221,7 +221,7 @@ impl JsonLines {
         Ok(())
     }
 
-    /// The lines, without their line breaks.
+    /// Returns the lines, without their line breaks.
     pub fn lines(&self) -> impl Iterator<Item = &[u8]> {
         self.0
             .split(|byte| *byte == b'\n')
@@ -229,17 +229,17 @@ impl JsonLines {
     }
 }
 
-/// The body of an error. A request that is refused before it reaches its route, as for its token,
-/// gets plain text.
+/// The body of an error. A request that is refused before it reaches its route, for example because
+/// of its token, gets plain text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ErrorAnswerBody {
     /// A fixed name, such as `ERR_NOT_FOUND`.
     pub error_code: String,
-    /// What is wrong, for people.
+    /// A human-readable description of the error.
     pub message: String,
-    /// As the details of a gRPC status.
+    /// Further details, in the format of a gRPC status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<serde_json::Value>,
 }
@@ -250,7 +250,7 @@ pub struct ErrorAnswerBody {
 pub struct IngressErrorAnswer {
     /// Always `ingress`.
     pub code: String,
-    /// What is wrong, for people.
+    /// A human-readable description of the error.
     pub message: String,
     /// Always empty.
     pub contexts: Vec<String>,

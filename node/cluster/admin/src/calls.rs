@@ -1,8 +1,9 @@
-//! What runs at this moment: turns, the calls that wait for them, deadlocks, and active actors.
+//! Responses that describe current activity: turns, the calls that wait for them, deadlocks, and
+//! active actors.
 //!
 //! The lists cover all namespaces unless `namespace` names one. `limit` is 100 unless given, and at
 //! most 1,000. `activation` needs `type` and `id`; without `namespace` it takes that of the node.
-//! Nodes are named by their names.
+//! Nodes are identified by name.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RunningCalls {
-    /// The longest first.
+    /// The running turns, longest first.
     pub turns: Vec<RunningTurn>,
     /// The events and jobs that apps handle, the longest first. An event for an actor is among the
     /// turns.
@@ -24,16 +25,16 @@ pub struct RunningCalls {
     pub delivering: usize,
     /// How many calls wait.
     pub waiting: usize,
-    /// Nodes that have not answered. Their calls are missing.
+    /// Nodes that did not respond. Their calls are missing.
     pub silent: Vec<String>,
 }
 
-/// A turn that runs, and the calls behind it.
+/// A running turn, and the calls that wait for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RunningTurn {
-    /// What runs, and for how long.
+    /// The running call and its age.
     #[serde(flatten)]
     pub call: CallSummary,
     /// The node whose app runs the turn.
@@ -42,11 +43,11 @@ pub struct RunningTurn {
     pub owner: String,
     /// How many calls wait for the actor.
     pub waiting: usize,
-    /// The first of them, in order.
+    /// The first waiting calls, in order.
     pub waiters: Vec<CallSummary>,
 }
 
-/// An event or a job that an app has not answered yet.
+/// An event or a job to which an app has not responded yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -87,7 +88,7 @@ pub struct CallSummary {
     pub waits: bool,
     /// How long it has run, or how long it has waited, in milliseconds.
     pub age_ms: u64,
-    /// Set if the call is part of a cycle.
+    /// The certainty of the cycle, if the call is part of one.
     pub cycle: Option<CycleCertainty>,
 }
 
@@ -96,11 +97,12 @@ pub struct CallSummary {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct CallCycle {
-    /// Whether the node knows it, or guesses.
+    /// Whether the cycle is certain or only suspected.
     pub certainty: CycleCertainty,
-    /// As in the log: `Account/a.transfer -> Account/b.deposit -> Account/a.balance`.
+    /// The cycle as it appears in the log:
+    /// `Account/a.transfer -> Account/b.deposit -> Account/a.balance`.
     pub text: String,
-    /// Each call waits for the next one, and the last one for the first.
+    /// The calls in the cycle. Each waits for the next one, and the last one for the first.
     pub calls: Vec<CallSummary>,
     /// How long the cycle has existed, in milliseconds.
     pub age_ms: u64,
@@ -123,13 +125,13 @@ pub enum CycleCertainty {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ActivationPage {
-    /// Within the page, the actor with the longest turn is the first.
+    /// The actors of this page, longest turn first.
     pub actors: Vec<ActiveActor>,
-    /// The value of `after` for the next page. `None`: this is the last one.
+    /// The cursor to send as `after` for the next page, or `None` on the last page.
     pub next: Option<String>,
     /// How many actors are active in the cluster, whatever the filter is.
     pub active: usize,
-    /// Nodes that have not answered. Their actors are missing.
+    /// Nodes that did not respond. Their actors are missing.
     pub silent: Vec<String>,
 }
 
@@ -148,7 +150,7 @@ pub struct ActiveActor {
     pub host: Option<String>,
     /// The node that has its mailbox.
     pub owner: String,
-    /// The method of the running turn. `None`: the actor is at rest.
+    /// The method of the running turn, or `None` if the actor is idle.
     pub method: Option<String>,
     /// Milliseconds since its last turn began.
     pub last_turn_ms: u64,
@@ -156,25 +158,24 @@ pub struct ActiveActor {
     pub waiting: usize,
 }
 
-/// What one actor does at this moment. The question does not activate it.
+/// The current activity of one actor. Querying it does not activate the actor.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct LiveActor {
     /// The partition that stores the actor.
     pub partition: u32,
-    /// The node that owns the partition. `None`: it has no owner at the moment, or the owner is
-    /// silent.
+    /// The node that owns the partition, or `None` if there is no owner or it does not respond.
     pub owner: Option<String>,
-    /// `None`: the actor is not active.
+    /// The activation, or `None` if the actor is not active.
     pub activation: Option<ActiveActor>,
     /// The running turn. There are several if a call chain has entered the actor again.
     pub running: Vec<CallSummary>,
     /// The calls that wait, in order.
     pub waiting: Vec<CallSummary>,
-    /// Its timers, by name.
+    /// The actor's timers, sorted by name.
     pub timers: Vec<LiveTimer>,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -183,11 +184,11 @@ pub struct LiveActor {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct LiveTimer {
-    /// Unique among the timers of the actor.
+    /// The name, which is unique among the actor's timers.
     pub name: String,
     /// The node that keeps the timer.
     pub node: String,
-    /// The period as the app has written it. Empty: the timer ticks once.
+    /// The period as the app has written it. Empty if the timer ticks once.
     pub period: String,
     /// Milliseconds until the next tick. `None` while a tick runs.
     pub due_in_ms: Option<u64>,

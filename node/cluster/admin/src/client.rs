@@ -8,16 +8,17 @@ use http::{Response, StatusCode};
 use crate::body::{ErrorAnswerBody, IngressErrorAnswer, InvalidBody};
 use crate::routes::{AdminRequest, EncodedRequest, UnwritableRequest};
 
-/// Sends typed requests, and reads their typed responses. It repeats no request.
+/// Sends typed requests, and reads their typed responses. It never retries.
 pub trait AdminClient {
     /// A failure of the transport, or of the call.
     type Error: From<AdminCallError>;
 
-    /// The transport: adds credentials, sends, and reads the whole response within its limits.
+    /// Adds credentials, sends the request, and reads the whole response within the transport's
+    /// limits.
     ///
     /// # Errors
     ///
-    /// No whole response has come. The status of a response is no error here.
+    /// No complete response arrived. An error status is not an error here.
     fn exchange(
         &self,
         request: EncodedRequest,
@@ -60,7 +61,7 @@ pub trait AdminClient {
     }
 }
 
-/// The body of a response with a status of 2xx.
+/// Returns the body of a 2xx response, or the refusal for any other status.
 fn success_body(response: Response<Bytes>) -> Result<Bytes, AdminCallError> {
     if response.status().is_success() {
         Ok(response.into_body())
@@ -75,7 +76,7 @@ fn success_body(response: Response<Bytes>) -> Result<Bytes, AdminCallError> {
 /// A call has failed, and the transport is not the cause.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminCallError {
-    /// Nothing was sent.
+    /// The request could not be encoded, so nothing was sent.
     #[error("the request cannot be written: {0}")]
     Unwritable(UnwritableRequest),
     /// The status is not 2xx.
@@ -91,14 +92,14 @@ pub enum AdminCallError {
 pub struct AdminRefusal {
     /// The status of the response.
     pub status: StatusCode,
-    /// A fixed name, such as `ERR_NOT_FOUND`. `None`: the body is no [`ErrorAnswerBody`].
+    /// A fixed name, such as `ERR_NOT_FOUND`. `None` if the body is not an [`ErrorAnswerBody`].
     pub code: Option<String>,
-    /// What is wrong, for people.
+    /// A human-readable description of the error.
     pub message: String,
 }
 
 impl AdminRefusal {
-    /// Reads a response. A body that is not the JSON of an error is the message.
+    /// Parses an error response. A body that is not the JSON of an error is the message.
     pub fn from_response(status: StatusCode, body: &[u8]) -> Self {
         if let Ok(error) = serde_json::from_slice::<ErrorAnswerBody>(body) {
             return Self {
@@ -107,6 +108,7 @@ impl AdminRefusal {
                 message: error.message,
             };
         }
+
         let message = match serde_json::from_slice::<IngressErrorAnswer>(body) {
             Ok(error) => error.message,
             Err(_) => String::from_utf8_lossy(body).trim().to_owned(),

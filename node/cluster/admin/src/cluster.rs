@@ -1,4 +1,4 @@
-//! The cluster itself, its console, its services and its proxies.
+//! Responses that describe the cluster, its console, its services and its proxies.
 
 use std::fmt;
 
@@ -7,30 +7,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::body::LongOperation;
 
-/// Where the console of the asked node is, and how the caller logs in there.
+/// The address of the queried node's console, and a ticket to log in to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ConsoleEntry {
-    /// `None`: the node has no console.
+    /// The console's port, or `None` if the node has no console.
     pub port: Option<u16>,
-    /// Only the node's own machine can reach the port.
+    /// Whether only the node's own machine can reach the port.
     pub local_only: bool,
-    /// The port speaks TLS. It takes clear text only from the node's own machine.
+    /// Whether the port uses TLS. If so, it accepts clear text only from the node's own machine.
     pub tls: bool,
     /// The name of the node.
     pub node: String,
     /// The name of its cluster.
     pub cluster: String,
-    /// What the caller's token allows. `None`: the cluster asks for no tokens.
+    /// The role of the caller's token, or `None` if the cluster requires no tokens.
     pub role: Option<ConsoleRole>,
-    /// Logs in once with that role, within five minutes.
+    /// A single-use login ticket for that role, valid for five minutes.
     pub ticket: Option<String>,
 }
 
 impl ConsoleEntry {
-    /// The address for a browser. An IPv6 `host` needs its brackets. Browsers send nothing behind
-    /// `#` to a server.
+    /// Returns the console's URL, or `None` if there is no console.
+    ///
+    /// An IPv6 `host` needs its brackets. The ticket is in the fragment, which browsers do not send
+    /// to the server.
     pub fn link(&self, host: &str) -> Option<String> {
         let login = self
             .ticket
@@ -47,7 +49,7 @@ impl ConsoleEntry {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ConsoleRole {
-    /// Sees everything, and changes nothing.
+    /// May read everything, but change nothing.
     Reader,
     /// May do everything.
     Operator,
@@ -57,9 +59,9 @@ pub enum ConsoleRole {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeMention {
-    /// Unique in the cluster.
+    /// The node id, which is unique in the cluster.
     pub id: String,
-    /// `name@address` if several nodes were given the same name.
+    /// The node name, or `name@address` if several nodes were given the same name.
     pub name: String,
 }
 
@@ -83,56 +85,56 @@ impl fmt::Display for GroupLabel {
     }
 }
 
-/// The cluster in a few numbers.
+/// A summary of the cluster's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct StatusAnswer {
-    /// The id of the cluster. `None`: it has not formed yet.
+    /// The id of the cluster, or `None` if it has not formed yet.
     pub cluster: Option<String>,
-    /// Its name.
+    /// The name of the cluster.
     pub name: Option<String>,
-    /// Rises with each recovery.
+    /// The recovery generation, which increases with each recovery.
     pub generation: u64,
-    /// The links between nodes are encrypted.
+    /// Whether the links between nodes are encrypted.
     pub mtls: bool,
     /// The protocol that the cluster uses.
     pub protocol: u32,
-    /// The asked node.
+    /// The queried node.
     pub node: NodeMention,
-    /// The version of the asked node's program.
+    /// The version of the queried node's program.
     pub version: String,
     /// How many nodes there are.
     pub nodes: NodeTally,
-    /// Which partitions are in trouble.
+    /// The number of partitions, and those that are unhealthy.
     pub partitions: PartitionTally,
-    /// How many copies of each partition the cluster wants.
+    /// The configured number of replicas per partition.
     pub replicas: Option<u32>,
-    /// The cluster keeps no data after it stops.
+    /// Whether the cluster keeps no data after it stops.
     pub ephemeral: bool,
-    /// Groups that are moving.
+    /// The number of groups that are moving.
     pub moves: usize,
-    /// The copies that get a snapshot or a long backlog from their leaders.
+    /// The replicas that are receiving a snapshot or a long backlog from their leaders.
     pub transfers: Vec<ListedTransfer>,
     /// How many storage nodes may fail without loss of service.
     pub may_fail: usize,
-    /// Whether any one zone may fail without loss of service. `None`: the storage nodes have no
+    /// Whether any one zone may fail without loss of service. `None` if the storage nodes have no
     /// zones.
     pub zone_may_fail: Option<bool>,
-    /// The zones that must not fail. `None`: the storage nodes have no zones.
+    /// The zones that must not fail. `None` if the storage nodes have no zones.
     pub needed_zones: Option<Vec<String>>,
-    /// A rolling restart may stop its next node.
+    /// Whether a rolling restart may stop its next node.
     pub may_stop: bool,
-    /// The only storage node is the store that the nodes of one machine share.
+    /// Whether the only storage node is the store that the nodes of one machine share.
     pub shared_store: bool,
-    /// One for each URL that a running node has as `--backup-to`.
+    /// The backup status for each URL that a running node has as `--backup-to`.
     pub backups: Vec<BackupAge>,
-    /// All that is wrong in the cluster, the worst first. All is well if this is empty.
+    /// The cluster's problems, most severe first. Empty if the cluster is healthy.
     pub problems: Vec<ListedProblem>,
 }
 
-/// Something that an operator must know. The texts begin in lower case, and have no final full
-/// stop.
+/// A problem that needs an operator's attention. The texts begin in lower case, and have no final
+/// full stop.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedProblem {
@@ -140,17 +142,18 @@ pub struct ListedProblem {
     pub kind: String,
     /// `critical` or `warning`.
     pub severity: String,
-    /// `None`: it concerns the whole cluster.
+    /// The affected node, or `None` if the problem concerns the whole cluster.
     pub node: Option<NodeMention>,
-    /// Tells problems of one kind and node apart, such as a topic. It may be empty.
+    /// The subject, such as a topic, that distinguishes problems of one kind and node. It may be
+    /// empty.
     pub subject: String,
-    /// What is wrong. It names the node and the subject.
+    /// A description of the problem, which names the node and the subject.
     pub what: String,
-    /// What to do.
+    /// The recommended action.
     pub advice: String,
     /// When a node first noticed it, in RFC 3339.
     pub since: String,
-    /// For a past event, how many items it has affected. 0 for a condition that lasts.
+    /// The number of items that a past event affected, or 0 for an ongoing condition.
     pub count: u64,
 }
 
@@ -161,35 +164,37 @@ pub struct ListedProblem {
 pub struct BackupAge {
     /// The URL, without secrets.
     pub to: String,
-    /// Only encrypted backups have the secrets of the cluster.
+    /// Whether the backups are encrypted. Only then do they include the cluster's secrets.
     pub encrypted: bool,
-    /// The last good backup has all writes that are older. `None`: there is none yet.
+    /// The age of the last good backup, which contains all older writes. `None` if there is none
+    /// yet.
     pub age_seconds: Option<u64>,
-    /// How much of a new full backup is done. `None`: none is being made.
+    /// The progress of a new full backup, or `None` if none is running.
     pub full_percent: Option<u8>,
 }
 
-/// How many copies each partition is to have, and how far the cluster has come.
+/// The configured replica count, and the cluster's progress towards it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ReplicasAnswer {
-    /// The setting of the cluster.
+    /// The configured number of replicas per partition.
     pub replicas: u32,
-    /// The copies that each partition gets. Fewer than `replicas` if there are fewer storage nodes.
+    /// The number of replicas that each partition gets. Fewer than `replicas` if there are fewer
+    /// storage nodes.
     pub possible: usize,
-    /// Partitions with actors.
+    /// The number of actor partitions.
     pub partitions: usize,
-    /// Those of them that have another number of copies, or are moving.
+    /// The number of partitions that have a different replica count, or are moving.
     pub changing: usize,
 }
 
-/// Registered nodes, by role and by state.
+/// Counts of registered nodes, by role and by state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeTally {
-    /// Storage nodes that do not leave, up or down.
+    /// Storage nodes that are not leaving, up or down.
     pub storage: usize,
-    /// Nodes that hold no copies.
+    /// Nodes that hold no replicas.
     pub gateways: usize,
     /// Nodes that run.
     pub up: usize,
@@ -199,17 +204,17 @@ pub struct NodeTally {
     pub down: usize,
 }
 
-/// The partitions with actors.
+/// A summary of the actor partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct PartitionTally {
-    /// All of them.
+    /// The total number of partitions.
     pub total: usize,
-    /// They split until there are so many. Absent while no split is wanted.
+    /// The target number of partitions. Absent unless a split is requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splitting_to: Option<usize>,
-    /// Those without a known owner.
+    /// Partitions without a known owner.
     pub unowned: Vec<GroupLabel>,
     /// Groups that have lost their majority.
     pub without_quorum: Vec<GroupLabel>,
@@ -220,13 +225,13 @@ pub struct PartitionTally {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NodesAnswer {
-    /// By name.
+    /// The nodes, sorted by name.
     pub nodes: Vec<ListedNode>,
-    /// Storage nodes that do not leave, up or down.
+    /// The number of storage nodes that are not leaving, up or down.
     pub storage_nodes: usize,
-    /// How many of them may fail without loss of service.
+    /// How many storage nodes may fail without loss of service.
     pub may_fail: usize,
-    /// All that is wrong in the cluster, the worst first.
+    /// The cluster's problems, most severe first.
     pub problems: Vec<ListedProblem>,
 }
 
@@ -235,45 +240,45 @@ pub struct NodesAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ListedNode {
-    /// Unique in the cluster.
+    /// The node id, which is unique in the cluster.
     pub id: String,
-    /// `name@address` if several nodes were given the same name.
+    /// The node name, or `name@address` if several nodes were given the same name.
     pub name: String,
-    /// Its failure domain, or empty.
+    /// The node's failure domain, or empty.
     pub zone: String,
-    /// `host:port` for other nodes.
+    /// The `host:port` at which other nodes reach it.
     pub address: String,
-    /// Whether it holds copies.
+    /// Whether the node holds replicas.
     pub role: ListedNodeRole,
-    /// Whether it runs.
+    /// Whether the node is up, leaving or down.
     pub state: ListedNodeState,
-    /// It is the asked node.
+    /// Whether this is the queried node.
     pub this: bool,
-    /// Its process holds the store that the nodes of its machine share.
+    /// Whether its process holds the store that the nodes of its machine share.
     pub shared_store: bool,
-    /// `None`: it has no app, or is down.
+    /// The node's app, or `None` if it has none or is down.
     pub app: Option<ListedNodeApp>,
     /// The actor types that its app hosts.
     pub types: Vec<String>,
     /// How many partitions it leads.
     pub leads: usize,
-    /// Of how many partitions it has a copy.
+    /// The number of partitions of which it holds a replica.
     pub holds: usize,
-    /// `None`: the node has not answered.
+    /// The program version, or `None` if the node did not respond.
     pub version: Option<String>,
-    /// `None`: it has not answered, or holds no copies.
+    /// The disk status, or `None` if the node did not respond or holds no replicas.
     pub disk: Option<ListedNodeDisk>,
 }
 
-/// Whether a node holds copies.
+/// Whether a node holds replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ListedNodeRole {
-    /// It does.
+    /// The node holds replicas.
     #[default]
     Storage,
-    /// It only routes requests, and hosts actors.
+    /// The node only routes requests, and hosts actors.
     Gateway,
 }
 
@@ -282,12 +287,12 @@ pub enum ListedNodeRole {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ListedNodeState {
-    /// It runs.
+    /// The node is running.
     #[default]
     Up,
-    /// It runs, and is drained or about to stop.
+    /// The node is running, and is drained or about to stop.
     Leaving,
-    /// There is no recent sign of it.
+    /// The node has not been seen recently.
     Down,
 }
 
@@ -297,7 +302,7 @@ pub enum ListedNodeState {
 pub struct ListedNodeApp {
     /// The app id.
     pub id: String,
-    /// It answers its node.
+    /// Whether the app responds to its node.
     pub healthy: bool,
 }
 
@@ -306,16 +311,16 @@ pub struct ListedNodeApp {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ListedNodeDisk {
-    /// It has so little room that the node hands its partitions over.
+    /// Whether free space is so low that the node hands its partitions over.
     pub nearly_full: bool,
-    /// A sync takes so long that its copies do not count.
+    /// Whether syncs are so slow that the node's replicas do not count.
     pub slow: bool,
     /// The slowest recent sync of the log, in milliseconds.
     pub sync_ms: f64,
-    /// The size of the node's data. `None`: the request has not asked for sizes, or the node has
-    /// not told them.
+    /// The size of the node's data. `None` if sizes were not requested, or the node did not report
+    /// them.
     pub data_bytes: Option<u64>,
-    /// The free space of the disk. `None`: as for `data_bytes`.
+    /// The free space of the disk. `None` in the same cases as `data_bytes`.
     pub free_bytes: Option<u64>,
 }
 
@@ -329,7 +334,7 @@ pub struct PartitionsAnswer {
     pub meta: ListedGroup,
     /// The group of the service registry.
     pub registry: Option<ListedGroup>,
-    /// The nodes that are up, and have not answered.
+    /// The nodes that are up, but did not respond.
     pub silent: Vec<NodeMention>,
 }
 
@@ -338,19 +343,20 @@ pub struct PartitionsAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ListedGroup {
-    /// Its name.
+    /// The name of the group.
     pub partition: GroupLabel,
-    /// `None`: none is known, or the group has no actors.
+    /// The owner, or `None` if none is known or the group has no actors.
     pub owner: Option<NodeMention>,
     /// The number of the owner's claim.
     pub epoch: Option<u64>,
-    /// `None`: no leader has answered.
+    /// The leader, or `None` if no leader responded.
     pub leader: Option<NodeMention>,
-    /// Those that it has, and those that it is to get.
+    /// The current and the planned replicas.
     pub replicas: Vec<ListedCopy>,
     /// The version of its plan.
     pub version: u64,
-    /// The last version that it has reached. It moves while this is below `version`.
+    /// The last plan version that the group has reached. It is moving while this is below
+    /// `version`.
     pub settled: u64,
     /// The index of the last entry in the leader's log.
     pub last_log: Option<u64>,
@@ -366,17 +372,18 @@ pub struct ListedGroup {
 pub struct ListedCopy {
     /// The id of the node.
     pub id: String,
-    /// Its name.
+    /// The name of the node.
     pub name: String,
-    /// The id of the replica. A replica that is dropped and made again has another one.
+    /// The id of the replica. A replica that is dropped and recreated gets a new one.
     pub replica: u64,
-    /// `voter` or `learner`, by the plan. `None`: the replica is to be dropped.
+    /// The planned membership: `voter` or `learner`. `None` if the replica is to be dropped.
     pub wanted: Option<String>,
-    /// `voter` or `learner`, by the leader. `None`: it is no member yet, or no leader has answered.
+    /// The membership according to the leader: `voter` or `learner`. `None` if it is not a member
+    /// yet, or no leader responded.
     pub seat: Option<String>,
-    /// `leader`, `candidate`, `follower` or `learner`, by its own node.
+    /// The Raft role according to its own node: `leader`, `candidate`, `follower` or `learner`.
     pub role: Option<String>,
-    /// The index of the last entry that it has applied. `None`: its node has not reported it.
+    /// The index of the last entry that it has applied. `None` if its node has not reported it.
     pub applied: Option<u64>,
 }
 
@@ -384,14 +391,14 @@ pub struct ListedCopy {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MovesAnswer {
-    /// By group.
+    /// The moves, sorted by group.
     pub moves: Vec<ListedMove>,
-    /// The copies that get a snapshot or a long backlog from their leaders. Their groups need not
-    /// be moving.
+    /// The replicas that are receiving a snapshot or a long backlog from their leaders. Their
+    /// groups need not be moving.
     pub transfers: Vec<ListedTransfer>,
 }
 
-/// A copy that its leader brings up to date.
+/// A replica that its leader is bringing up to date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -400,34 +407,35 @@ pub struct ListedTransfer {
     pub partition: GroupLabel,
     /// The node of the leader.
     pub from: NodeMention,
-    /// The node of the copy.
+    /// The node of the replica.
     pub to: NodeMention,
-    /// What the copy gets now.
+    /// The current stage of the transfer.
     pub stage: ListedTransferStage,
-    /// What has arrived in this stage: bytes of the snapshot, or entries of the log.
+    /// The amount received in this stage: bytes of the snapshot, or entries of the log.
     pub done: u64,
-    /// What the stage has in all. The size of a snapshot is an estimate, and the log grows with
-    /// each write.
+    /// The total amount in this stage. The size of a snapshot is an estimate, and the log grows
+    /// with each write.
     pub total: u64,
-    /// Until the end of this stage, at the speed so far. `None`: the copy has not come closer yet.
+    /// The estimated time left in this stage, at the speed so far. `None` if the replica has not
+    /// gained ground yet.
     pub seconds_left: Option<u64>,
     /// How many snapshots have begun after the first one.
     pub restarts: u32,
 }
 
-/// A copy first gets a snapshot, if it needs one, and then the log.
+/// The stage of a transfer. A replica first gets a snapshot, if it needs one, and then the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ListedTransferStage {
     /// All rows of the group.
     Snapshot,
-    /// The writes that the copy lacks.
+    /// The writes that the replica is missing.
     Log,
 }
 
 impl ListedTransfer {
-    /// The progress for a person: `3.0 MiB of about 12 MiB (25 %)`.
+    /// Formats the progress for display: `3.0 MiB of about 12 MiB (25 %)`.
     pub fn progress(&self) -> String {
         let percent = self.done.saturating_mul(100) / self.total.max(1);
         match self.stage {
@@ -449,21 +457,21 @@ impl ListedTransfer {
     }
 }
 
-/// A group whose replicas are not yet where its plan wants them.
+/// A group whose replicas do not match its plan yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedMove {
-    /// Its name.
+    /// The name of the group.
     pub partition: GroupLabel,
     /// The version of its plan.
     pub version: u64,
     /// The last version that it has reached.
     pub settled: u64,
-    /// The nodes that lose a seat. `None`: no leader has answered.
+    /// The nodes that lose a seat. `None` if no leader responded.
     pub from: Option<Vec<MovedSeat>>,
-    /// The nodes that get one.
+    /// The nodes that gain a seat.
     pub to: Option<Vec<MovedSeat>>,
-    /// When the asked node first saw the move, in RFC 3339.
+    /// When the queried node first saw the move, in RFC 3339.
     pub since: Option<String>,
 }
 
@@ -474,26 +482,26 @@ pub struct ListedMove {
 pub struct MovedSeat {
     /// The id of the node.
     pub id: String,
-    /// Its name.
+    /// The name of the node.
     pub name: String,
-    /// `voter` or `learner`.
+    /// The kind of membership: `voter` or `learner`.
     pub seat: String,
 }
 
-/// What a node still has while it is drained, leaves, or is removed.
+/// The progress of a node's drain, leave or removal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct DepartureAnswer {
-    /// The work has ended. Otherwise it goes on, and the status is 202.
+    /// Whether the operation has finished. Otherwise it continues, and the status is 202.
     pub done: bool,
-    /// Of how many groups the node has a replica.
+    /// The number of groups of which the node holds a replica.
     pub held: usize,
-    /// How many of them it leads.
+    /// The number of groups that it leads.
     pub led: usize,
     /// How many plans of groups still name it.
     pub placed: usize,
-    /// The cluster does not know the node any more.
+    /// Whether the node has left the cluster.
     pub left: bool,
 }
 
@@ -508,7 +516,7 @@ impl LongOperation for DepartureAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryAnswer {
-    /// The recovery has begun, and the status is 202. Otherwise nothing has changed.
+    /// Whether the recovery has begun, with the status 202. Otherwise nothing has changed.
     pub begun: bool,
     /// The recovery generation.
     pub generation: u64,
@@ -516,9 +524,9 @@ pub struct RecoveryAnswer {
     pub lost: Vec<RecoveryNode>,
     /// The nodes that remain.
     pub left: Vec<RecoveryNode>,
-    /// The groups that go on from one copy, which may lack the latest writes.
+    /// The groups that continue from a single replica, which may lack the latest writes.
     pub alone: Vec<SurvivingCopy>,
-    /// The partitions of which no copy remains.
+    /// The partitions of which no replica remains.
     pub gone: Vec<u32>,
 }
 
@@ -533,31 +541,31 @@ impl LongOperation for RecoveryAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryNode {
-    /// Unique in the cluster.
+    /// The node id, which is unique in the cluster.
     pub id: String,
-    /// `None`: the asked node has no record of it.
+    /// The node name, or `None` if the queried node has no record of it.
     pub name: Option<String>,
-    /// `host:port` for other nodes.
+    /// The `host:port` at which other nodes reach it.
     pub address: Option<String>,
 }
 
-/// The copy from which a group goes on.
+/// The replica from which a group is recovered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SurvivingCopy {
     /// The group.
     pub partition: GroupLabel,
-    /// The node that has the copy.
+    /// The node that has the replica.
     pub node: RecoveryNode,
 }
 
-/// Names the new keys of the links between nodes. It does not contain them.
+/// The version of the new keys for the links between nodes. The keys themselves are not included.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct KeysAnswer {
-    /// Rises with each change.
+    /// The key version, which increases with each change.
     pub version: u64,
 }
 
@@ -566,11 +574,11 @@ pub struct KeysAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NamesAnswer {
-    /// By namespace, kind and name.
+    /// The names, sorted by namespace, kind and name.
     pub names: Vec<NameOwnership>,
-    /// The `after` of the next page. `None`: this is the last one.
+    /// The cursor to send as `after` for the next page, or `None` on the last page.
     pub next: Option<String>,
-    /// The cluster has `--name-owners`.
+    /// Whether the cluster runs with `--name-owners`.
     pub enforced: bool,
 }
 
@@ -579,11 +587,11 @@ pub struct NamesAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NameOwnership {
-    /// Of the name and of its apps.
+    /// The namespace of the name and of its apps.
     pub namespace: String,
     /// `actor-type`, `consumer-group` or `service`.
     pub kind: String,
-    /// As apps write it.
+    /// The name as apps write it.
     pub name: String,
     /// The ids of the owners, in order.
     pub apps: Vec<String>,
@@ -596,7 +604,7 @@ pub struct NameOwnership {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NewRootPassword {
-    /// In clear text.
+    /// The password, in clear text.
     pub password: String,
 }
 
@@ -606,28 +614,28 @@ pub struct NewRootPassword {
 pub struct ServicesAnswer {
     /// One row for each version.
     pub services: Vec<RegisteredService>,
-    /// The `after` of the next page.
+    /// The cursor to send as `after` for the next page.
     pub next: Option<String>,
 }
 
-/// Names one version of a service.
+/// Identifies one version of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceLabel {
-    /// With `project`, the tenant.
+    /// The domain, which together with `project` identifies the tenant.
     pub domain: String,
-    /// A part of the domain.
+    /// The project within the domain.
     pub project: String,
-    /// Empty: the service has none.
+    /// The environment, or empty if the service has none.
     pub environment: String,
-    /// `appId` in the API of ServiceComb.
+    /// The application, called `appId` in the API of ServiceComb.
     pub application: String,
-    /// Never the alias.
+    /// The service name, never its alias.
     pub name: String,
-    /// Numbers with dots between them.
+    /// The version, as dot-separated numbers.
     pub version: String,
-    /// Unique within the tenant.
+    /// The service id, which is unique within the tenant.
     pub service_id: String,
 }
 
@@ -636,12 +644,12 @@ pub struct ServiceLabel {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RegisteredService {
-    /// Names the service.
+    /// The identity of the service.
     #[serde(flatten)]
     pub service: ServiceLabel,
-    /// Instances with any status.
+    /// The number of instances with any status.
     pub instances: usize,
-    /// Instances with status `UP`.
+    /// The number of instances with status `UP`.
     pub up: usize,
     /// `SDK`, `SIDECAR`, `PLATFORM`, `UNKNOWN`, or empty.
     pub registered_by: String,
@@ -653,9 +661,9 @@ pub struct RegisteredService {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct InstancesAnswer {
-    /// By service and id.
+    /// The instances, sorted by service and id.
     pub instances: Vec<ServiceInstanceRow>,
-    /// The `after` of the next page.
+    /// The cursor to send as `after` for the next page.
     pub next: Option<String>,
 }
 
@@ -664,16 +672,16 @@ pub struct InstancesAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceInstanceRow {
-    /// Names the service.
+    /// The identity of the service.
     #[serde(flatten)]
     pub service: ServiceLabel,
-    /// Unique within the service.
+    /// The instance id, which is unique within the service.
     pub instance_id: String,
     /// The host name that the instance has given.
     pub host: String,
     /// `UP`, `DOWN`, `STARTING`, `TESTING` or `OUTOFSERVICE`.
     pub status: String,
-    /// Where clients reach it.
+    /// The addresses at which clients reach the instance.
     pub endpoints: Vec<String>,
 }
 
@@ -682,9 +690,9 @@ pub struct ServiceInstanceRow {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SchemasAnswer {
-    /// By service and id.
+    /// The contracts, sorted by service and id.
     pub schemas: Vec<ServiceSchemaRow>,
-    /// The `after` of the next page. `None`: this is the last one.
+    /// The cursor to send as `after` for the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -693,12 +701,13 @@ pub struct SchemasAnswer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceSchemaRow {
-    /// Names the service.
+    /// The identity of the service.
     #[serde(flatten)]
     pub service: ServiceLabel,
-    /// Its id, which is unique within the service.
+    /// The contract's id, which is unique within the service.
     pub schema: String,
-    /// Bytes of its text. `None`: the service has announced the contract, and has not sent it.
+    /// The size of the text in bytes. `None` if the service has announced the contract, but not
+    /// sent it.
     pub size: Option<usize>,
     /// The checksum that the client has sent, or empty.
     pub summary: String,
@@ -708,9 +717,9 @@ pub struct ServiceSchemaRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MethodsAnswer {
-    /// By service and contract.
+    /// The methods, sorted by service and contract.
     pub methods: Vec<CatalogueMethodRow>,
-    /// The `after` of the next page.
+    /// The cursor to send as `after` for the next page.
     pub next: Option<String>,
 }
 
@@ -725,23 +734,23 @@ pub struct CatalogueMethodRow {
     pub schema: String,
     /// The name of the method.
     pub name: String,
-    /// Its description, or empty.
+    /// The method's description, or empty.
     pub detail: String,
     /// HTTP methods. Empty for Dubbo.
     pub verbs: Vec<String>,
     /// HTTP paths. Empty for Dubbo.
     pub paths: Vec<String>,
-    /// Each as `name: type`.
+    /// The parameters, each as `name: type`.
     pub parameters: Vec<String>,
     /// The type of the result.
     pub returns: String,
 }
 
-/// What the ingress of the asked node serves.
+/// The proxies that the queried node's ingress serves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxiesAnswer {
-    /// `None`: the node has no port for the ingress.
+    /// The ingress port, or `None` if the node has none.
     pub port: Option<u16>,
     /// The environment that the node serves.
     pub environment: String,
@@ -763,7 +772,7 @@ pub struct DeployedProxyRow {
     pub environment: String,
     /// The base paths of its endpoints.
     pub paths: Vec<String>,
-    /// Why it is not served.
+    /// The reason why the bundle is not served, if any.
     pub error: Option<String>,
 }
 
@@ -771,21 +780,21 @@ pub struct DeployedProxyRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxyTraceAnswer {
-    /// The name of the proxy that has answered.
+    /// The name of the proxy that handled the request.
     pub proxy: String,
-    /// Its revision at that time.
+    /// The proxy's revision at that time.
     pub revision: u32,
     /// The verb and the path.
     pub request: String,
-    /// That of the response to the client.
+    /// The status of the response to the client.
     pub status: u16,
-    /// Milliseconds.
+    /// The duration of the request, in milliseconds.
     pub took: u64,
-    /// In the order in which they ended.
+    /// The steps, in the order in which they ended.
     pub steps: Vec<ProxyTraceStep>,
 }
 
-/// What one step of a flow has done.
+/// The record of one step of a flow.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxyTraceStep {
@@ -793,13 +802,13 @@ pub struct ProxyTraceStep {
     pub flow: String,
     /// The name of the policy.
     pub step: String,
-    /// Its condition is false, or it is disabled.
+    /// Whether the step was skipped, because its condition is false or it is disabled.
     pub skipped: bool,
-    /// Milliseconds since the request came.
+    /// The start of the step, in milliseconds since the request arrived.
     pub begun: i64,
-    /// Milliseconds.
+    /// The duration of the step, in milliseconds.
     pub took: i64,
-    /// Why it has failed.
+    /// The fault, if the step failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
     /// The variables that it has read.
@@ -812,9 +821,9 @@ pub struct ProxyTraceStep {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxyTraceVariable {
-    /// Such as `request.header.accept`.
+    /// The name, such as `request.header.accept`.
     pub name: String,
-    /// `None`: it has no value.
+    /// The value, or `None` if the variable has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }

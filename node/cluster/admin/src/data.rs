@@ -1,10 +1,10 @@
-//! What the cluster stores: actors, reminders, jobs and configuration, and how an operator changes
-//! them.
+//! Responses about stored data: actors, reminders, jobs and configuration, and how an operator
+//! changes them.
 //!
-//! All but those of kie take `namespace=`. Without it, a list covers all namespaces, and a request
-//! about a type or a store means the namespace that has it: first that of the node. An empty
-//! parameter is the same as none. To get the next page, send `next` as `after`. A page may be short
-//! or empty, and still have a `next`. Times are RFC 3339.
+//! All routes but those of kie take `namespace=`. Without it, a list covers all namespaces, and a
+//! request about a type or a store means the namespace that has it: first that of the node. An
+//! empty parameter is the same as none. To get the next page, send `next` as `after`. A page may be
+//! short or empty, and still have a `next`. Times are RFC 3339.
 //!
 //! **State.** A change of state ends the actor's activation first, because SDKs keep state in
 //! memory. With `etag`, the response is 409 if the value has changed since it was read.
@@ -18,8 +18,8 @@
 //!
 //! **Configuration.** `store` may be left out if there is only one. `key` in a list selects that
 //! key, and then the value is never cut. `labels` is `name=value,name=value`; `domain` and
-//! `project` of a single value are `default` if they are left out. A reader's token does not open
-//! the registry, so it does not open kie either.
+//! `project` of a single value are `default` if they are left out. A reader's token gives no access
+//! to the registry, and thus none to kie.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,9 +32,9 @@ use crate::body::{BodyFormat, InvalidBody, JSON, JSON_LINES, Json, JsonLines};
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct StoredActorPage {
-    /// Jobs are among them, with a type that begins with `dapr.internal.job.`.
+    /// The actors. Jobs are among them, with a type that begins with `dapr.internal.job.`.
     pub actors: Vec<StoredActorLine>,
-    /// The cursor of the next page. `None`: this is the last one.
+    /// The cursor of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -45,38 +45,38 @@ pub struct StoredActorPage {
 pub struct StoredActorLine {
     /// The namespace of the apps that host it.
     pub namespace: String,
-    /// Its type.
+    /// The actor type.
     #[serde(rename = "type")]
     pub actor_type: String,
-    /// Unique within the type.
+    /// The actor id, which is unique within the type.
     pub id: String,
     /// The first keys of its state.
     pub keys: Vec<String>,
-    /// It may have more keys.
+    /// Whether the actor may have more keys.
     pub more_keys: bool,
     /// How many reminders it has.
     pub reminders: u64,
 }
 
-/// What is stored of one actor.
+/// The stored state and reminders of one actor.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct StoredActor {
     /// The namespace of the apps that host it.
     pub namespace: String,
-    /// Its type.
+    /// The actor type.
     #[serde(rename = "type")]
     pub actor_type: String,
-    /// Unique within the type.
+    /// The actor id, which is unique within the type.
     pub id: String,
     /// One page of its state, ordered by key.
     pub state: Vec<ActorStateLine>,
-    /// The cursor of the next page of its state. `None`: this is the last one.
+    /// The cursor of the next page of its state, or `None` on the last page.
     pub next: Option<String>,
-    /// Its first reminders, ordered by name.
+    /// The actor's first reminders, ordered by name.
     pub reminders: Vec<ScheduleLine>,
-    /// It has more reminders. `GET reminders?type=&id=` lists them.
+    /// Whether the actor has more reminders. `GET reminders?type=&id=` lists them.
     pub more_reminders: bool,
 }
 
@@ -87,21 +87,21 @@ pub struct StoredActor {
 pub struct ActorStateLine {
     /// The key as the app names it.
     pub key: String,
-    /// The stored text, which is mostly JSON. Bytes that are not UTF-8 are replaced.
+    /// The stored text, which is usually JSON. Bytes that are not UTF-8 are replaced.
     pub value: String,
-    /// `value` is not exactly what is stored: it is cut at 64 KiB, or is not UTF-8. Do not offer to
-    /// edit it.
+    /// Whether `value` differs from what is stored, because it is truncated at 64 KiB, or is not
+    /// UTF-8. Do not offer to edit it.
     pub is_partial: bool,
     /// The size of the whole value, in bytes.
     pub size: u64,
-    /// Changes with each write.
+    /// The ETag, which changes with each write.
     pub etag: String,
-    /// When the value expires. `None`: never.
+    /// The expiry time, or `None` if the value never expires.
     pub expires_at: Option<String>,
 }
 
-/// What an actor has answered. If the call fails, the cluster API answers with the error of the
-/// actors API.
+/// An actor's response to a method call. If the call fails, the cluster API returns the error of
+/// the actors API.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -110,7 +110,7 @@ pub struct MethodAnswer {
     pub status: u16,
     /// The body as text.
     pub body: String,
-    /// `body` is cut at 64 KiB, or is not UTF-8.
+    /// Whether `body` is truncated at 64 KiB, or is not UTF-8.
     pub is_partial: bool,
     /// How long the call took, in milliseconds.
     pub duration_ms: f64,
@@ -119,10 +119,10 @@ pub struct MethodAnswer {
 /// The response to `GET state`.
 #[derive(Debug, Clone)]
 pub enum StateResponse {
-    /// For `key`.
+    /// The single row for a request with `key`.
     One(Box<StateListing>),
-    /// For `prefix`. A line is a [`StateListing`], a [`MoreLines`], or a reminder as in a backup,
-    /// with a `cursor`.
+    /// The rows for a request with `prefix`. A line is a [`StateListing`], a [`MoreLines`], or a
+    /// reminder as in a backup, with a `cursor`.
     Lines(JsonLines),
 }
 
@@ -160,25 +160,25 @@ impl BodyFormat for StateResponse {
 pub struct StateListing {
     /// `app||type||id||key`, or `app||key` for the state API.
     pub key: String,
-    /// For the state API: the name of the store.
+    /// The name of the store, for a value of the state API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<String>,
-    /// For the state API: the `partitionKey` of the write.
+    /// The `partitionKey` of the write, for a value of the state API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition_key: Option<String>,
-    /// For an actor: its type.
+    /// The actor type, for a value of an actor.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "type")]
     pub actor_type: Option<String>,
-    /// For an actor: its id.
+    /// The actor id, for a value of an actor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The namespace of the app.
     pub namespace: String,
-    /// The value is a secret and the caller is a reader, so `value` is null.
+    /// Whether `value` is null because it is a secret and the caller is a reader.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
-    /// Changes with each write.
+    /// The ETag, which changes with each write.
     pub etag: String,
     /// The key as the app names it.
     pub state_key: String,
@@ -191,7 +191,7 @@ pub struct StateListing {
     /// When the value expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// In a list: the `after` that continues behind this row.
+    /// The cursor to send as `after` to continue a list after this row.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -203,7 +203,7 @@ pub struct StateListing {
 pub struct MoreLines {
     /// Always true.
     pub more: bool,
-    /// The `after` of the next page.
+    /// The cursor to send as `after` for the next page.
     pub cursor: String,
 }
 
@@ -212,13 +212,13 @@ pub struct MoreLines {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RemindersAnswer {
-    /// Jobs are among them.
+    /// The reminders, including jobs.
     pub reminders: Vec<ReminderListing>,
-    /// The `after` of the next page. `None`: this is the last one.
+    /// The cursor to send as `after` for the next page, or `None` on the last page.
     pub next: Option<String>,
-    /// On the first page: the latest 1,000 dropped firings.
+    /// The latest 1,000 dropped firings, on the first page only.
     pub given_up: Vec<GivenUpFiring>,
-    /// There are more dropped firings.
+    /// Whether there are more dropped firings.
     pub more_given_up: bool,
 }
 
@@ -242,11 +242,11 @@ pub struct ReminderListing {
     pub occurrence: u64,
     /// How often a firing was dropped.
     pub dropped: u64,
-    /// As given, or empty.
+    /// The due time as registered, or empty.
     pub due_time: String,
-    /// As given, or empty.
+    /// The period as registered, or empty.
     pub period: String,
-    /// As given, or empty.
+    /// The TTL as registered, or empty.
     pub ttl: String,
     /// When it was registered.
     pub registered: String,
@@ -272,7 +272,7 @@ pub struct GivenUpFiring {
     pub due: String,
     /// When it was given up.
     pub dropped_at: String,
-    /// Why: mostly the app's last response.
+    /// The reason, which is usually the app's last response.
     pub reason: String,
 }
 
@@ -281,9 +281,9 @@ pub struct GivenUpFiring {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SchedulePage {
-    /// In the order of their list.
+    /// The rows, in the order of the requested list.
     pub rows: Vec<ScheduleLine>,
-    /// The cursor of the next page. `None`: this is the last one.
+    /// The cursor of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -301,20 +301,20 @@ pub struct ScheduleLine {
     pub id: String,
     /// The name of the reminder or job.
     pub name: String,
-    /// The app of a job. `None`: this is a reminder.
+    /// The app of a job, or `None` for a reminder.
     pub app: Option<String>,
     /// When it fires next. A time in the past means that it is late, for example because no app
     /// hosts it.
     pub due: String,
     /// The number of that firing, from 1.
     pub occurrence: u64,
-    /// The period of a reminder or the schedule of a job, as given. Empty: it fires once.
+    /// The period of a reminder or the schedule of a job, as given. Empty if it fires once.
     pub period: String,
-    /// How often it fires in total. `None`: without a limit.
+    /// The total number of firings, or `None` for no limit.
     pub repeats: Option<u64>,
-    /// When it ends. `None`: never.
+    /// The expiry time, or `None` if it never expires.
     pub expires_at: Option<String>,
-    /// What it does with missed firings: `all`, `latest` or `none`.
+    /// The policy for missed firings: `all`, `latest` or `none`.
     pub missed_firings: String,
     /// How often a firing was dropped.
     pub dropped: u64,
@@ -327,9 +327,9 @@ pub struct ScheduleLine {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct DroppedPage {
-    /// The latest first. Each partition keeps its last 1,024.
+    /// The dropped firings, latest first. Each partition keeps its last 1,024.
     pub rows: Vec<DroppedLine>,
-    /// The cursor of the next page. `None`: this is the last one.
+    /// The cursor of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -347,7 +347,7 @@ pub struct DroppedLine {
     pub id: String,
     /// The name of the reminder or job.
     pub name: String,
-    /// The app of a job. `None`: this is a reminder.
+    /// The app of a job, or `None` for a reminder.
     pub app: Option<String>,
     /// The number of the firing, from 1.
     pub occurrence: u64,
@@ -355,20 +355,20 @@ pub struct DroppedLine {
     pub due: String,
     /// When it was given up.
     pub dropped_at: String,
-    /// Why: mostly the app's last response.
+    /// The reason, which is usually the app's last response.
     pub reason: String,
 }
 
-/// What one request to fire or to delete has done.
+/// The result of a request to fire or delete reminders or jobs.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleChanges {
-    /// How many were deleted, or were fired and answered with success.
+    /// The number that were deleted or fired successfully.
     pub done: u64,
-    /// One sentence for each that has failed: which one, and why.
+    /// One message for each failure, with the item and the reason.
     pub failed: Vec<String>,
-    /// The cursor with which the next request continues. `None`: all are handled.
+    /// The cursor with which the next request continues. `None` if all are handled.
     pub next: Option<String>,
 }
 
@@ -377,13 +377,12 @@ pub struct ScheduleChanges {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SettingStores {
-    /// Ordered by namespace and name.
+    /// The stores, ordered by namespace and name.
     pub stores: Vec<SettingStore>,
 }
 
 impl SettingStores {
-    /// The warning for an item that was set in a store that is not among these. An empty name
-    /// matches all.
+    /// Returns a warning if the given store is not among these. An empty name matches all.
     pub fn warning(&self, namespace: &str, name: &str) -> Option<String> {
         let matches = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
         if self
@@ -393,6 +392,7 @@ impl SettingStores {
         {
             return None;
         }
+
         let format_store = |namespace: &str, name: &str| match namespace {
             "" | "default" => name.to_owned(),
             other => format!("{name} (namespace {other})"),
@@ -407,6 +407,7 @@ impl SettingStores {
         } else {
             known_stores.join(", ")
         };
+
         Some(format!(
             "No running app defines the store {}. Known stores: {known_stores}.",
             format_store(namespace, name)
@@ -430,7 +431,7 @@ pub struct SettingStore {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SettingPage {
-    /// Dapr's are ordered by namespace, store and key; kie's by domain and project.
+    /// The values. Dapr's are ordered by namespace, store and key; kie's by domain and project.
     pub items: Vec<SettingLine>,
     /// The cursor of the next page. `None`: this is the last one.
     pub next: Option<String>,
@@ -445,44 +446,44 @@ pub struct SettingLine {
     pub namespace: String,
     /// Dapr: the name of the store.
     pub store: String,
-    /// kie: with `project`, the tenant.
+    /// kie: the domain, which together with `project` identifies the tenant.
     pub domain: String,
-    /// kie: a part of the domain.
+    /// kie: the project within the domain.
     pub project: String,
     /// kie: `name=value,name=value`. Values of one key differ by their labels.
     pub labels: String,
     /// kie: `enabled` or `disabled`.
     pub status: String,
-    /// Its key.
+    /// The key.
     pub key: String,
-    /// Its text.
+    /// The value, as text.
     pub value: String,
-    /// `value` is only the beginning of a long text, or is left out. The list with `key=` has all
+    /// Whether `value` is truncated or omitted. The list with `key=` has all
     /// of it.
     pub is_partial: bool,
     /// The size of the whole text, in bytes.
     pub size: u64,
-    /// Rises with each change.
+    /// The revision, which increases with each change.
     pub revision: u64,
 }
 
-/// The texts that a configuration value has had.
+/// The history of a configuration value.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SettingHistory {
-    /// The latest first.
+    /// The versions, latest first.
     pub versions: Vec<SettingVersion>,
 }
 
-/// One text of a configuration value.
+/// One version of a configuration value.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct SettingVersion {
-    /// `None`: the value was deleted.
+    /// The text, or `None` if the value was deleted.
     pub value: Option<String>,
-    /// When it was set. `None`: an app has written it over the state API, which keeps no time.
+    /// When it was set. `None` if an app wrote it through the state API, which keeps no time.
     pub at: Option<String>,
 }
 

@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | `NoBody` | `()` | 204 |
 //! | `Json<T>` | `T` | 200 |
-//! | `JsonOr202<T>` | `T` | 200, or 202 if the work goes on |
+//! | `JsonOr202<T>` | `T` | 200, or 202 if the work continues |
 //! | `JsonLike<T>` | [`body::RawJson`]; `T` only describes it | 200 |
 //! | `Binary`, `Utf8Text` | `Bytes`, `String` | |
 //! | `StateResponse` | [`data::StateResponse`]: one row, or JSON lines | 200 |
@@ -24,10 +24,10 @@
 //!
 //! **Parameters.** An unknown one is an error, even if it is empty. A known one that is empty
 //! counts as missing, unless the rules of the route say otherwise. So a handler never gets an empty
-//! text that it has not asked for.
+//! text that it does not expect.
 //!
-//! **To add a route,** write its type, its line and its handler. Then write the description again:
-//! `UPDATE_OPENAPI=1 cargo test -p callboard-admin`.
+//! **To add a route,** write its type, its line and its handler. Then regenerate the OpenAPI
+//! description: `UPDATE_OPENAPI=1 cargo test -p callboard-admin`.
 
 pub mod apps;
 pub mod body;

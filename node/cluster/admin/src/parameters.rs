@@ -1,4 +1,4 @@
-//! The types of parameters, and their way into a URL and back.
+//! Request parameter types, and their encoding in URLs.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ pub enum InvalidParameter {
     /// The route has no such parameter.
     #[error("{name} is not one of the parameters of this request: [{}]", known.join(", "))]
     Unknown {
-        /// What the caller has sent.
+        /// The name that the caller sent.
         name: String,
-        /// What the route takes.
+        /// The names that the route accepts.
         known: Vec<&'static str>,
     },
     /// This parameter has two different values.
@@ -31,7 +31,7 @@ pub enum InvalidParameter {
     Value(String),
 }
 
-/// The id of a node. It is never empty: an unset variable in a script must not select the asked
+/// The id of a node. It is never empty: an unset variable in a script must not select the queried
 /// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -71,13 +71,14 @@ pub enum AcceptedLoss {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NotableKind {
-    /// It took long.
+    /// The call was slow.
     Slow,
-    /// It has failed.
+    /// The call failed.
     Failed,
 }
 
-/// Numbers with a range and a default. A client may send any number, and the node checks it.
+/// Defines numeric parameters with a range and a default. A client may send any number, and the
+/// node checks it.
 macro_rules! bounded {
     ($($(#[$doc:meta])* $name:ident($number:ty): $min:literal..=$max:literal, $default:literal;)*) => {$(
         $(#[$doc])*
@@ -117,7 +118,7 @@ macro_rules! bounded {
 }
 
 bounded! {
-    /// The most rows of a page.
+    /// The maximum number of rows in a page.
     PageLimit(usize): 1..=1_000, 100;
     /// How long a request waits for the end of its work, in seconds.
     WaitSeconds(u64): 0..=3_600, 300;
@@ -125,12 +126,12 @@ bounded! {
     StatsSeconds(u64): 10..=300, 60;
 }
 
-/// The name in a segment such as `{name}`.
+/// Returns the name in a segment such as `{name}`.
 pub(crate) fn placeholder(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')
 }
 
-/// The path and the query of a request. `fields` has all its fields in the form of a query.
+/// Builds the path and query of a request from its URL-encoded `fields`.
 pub(crate) fn build_target(path: &str, fields: &str) -> String {
     let mut path = path.to_owned();
     let mut query = form_urlencoded::Serializer::new(String::new());
@@ -145,6 +146,7 @@ pub(crate) fn build_target(path: &str, fields: &str) -> String {
             query.append_pair(&name, &value);
         }
     }
+
     let query = query.finish();
     if query.is_empty() {
         path
@@ -153,7 +155,7 @@ pub(crate) fn build_target(path: &str, fields: &str) -> String {
     }
 }
 
-/// The parameters of the path and of the query, by name.
+/// Collects the parameters of the path and of the query, by name.
 pub(crate) fn collect(
     path: &str,
     names: &[&'static str],
@@ -163,6 +165,7 @@ pub(crate) fn collect(
     if let Some(pair) = query.split('&').find(|pair| !has_valid_escapes(pair)) {
         return Err(InvalidParameter::Escape(pair.to_owned()));
     }
+
     let path_parameters = path
         .split('/')
         .zip(segments)
@@ -170,6 +173,7 @@ pub(crate) fn collect(
     let mut parameters: BTreeMap<_, _> = path_parameters
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
+
     let known: Vec<_> = names
         .iter()
         .copied()
@@ -187,6 +191,7 @@ pub(crate) fn collect(
         }
         parameters.insert(name, value);
     }
+
     Ok(parameters)
 }
 
@@ -210,6 +215,7 @@ pub fn from_fields<T: DeserializeOwned>(
             return Err(InvalidParameter::Empty(name.clone()));
         }
     }
+
     deserialize(fields)
 }
 
@@ -223,6 +229,7 @@ pub fn has_valid_escapes(text: &str) -> bool {
     text.split('%').skip(1).all(is_escape) && percent_decode_str(text).decode_utf8().is_ok()
 }
 
+/// Deserializes a request from its parameters.
 pub(crate) fn deserialize<T: DeserializeOwned>(
     parameters: &BTreeMap<String, String>,
 ) -> Result<T, InvalidParameter> {
@@ -235,15 +242,16 @@ pub(crate) fn deserialize<T: DeserializeOwned>(
         .map_err(|error| InvalidParameter::Value(error.to_string()))
 }
 
-/// The fields of a struct, as serde names them. Serde never sees an empty parameter, which may be
-/// unknown, too.
+/// Returns the fields of a struct, as serde names them.
+///
+/// Serde cannot detect all unknown parameters itself, because it never sees empty ones.
 pub(crate) fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut probe = FieldProbe(&[]);
     drop(T::deserialize(&mut probe));
     probe.0
 }
 
-/// Notes which fields a struct asks for, and gives it none.
+/// A deserializer that records a struct's field names, and then fails.
 struct FieldProbe(&'static [&'static str]);
 
 impl<'de> Deserializer<'de> for &mut FieldProbe {

@@ -1,4 +1,5 @@
-//! One type for each route. Its fields are the parameters of the path and of the query.
+//! The request types, one for each route. Their fields are the parameters of the path and of the
+//! query.
 //!
 //! The comments become the texts of the OpenAPI description. The first sentence of a type is its
 //! summary.
@@ -9,7 +10,8 @@ use crate::parameters::{
     AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, WaitSeconds,
 };
 
-/// Gives each type what all requests need. `#[serde(flatten)]` does not work in them.
+/// Adds the derives and attributes that all request types need. `#[serde(flatten)]` does not work
+/// in them.
 macro_rules! requests {
     ($($request:item)*) => {$(
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +32,7 @@ requests! {
     /// Lists all registered nodes.
     #[derive(Default)]
     pub struct ListNodes {
-        /// The nodes also measure their disks.
+        /// Whether the nodes also measure their disks.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub sizes: bool,
     }
@@ -41,26 +43,26 @@ requests! {
     /// Lists the groups that are moving.
     pub struct ListMoves {}
 
-    /// Proves that the node can commit a write. Otherwise the response is 503, and says why.
+    /// Checks that the node can commit a write. Otherwise the response is 503, and says why.
     pub struct CheckReady {}
 
     /// Moves all replicas of a node to other nodes.
     #[derive(Default)]
     pub struct DrainNode {
-        /// The id of a storage node. Default: the asked node. For another one, the response comes at
-        /// once.
+        /// The id of a storage node. Defaults to the node that receives the request. For another
+        /// node, the response is immediate.
         pub node: Option<NodeParameter>,
-        /// When the response comes at the latest. The work goes on after it.
+        /// The maximum time to wait for completion. The operation continues after that.
         #[serde(default)]
         pub wait: WaitSeconds,
     }
 
-    /// Drains the asked node, which then leaves the cluster and stops.
+    /// Drains the receiving node, which then leaves the cluster and stops.
     #[derive(Default)]
     pub struct LeaveCluster {
-        /// The id of the asked node, as a check. Another id gets 409.
+        /// The id of the receiving node, as a check. Another id gets 409.
         pub node: Option<NodeParameter>,
-        /// When the response comes at the latest. The work goes on after it.
+        /// The maximum time to wait for completion. The operation continues after that.
         #[serde(default)]
         pub wait: WaitSeconds,
     }
@@ -69,35 +71,35 @@ requests! {
     pub struct RemoveNode {
         /// The id of the dead node.
         pub node: NodeParameter,
-        /// When the response comes at the latest. The work goes on after it.
+        /// The maximum time to wait for completion. The operation continues after that.
         #[serde(default)]
         pub wait: WaitSeconds,
     }
 
-    /// Splits the partitions until there are so many. It does not wait for that: the status shows
-    /// the progress.
+    /// Splits the partitions until there are `count`. It does not wait: the status shows the
+    /// progress.
     #[derive(Default)]
     pub struct SplitPartitions {
-        /// The present number, doubled once or several times; at most 128.
+        /// The target number: the current one, doubled once or several times; at most 128.
         pub count: u32,
     }
 
-    /// Reads the number of copies.
+    /// Reads the number of replicas.
     pub struct GetReplicas {}
 
-    /// Sets the number of copies. It does not wait for them.
+    /// Sets the number of replicas. It does not wait for them.
     #[derive(Default)]
     pub struct SetReplicas {
-        /// 1, 3, 5 or 7.
+        /// The number of replicas: 1, 3, 5 or 7.
         pub count: u32,
-        /// A `count` of 1 needs `one-copy`.
+        /// The confirmation `one-copy`, which a `count` of 1 requires.
         pub accept: Option<String>,
     }
 
-    /// Gives up the nodes that do not answer.
+    /// Recovers the cluster by giving up the nodes that do not respond.
     #[derive(Default)]
     pub struct RecoverCluster {
-        /// Without it, the response only lists what would be lost.
+        /// Confirms the loss. Without it, the response only lists what would be lost.
         pub accept: Option<AcceptedLoss>,
     }
 
@@ -114,10 +116,10 @@ requests! {
     /// nodes.
     pub struct RotateTokens {}
 
-    /// Finds the console of the asked node.
+    /// Finds the console of the queried node.
     #[derive(Default)]
     pub struct GetConsole {
-        /// The response has a ticket for one login.
+        /// Whether to include a single-use login ticket.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub login: bool,
     }
@@ -130,41 +132,41 @@ requests! {
     /// Lists the actors that have state or reminders.
     #[derive(Default)]
     pub struct ListActors {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only ids that begin with this text.
+        /// Selects only ids that begin with this text.
         pub prefix: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
-    /// Reads what is stored of an actor.
+    /// Reads the stored state and reminders of an actor.
     #[derive(Default)]
     pub struct GetActor {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
         pub actor_type: String,
         /// The id of the actor.
         pub id: String,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Deletes the state and the reminders of an actor.
     #[derive(Default)]
     pub struct DeleteActor {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
@@ -177,7 +179,7 @@ requests! {
     /// of actors.
     #[derive(Default)]
     pub struct CallActor {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
@@ -191,7 +193,7 @@ requests! {
     /// Sets one value of an actor. The value keeps its expiry.
     #[derive(Default)]
     pub struct SetActorValue {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
@@ -200,14 +202,14 @@ requests! {
         pub id: String,
         /// The key of the value.
         pub key: String,
-        /// The response is 409 if the value has another etag by now.
+        /// The expected ETag. The response is 409 if the value has a different one.
         pub etag: Option<String>,
     }
 
     /// Deletes one value of an actor.
     #[derive(Default)]
     pub struct DeleteActorValue {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
@@ -216,7 +218,7 @@ requests! {
         pub id: String,
         /// The key of the value.
         pub key: String,
-        /// The response is 409 if the value has another etag by now.
+        /// The expected ETag. The response is 409 if the value has a different one.
         pub etag: Option<String>,
     }
 
@@ -224,36 +226,36 @@ requests! {
     /// has fewer lines than `limit`, and none of them has `more`.
     #[derive(Default)]
     pub struct GetState {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// `app||type||id||key`. With `type` and `id`, only the last part.
+        /// The key, as `app||type||id||key`. With `type` and `id`, only the last part.
         pub key: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only the actor with this id.
+        /// Selects only the actor with this id.
         pub id: Option<String>,
         /// Lists the rows whose whole key begins with this text, which may be empty.
         pub prefix: Option<String>,
-        /// The list goes on with reminders and jobs.
+        /// Whether the list continues with reminders and jobs.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub reminders: bool,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 }
 
 requests! {
-    /// Lists the apps that run, also those without a port.
+    /// Lists the running apps, including those without a port.
     pub struct ListApps {}
 
     /// Reads the Components and subscriptions of an app. The response is 404 if no instance of it
     /// runs.
     pub struct GetApp {
-        /// The namespace of the app. Without it: that of the node, or else the first one that has
+        /// The namespace of the app. Defaults to the node's own, or else the first one that has
         /// the app.
         pub namespace: Option<String>,
         /// The app id.
@@ -262,16 +264,17 @@ requests! {
 
     /// Lists the values of a state store that have one key prefix.
     pub struct ListStoreValues {
-        /// Without it: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub store: String,
-        /// The whole `keyPrefix`, which is mostly the app id. Without it: the keys that have none.
+        /// The whole `keyPrefix`, usually the app id. If omitted, selects the keys without a
+        /// prefix.
         pub prefix: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 }
@@ -280,12 +283,12 @@ requests! {
     /// Lists the turns and deliveries that run, the calls that wait, and deadlocks.
     #[derive(Default)]
     pub struct ListCalls {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
     }
@@ -293,24 +296,24 @@ requests! {
     /// Lists the active actors.
     #[derive(Default)]
     pub struct ListActivations {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only ids that begin with this text.
+        /// Selects only ids that begin with this text.
         pub prefix: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
-    /// Reads what an actor does at this moment.
+    /// Reads the current activity of an actor.
     #[derive(Default)]
     pub struct GetActivation {
-        /// Default: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
@@ -322,9 +325,9 @@ requests! {
     /// Reads the statistics of calls.
     #[derive(Default)]
     pub struct GetStats {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
         /// The period.
@@ -335,7 +338,7 @@ requests! {
     /// Lists the last turns of an actor.
     #[derive(Default)]
     pub struct ListTurns {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
         /// The type of the actor.
         #[serde(rename = "type")]
@@ -347,14 +350,14 @@ requests! {
     /// Lists slow and failed calls.
     #[derive(Default)]
     pub struct ListTraces {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only calls of this kind.
+        /// Selects only calls of this kind.
         pub only: Option<NotableKind>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
     }
@@ -371,116 +374,116 @@ requests! {
     /// Lists reminders by actor and name.
     #[derive(Default)]
     pub struct ListReminders {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only the actor with this id.
+        /// Selects only the actor with this id.
         pub id: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists jobs by app and name.
     #[derive(Default)]
     pub struct ListJobs {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only the jobs of this app.
+        /// Selects only the jobs of this app.
         pub app: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists reminders and jobs, the next firing first.
     #[derive(Default)]
     pub struct ListFirings {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only the jobs of this app.
+        /// Selects only the jobs of this app.
         pub app: Option<String>,
-        /// Only the actor with this id.
+        /// Selects only the actor with this id.
         pub id: Option<String>,
-        /// Only reminders or jobs with this name.
+        /// Selects only reminders or jobs with this name.
         pub name: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists the firings that were given up.
     #[derive(Default)]
     pub struct ListDroppedFirings {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only the jobs of this app.
+        /// Selects only the jobs of this app.
         pub app: Option<String>,
-        /// Only the actor with this id.
+        /// Selects only the actor with this id.
         pub id: Option<String>,
-        /// Only reminders or jobs with this name.
+        /// Selects only reminders or jobs with this name.
         pub name: Option<String>,
-        /// Only the dropped firing with this number.
+        /// Selects only the dropped firing with this number.
         pub occurrence: Option<u64>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Fires one page of reminders or jobs once more. It needs either `type` or `app`.
     #[derive(Default)]
     pub struct FireReminders {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only the jobs of this app.
+        /// Selects only the jobs of this app.
         pub app: Option<String>,
-        /// Only the actor with this id.
+        /// Selects only the actor with this id.
         pub id: Option<String>,
-        /// Only reminders or jobs with this name.
+        /// Selects only reminders or jobs with this name.
         pub name: Option<String>,
         /// Repeats the dropped firings.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub dropped: bool,
-        /// Only the dropped firing with this number.
+        /// Selects only the dropped firing with this number.
         pub occurrence: Option<u64>,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Deletes one page of reminders or jobs. It needs either `type` or `app`.
     #[derive(Default)]
     pub struct DeleteReminders {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
-        /// Only this actor type.
+        /// Selects only this actor type.
         #[serde(rename = "type")]
         pub actor_type: Option<String>,
-        /// Only the jobs of this app.
+        /// Selects only the jobs of this app.
         pub app: Option<String>,
-        /// Only the actor with this id.
+        /// Selects only the actor with this id.
         pub id: Option<String>,
-        /// Only reminders or jobs with this name.
+        /// Selects only reminders or jobs with this name.
         pub name: Option<String>,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 }
@@ -489,37 +492,37 @@ requests! {
     /// Lists topics with their consumer groups.
     #[derive(Default)]
     pub struct ListTopics {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this Component.
+        /// Selects only this Component.
         pub pubsub: Option<String>,
-        /// Only this topic.
+        /// Selects only this topic.
         pub topic: Option<String>,
     }
 
     /// Lists the events that a topic keeps.
     #[derive(Default)]
     pub struct ListEvents {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
         /// The name of the topic.
         pub topic: String,
-        /// The list has the delayed events instead.
+        /// Whether to list the delayed events instead.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub delayed: bool,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists the parked events of a group.
     #[derive(Default)]
     pub struct ListParked {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
@@ -527,32 +530,32 @@ requests! {
         pub topic: String,
         /// The consumer group.
         pub group: String,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Reads an event.
     #[derive(Default)]
     pub struct GetEvent {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
         /// The name of the topic.
         pub topic: String,
-        /// As a list names it, such as `3-17`.
+        /// The event as a list names it, such as `3-17`.
         pub event: String,
         /// The consumer group that has parked the event.
         pub group: Option<String>,
     }
 
-    /// Gives parked events new attempts.
+    /// Redelivers parked events.
     #[derive(Default)]
     pub struct RedeliverParked {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
@@ -560,29 +563,29 @@ requests! {
         pub topic: String,
         /// The consumer group.
         pub group: String,
-        /// Only this event, such as `3-17`.
+        /// Selects only this event, such as `3-17`.
         pub event: Option<String>,
     }
 
-    /// Gives dead letters back to the groups that have given them up. Each goes back only once.
+    /// Sends dead letters back to the groups that have given them up. Each goes back only once.
     #[derive(Default)]
     pub struct SendBackLetters {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
         /// The name of the dead letter topic.
         pub topic: String,
-        /// Only those that this consumer group has given up.
+        /// Selects only those that this consumer group has given up.
         pub group: Option<String>,
-        /// Only this event, such as `3-17`. If it cannot go back, the response is 409.
+        /// Selects only this event, such as `3-17`. If it cannot go back, the response is 409.
         pub event: Option<String>,
     }
 
     /// Moves a consumer group back or forward to a time.
     #[derive(Default)]
     pub struct SeekConsumerGroup {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
@@ -592,7 +595,7 @@ requests! {
         pub group: String,
         /// `oldest`, `now`, a past time in RFC 3339, or a duration before now such as `90m`.
         pub to: String,
-        /// Actors apply each event from that time on once more.
+        /// Whether actors apply each event since that time again.
         #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "applyAgain")]
         pub apply_again: bool,
     }
@@ -600,7 +603,7 @@ requests! {
     /// Deletes parked events.
     #[derive(Default)]
     pub struct DiscardParked {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
@@ -608,14 +611,14 @@ requests! {
         pub topic: String,
         /// The consumer group.
         pub group: String,
-        /// Only this event, such as `3-17`.
+        /// Selects only this event, such as `3-17`.
         pub event: Option<String>,
     }
 
     /// Deletes the kept and the delayed events of a topic. Parked events stay.
     #[derive(Default)]
     pub struct PurgeTopic {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
@@ -627,7 +630,7 @@ requests! {
     /// is 409.
     #[derive(Default)]
     pub struct RemoveConsumerGroup {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
         /// The name of the Component.
         pub pubsub: String,
@@ -642,34 +645,34 @@ requests! {
     /// Lists the configuration stores of running apps.
     #[derive(Default)]
     pub struct ListSettingStores {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this store.
+        /// Selects only this store.
         pub store: Option<String>,
     }
 
     /// Lists the items of configuration stores.
     #[derive(Default)]
     pub struct ListSettings {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// Only this store.
+        /// Selects only this store.
         pub store: Option<String>,
-        /// Only this key. Its value is then never cut.
+        /// Selects only this key. Its value is then never truncated.
         pub key: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
-    /// Lists the texts that an item has had.
+    /// Lists the versions of an item.
     #[derive(Default)]
     pub struct GetSettingHistory {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
-        /// May be left out if there is only one store.
+        /// The name of the store. Optional if there is only one.
         pub store: Option<String>,
         /// The key of the value.
         pub key: String,
@@ -678,9 +681,9 @@ requests! {
     /// Sets an item to the text in the body.
     #[derive(Default)]
     pub struct SetSetting {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
-        /// May be left out if there is only one store.
+        /// The name of the store. Optional if there is only one.
         pub store: Option<String>,
         /// The key of the value.
         pub key: String,
@@ -689,9 +692,9 @@ requests! {
     /// Deletes an item.
     #[derive(Default)]
     pub struct DeleteSetting {
-        /// Default: the namespace that has the name, first that of the node.
+        /// The namespace. Defaults to one that has the name, preferring the node's own.
         pub namespace: Option<String>,
-        /// May be left out if there is only one store.
+        /// The name of the store. Optional if there is only one.
         pub store: Option<String>,
         /// The key of the value.
         pub key: String,
@@ -700,55 +703,55 @@ requests! {
     /// Lists the values of kie.
     #[derive(Default)]
     pub struct ListKieValues {
-        /// Only this domain.
+        /// Selects only this domain.
         pub domain: Option<String>,
-        /// Only this project.
+        /// Selects only this project.
         pub project: Option<String>,
-        /// Only this key. Its value is then never cut.
+        /// Selects only this key. Its value is then never truncated.
         pub key: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
-    /// Lists the texts that a value of kie has had.
+    /// Lists the versions of a kie value.
     #[derive(Default)]
     pub struct GetKieHistory {
-        /// Default: `default`.
+        /// The domain. Defaults to `default`.
         pub domain: Option<String>,
-        /// Default: `default`.
+        /// The project. Defaults to `default`.
         pub project: Option<String>,
         /// The key of the value.
         pub key: String,
-        /// `name=value,name=value`.
+        /// The labels, as `name=value,name=value`.
         pub labels: Option<String>,
     }
 
     /// Sets a value of kie to the text in the body. A new value is enabled.
     #[derive(Default)]
     pub struct SetKieValue {
-        /// Default: `default`.
+        /// The domain. Defaults to `default`.
         pub domain: Option<String>,
-        /// Default: `default`.
+        /// The project. Defaults to `default`.
         pub project: Option<String>,
         /// The key of the value.
         pub key: String,
-        /// `name=value,name=value`.
+        /// The labels, as `name=value,name=value`.
         pub labels: Option<String>,
     }
 
     /// Deletes a value of kie.
     #[derive(Default)]
     pub struct DeleteKieValue {
-        /// Default: `default`.
+        /// The domain. Defaults to `default`.
         pub domain: Option<String>,
-        /// Default: `default`.
+        /// The project. Defaults to `default`.
         pub project: Option<String>,
         /// The key of the value.
         pub key: String,
-        /// `name=value,name=value`.
+        /// The labels, as `name=value,name=value`.
         pub labels: Option<String>,
     }
 }
@@ -757,23 +760,23 @@ requests! {
     /// Lists the owners of actor types, consumer groups and services.
     #[derive(Default)]
     pub struct ListNames {
-        /// Only this namespace.
+        /// Selects only this namespace.
         pub namespace: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Adds an app to the owners of a name.
     #[derive(Default)]
     pub struct ShareName {
-        /// Default: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// `actor-type`, `consumer-group` or `service`.
         pub kind: String,
-        /// As apps write it.
+        /// The name as apps write it.
         pub name: String,
         /// The id of the app.
         pub app: String,
@@ -782,24 +785,24 @@ requests! {
     /// Makes an app the only owner of a name.
     #[derive(Default)]
     pub struct MoveName {
-        /// Default: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// `actor-type`, `consumer-group` or `service`.
         pub kind: String,
-        /// As apps write it.
+        /// The name as apps write it.
         pub name: String,
         /// The id of the app.
         pub app: String,
     }
 
-    /// Takes a name from its owners. The response has the owners that it had.
+    /// Releases a name. The response lists its former owners.
     #[derive(Default)]
     pub struct FreeName {
-        /// Default: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// `actor-type`, `consumer-group` or `service`.
         pub kind: String,
-        /// As apps write it.
+        /// The name as apps write it.
         pub name: String,
     }
 }
@@ -808,64 +811,64 @@ requests! {
     /// Lists the services of the registry.
     #[derive(Default)]
     pub struct ListServices {
-        /// Only this domain.
+        /// Selects only this domain.
         pub domain: Option<String>,
-        /// Only this project.
+        /// Selects only this project.
         pub project: Option<String>,
-        /// Only the service with this name or id.
+        /// Selects only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists the instances of services.
     #[derive(Default)]
     pub struct ListInstances {
-        /// Only this domain.
+        /// Selects only this domain.
         pub domain: Option<String>,
-        /// Only this project.
+        /// Selects only this project.
         pub project: Option<String>,
-        /// Only the service with this name or id.
+        /// Selects only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists the contracts of services.
     #[derive(Default)]
     pub struct ListSchemas {
-        /// Only this domain.
+        /// Selects only this domain.
         pub domain: Option<String>,
-        /// Only this project.
+        /// Selects only this project.
         pub project: Option<String>,
-        /// Only the service with this name or id.
+        /// Selects only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
     /// Lists the methods of services. `limit` counts contracts.
     #[derive(Default)]
     pub struct ListMethods {
-        /// Only this domain.
+        /// Selects only this domain.
         pub domain: Option<String>,
-        /// Only this project.
+        /// Selects only this project.
         pub project: Option<String>,
-        /// Only the service with this name or id.
+        /// Selects only the service with this name or id.
         pub service: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
@@ -874,10 +877,10 @@ requests! {
 }
 
 requests! {
-    /// Lists the bundles that the asked node serves.
+    /// Lists the bundles that the queried node serves.
     pub struct ListProxies {}
 
-    /// Records the next request that the asked node gets for a proxy. If none comes, the response
+    /// Records the next request that the queried node gets for a proxy. If none comes, the response
     /// is 404.
     #[derive(Default)]
     pub struct TraceProxy {
@@ -892,7 +895,7 @@ requests! {
 }
 
 requests! {
-    /// Finds one moment in all logs.
+    /// Takes a cut: one moment in all logs.
     pub struct CutBackup {}
 
     /// Reads one page of rows for a backup.
@@ -907,7 +910,7 @@ requests! {
     /// writes.
     #[derive(Default)]
     pub struct ImportActor {
-        /// Replaces rows that exist.
+        /// Whether to replace existing rows.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub overwrite: bool,
         /// The run of a restore. An import has none.
@@ -918,7 +921,7 @@ requests! {
     /// writes.
     #[derive(Default)]
     pub struct ImportActors {
-        /// Replaces rows that exist.
+        /// Whether to replace existing rows.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub overwrite: bool,
         /// The run of a restore. An import has none.
@@ -928,7 +931,7 @@ requests! {
     /// Registers an actor type for an app.
     pub struct ImportActorType {}
 
-    /// Puts all later revisions above the number in the body.
+    /// Raises all future revisions above the number in the body.
     pub struct RaiseRevisions {}
 
     /// Finds out whether the cluster has data, or an open restore.
@@ -944,7 +947,7 @@ requests! {
         pub run: u64,
     }
 
-    /// Records how far a restore has come.
+    /// Records the progress of a restore.
     #[derive(Default)]
     pub struct RecordRestoreProgress {
         /// The number of the run.

@@ -23,7 +23,7 @@ pub struct ImportedType {
     pub app: String,
 }
 
-/// What an import has done.
+/// The result of an import.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -39,15 +39,15 @@ pub struct ImportedRowsShape {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ImportCountsShape {
-    /// The row was missing, or has replaced a different one.
+    /// The number of rows that were new, or replaced a different one.
     pub written: u64,
-    /// The actor has a different row, and keeps it.
+    /// The number of rows skipped because the actor keeps a different one.
     pub kept: u64,
-    /// The actor has the same row already.
+    /// The number of rows that the actor already had.
     pub same: u64,
 }
 
-/// What the import of many actors has done.
+/// The result of importing a batch of actors.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -65,12 +65,12 @@ pub struct BatchOutcomeShape {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTargetShape {
-    /// Its id.
+    /// The id of the cluster.
     pub cluster: String,
-    /// One kind of data that it has. `None`: it is empty.
+    /// One kind of data that the cluster has, or `None` if it is empty.
     pub data: Option<String>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
-    /// it.
+    /// The maximum number of partitions that the cluster can reach. The shards of outboxes and
+    /// actors depend on it.
     pub max_partitions: u32,
     /// The restore that has not ended.
     pub open: Option<OpenRestoreShape>,
@@ -81,11 +81,12 @@ pub struct RestoreTargetShape {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreRequestShape {
-    /// What it restores.
+    /// The selection to restore.
     pub plan: RestorePlanShape,
-    /// Two runs of a plan with the same text here take the same steps.
+    /// Identifies the sequence of steps. Two runs of a plan with the same value take the same
+    /// steps.
     pub sequence: String,
-    /// The cluster may have data.
+    /// Whether the cluster may already have data.
     pub overwrite: bool,
     /// The highest revision that the backup proves.
     pub highest: u64,
@@ -100,21 +101,21 @@ pub struct RestorePlanShape {
     pub manifest: String,
     /// The moment that is restored, in microseconds since 1970.
     pub time: i64,
-    /// The moment that the operator has asked for.
+    /// The moment that the operator requested.
     pub at: Option<i64>,
     /// The namespace of `types`.
     pub namespace: String,
-    /// Actor types. Empty: the whole backup.
+    /// The actor types to restore, or empty for the whole backup.
     pub types: Vec<String>,
-    /// Actor ids. Empty: all.
+    /// The actor ids to restore, or empty for all.
     pub ids: Vec<String>,
-    /// Reminders and jobs are left out.
+    /// Whether reminders and jobs are left out.
     pub without_reminders: bool,
-    /// Topics are left out.
+    /// Whether topics are left out.
     pub without_topics: bool,
 }
 
-/// What the cluster knows of its restores.
+/// The cluster's record of its restores.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -130,15 +131,15 @@ pub struct RestoreMarkShape {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct OpenRestoreShape {
-    /// What it restores.
+    /// The selection to restore.
     pub plan: RestorePlanShape,
     /// When its first run began, in microseconds since 1970.
     pub since: i64,
     /// `checking`, `loading`, `completing` or `abandoning`.
     pub phase: String,
-    /// The cluster has had events before, so its topics stay as they are.
+    /// Whether the topics stay unchanged, because the cluster already had events.
     pub keeps_topics: bool,
-    /// As in the request that has begun it.
+    /// The `sequence` of the request that began the restore.
     pub sequence: String,
     /// How many steps the cluster has committed.
     pub steps: u64,
@@ -156,37 +157,37 @@ pub struct OpenRestoreShape {
 pub struct ClusterCutShape {
     /// The id of the cluster.
     pub cluster: String,
-    /// Its name.
+    /// The name of the cluster.
     pub cluster_name: String,
-    /// The id, `-`, and the recovery generation.
+    /// The cluster id, `-`, and the recovery generation.
     pub history: String,
     /// The cut has every write that was acknowledged before this time.
     pub at_micros: i64,
-    /// By the number of a log: the index of its last entry in the cut.
+    /// The index of each log's last entry in the cut, by log number.
     pub ends: BTreeMap<String, u64>,
-    /// By the number of a log that a split has made: its entries begin after this index.
+    /// The index after which the entries begin, for each log that a split created, by log number.
     pub forks: BTreeMap<String, u64>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
-    /// it.
+    /// The maximum number of partitions that the cluster can reach. The shards of outboxes and
+    /// actors depend on it.
     pub max_partitions: u32,
     /// The highest revision or epoch that the node knows, or 0.
     pub highest: u64,
 }
 
-/// Asks for one page of the rows of a log.
+/// A request for one page of the rows of a log.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct BaseScanShape {
-    /// As in the cut.
+    /// The `history` of the cut.
     pub history: String,
     /// A key of the cut's `ends`.
     pub log: u32,
     /// The rows must show all entries up to this index.
     pub not_before: u64,
-    /// The `next` of the last page.
+    /// The `next` of the previous page.
     pub cursor: Option<String>,
-    /// Whether rows with secrets are wanted.
+    /// Whether to include rows with secrets.
     pub has_secrets: bool,
 }
 
@@ -195,26 +196,26 @@ pub struct BaseScanShape {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct BasePageShape {
-    /// As the lines of a backup: see the page `backup-format`.
+    /// The rows, in the line format of a backup: see the page `backup-format`.
     pub records: Vec<serde_json::Value>,
-    /// The `cursor` of the next page. `None`: this is the last one.
+    /// The `cursor` of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
-/// Asks for the changes of a log between two cuts.
+/// A request for the changes of a log between two cuts.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChangeRangeShape {
-    /// As in the cuts.
+    /// The `history` of both cuts.
     pub history: String,
-    /// A key of their `ends`.
+    /// A key of the cuts' `ends`.
     pub log: u32,
     /// The index of the last entry that the caller has.
     pub after: u64,
     /// The end of the log in the later cut.
     pub until: u64,
-    /// Whether rows with secrets are wanted.
+    /// Whether to include rows with secrets.
     pub has_secrets: bool,
 }
 
@@ -223,7 +224,7 @@ pub struct ChangeRangeShape {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ChangePageShape {
-    /// As the lines of a backup: see the page `backup-format`.
+    /// The changes, in the line format of a backup: see the page `backup-format`.
     pub commands: Vec<serde_json::Value>,
     /// The index of the last entry that the page covers.
     pub reached: u64,

@@ -1,5 +1,5 @@
-//! The table of all routes, and what follows from it: their enum, their lookup, and the codec of
-//! each request.
+//! The table of all routes, and the code generated from it: their enum, their lookup, and the codec
+//! of each request.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -14,11 +14,13 @@ use crate::{
     upgrade::*, workflows::*,
 };
 
-/// All paths begin with this.
+/// The prefix of all paths.
 pub const BASE_PATH: &str = "/cluster/v1/";
-/// The most bytes of a body with rows: twice the largest command, for the overhead of its encoding.
+/// The maximum size of a body with rows: twice the largest command, for the overhead of its
+/// encoding.
 pub const MAX_BODY: u64 = 32 << 20;
 
+/// Generates `AdminRoute` and the `AdminRequest` implementations from the route table.
 macro_rules! routes {
     ($($tag:literal {$(
         $name:ident: $method:ident $path:literal, $right:ident, $body:ty => $answer:ty $(, $rule:ident = $value:expr)*;
@@ -30,25 +32,26 @@ macro_rules! routes {
         }
 
         impl AdminRoute {
-            /// In the order of the table.
+            /// All routes, in the order of the table.
             pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
-            /// Its HTTP method.
+            /// Returns the HTTP method.
             pub const fn method(self) -> Method {
                 match self { $($(Self::$name => Method::$method,)*)* }
             }
 
-            /// Its path below [`BASE_PATH`]. `{name}` stands for the field `name` of the request.
+            /// Returns the path below [`BASE_PATH`]. `{name}` stands for the field `name` of the
+            /// request.
             pub const fn path(self) -> &'static str {
                 match self { $($(Self::$name => $path,)*)* }
             }
 
-            /// Who may use it.
+            /// Returns the right that a caller needs.
             pub const fn right(self) -> AdminRight {
                 match self { $($(Self::$name => AdminRight::$right,)*)* }
             }
 
-            /// How a node treats its requests.
+            /// Returns the rules that a node applies to the route's requests.
             pub fn rules(self) -> AdminRules {
                 let usual = AdminRules { audited: self.method() != Method::GET, ..AdminRules::default() };
                 match self { $($(Self::$name => AdminRules { $($rule: $value,)* ..usual },)*)* }
@@ -70,7 +73,7 @@ macro_rules! routes {
     };
 }
 
-// Request: method and path, right, body => response, and the rules that differ from the usual ones.
+// Request: method and path, right, body => response, and the rules that differ from the defaults.
 routes! {
     "cluster" {
         GetStatus: GET "status", Read, NoBody => Json<StatusAnswer>;
@@ -204,7 +207,7 @@ routes! {
     }
 }
 
-/// Who may use a route, if the cluster asks for tokens.
+/// The roles that may use a route, if the cluster requires tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdminRight {
     /// Apps, readers and operators.
@@ -218,15 +221,15 @@ pub enum AdminRight {
 /// How a node treats the requests of a route.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AdminRules {
-    /// The most bytes of the body. `None`: the node's limit for the requests of apps.
+    /// The maximum body size in bytes. `None` means the node's limit for requests of apps.
     pub max_body: Option<u64>,
-    /// The response is 503 while a whole backup is restored, because the route would see only a part
-    /// of the rows.
+    /// Whether the response is 503 while a whole backup is restored, because the route would see
+    /// only a part of the rows.
     pub held_by_restore: bool,
-    /// The audit log has each request. This is usual for all methods but `GET`.
+    /// Whether requests are written to the audit log. The default for all methods but `GET`.
     pub audited: bool,
-    /// An empty parameter is an error, because a missing one means "all" or "this node". Usually it
-    /// counts as missing.
+    /// Whether an empty parameter is an error, because a missing one means "all" or "this node". By
+    /// default, it counts as missing.
     pub refuses_empty: bool,
     /// The parameters for which the empty text is a value.
     pub keeps_empty: &'static [&'static str],
@@ -235,12 +238,12 @@ pub struct AdminRules {
 /// No route has this method and this path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoAdminRoute {
-    /// 404.
+    /// The path is unknown (404).
     #[error(
         "the cluster API has no such request: see `callboard help api`, or {BASE_PATH}openapi.json"
     )]
     Path,
-    /// 405.
+    /// The path does not support the method (405).
     #[error("the cluster API has no such request: this path takes {allow}")]
     Method {
         /// The value of the header `Allow`.
@@ -249,7 +252,7 @@ pub enum NoAdminRoute {
 }
 
 impl AdminRoute {
-    /// Finds the route. `segments` are those behind [`BASE_PATH`], without escapes.
+    /// Finds the route. `segments` are those after [`BASE_PATH`], without escapes.
     ///
     /// # Errors
     ///
@@ -285,18 +288,18 @@ impl AdminRoute {
 
 /// The parameters of one route. The table implements this.
 pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Has the method, the path, the right and the rules.
+    /// The route, which has the method, the path, the right and the rules.
     const ROUTE: AdminRoute;
-    /// What the caller sends besides the parameters. Mostly `()`.
+    /// The request body. Usually `()`.
     type Body: Send + 'static;
-    /// What the handler answers if it succeeds.
+    /// The response of a successful request.
     type Response: Send + 'static;
     /// How the body is written.
     type BodyFormat: BodyFormat<Value = Self::Body>;
     /// How the response is written, and its status.
     type ResponseFormat: BodyFormat<Value = Self::Response>;
 
-    /// For a client: writes the request.
+    /// Encodes the request on the client.
     ///
     /// # Errors
     ///
@@ -312,8 +315,8 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
         })
     }
 
-    /// For a node: reads the parameters. `segments` are as for [`AdminRoute::find`], and `query` is
-    /// the text behind `?`.
+    /// Decodes the parameters on the node. `segments` are as for [`AdminRoute::find`], and `query`
+    /// is the text after `?`.
     ///
     /// # Errors
     ///
@@ -326,6 +329,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
             segments,
             query,
         )?;
+
         if rules.refuses_empty
             && let Some((name, _)) = values.iter().find(|(_, value)| value.is_empty())
         {
@@ -333,10 +337,11 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
         }
         values
             .retain(|name, value| !value.is_empty() || rules.keeps_empty.contains(&name.as_str()));
+
         parameters::deserialize(&values)
     }
 
-    /// For a node: reads the body.
+    /// Decodes the body on the node.
     ///
     /// # Errors
     ///
@@ -349,7 +354,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
         Self::BodyFormat::decode(body)
     }
 
-    /// For a node: writes the response.
+    /// Encodes the response on the node.
     ///
     /// # Errors
     ///
@@ -362,7 +367,7 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
         })
     }
 
-    /// For a client: reads the body of a response with a status of 2xx.
+    /// Decodes the body of a 2xx response on the client.
     ///
     /// # Errors
     ///
@@ -372,27 +377,27 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 }
 
-/// A request that is ready to be sent, also more than once.
+/// A request that is ready to be sent, possibly more than once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedRequest {
-    /// That of its route.
+    /// The HTTP method of the route.
     pub method: Method,
     /// The whole path and the query, with escapes.
     pub target: String,
-    /// `None`: the route takes no body.
+    /// The content type, or `None` if the route takes no body.
     pub content_type: Option<&'static str>,
-    /// May be empty.
+    /// The body, which may be empty.
     pub body: Bytes,
 }
 
 /// A response that is ready to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedResponse {
-    /// 200, 202 or 204.
+    /// The status: 200, 202 or 204.
     pub status: StatusCode,
-    /// `None`: the status is 204.
+    /// The content type, or `None` if the status is 204.
     pub content_type: Option<&'static str>,
-    /// May be empty.
+    /// The body, which may be empty.
     pub body: Bytes,
 }
 

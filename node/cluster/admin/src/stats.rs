@@ -5,12 +5,12 @@
 //! delivered.
 //!
 //! Nodes keep all of this in memory. So a response lacks the part of each node in `silent`, and a
-//! node that starts again begins with nothing. Nodes are named by their names. Times are in
+//! node that starts again begins with nothing. Nodes are identified by name. Times are in
 //! RFC 3339.
 
 use serde::{Deserialize, Serialize};
 
-/// Stands for the names that have found no room in the statistics.
+/// The placeholder for names that did not fit into the statistics.
 pub const OTHER_NAMES: &str = "(other)";
 
 /// The calls of a period.
@@ -22,9 +22,9 @@ pub struct CallFigures {
     pub calls: u64,
     /// How many of them have failed.
     pub errors: u64,
-    /// Calls a second.
+    /// Calls per second.
     pub calls_per_second: f64,
-    /// Failed calls a second.
+    /// Failed calls per second.
     pub errors_per_second: f64,
     /// The median of their durations, in milliseconds. 0 without calls.
     pub p50_ms: f64,
@@ -38,25 +38,25 @@ pub struct CallFigures {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterStats {
-    /// The period that the request has asked for.
+    /// The requested period.
     pub seconds: u64,
     /// All calls together.
     pub total: CallFigures,
     /// The last five minutes in 30 points, the oldest first. Points without calls are there, too.
     pub history: Vec<StatsPoint>,
-    /// By the node where the calls came in.
+    /// The calls by the node where the calls came in.
     pub nodes: Vec<NodeStats>,
-    /// By the app that was called.
+    /// The calls by the app that was called.
     pub apps: Vec<AppStats>,
-    /// By actor type. At most 500.
+    /// The calls by actor type. At most 500.
     pub types: Vec<TypeStats>,
-    /// By actor type and method. At most 500.
+    /// The calls by actor type and method. At most 500.
     pub methods: Vec<MethodStats>,
     /// Deliveries to apps, by topic or binding. At most 500.
     pub handlers: Vec<HandlerStats>,
-    /// Who calls whom. Reminders, timers, bindings and jobs are left out. At most 500.
+    /// The edges of the call graph. Reminders, timers, bindings and jobs are left out. At most 500.
     pub edges: Vec<CallEdge>,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -66,9 +66,9 @@ pub struct ClusterStats {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct StatsPoint {
-    /// When it begins.
+    /// The start of the interval.
     pub at: String,
-    /// Its calls.
+    /// The call counts and latencies.
     pub figures: CallFigures,
 }
 
@@ -81,7 +81,7 @@ pub struct NodeStats {
     pub node: String,
     /// The node's id.
     pub id: String,
-    /// Its calls.
+    /// The call counts and latencies.
     pub figures: CallFigures,
 }
 
@@ -94,7 +94,7 @@ pub struct AppStats {
     pub namespace: String,
     /// The app id, or the name of a service or an external server.
     pub app: String,
-    /// Its calls.
+    /// The call counts and latencies.
     pub figures: CallFigures,
 }
 
@@ -110,7 +110,7 @@ pub struct TypeStats {
     pub actor_type: String,
     /// The app that hosts the type. Empty if there is none.
     pub app: String,
-    /// Its calls.
+    /// The call counts and latencies.
     pub figures: CallFigures,
 }
 
@@ -126,7 +126,7 @@ pub struct MethodStats {
     pub actor_type: String,
     /// The method, or [`OTHER_NAMES`]. All reminders are `remind`, and all timers `timer`.
     pub method: String,
-    /// Its calls.
+    /// The call counts and latencies.
     pub figures: CallFigures,
 }
 
@@ -144,7 +144,7 @@ pub struct HandlerStats {
     /// The topic of the subscription, the binding, or [`OTHER_NAMES`]. Empty for jobs: they count
     /// together.
     pub name: String,
-    /// Its attempts.
+    /// The counts and latencies of the delivery attempts.
     pub figures: CallFigures,
 }
 
@@ -160,12 +160,12 @@ pub struct CallEdge {
     pub from: String,
     /// The app that was called, or that hosts the actor type. Empty if no app hosts the type.
     pub to: String,
-    /// `None`: the calls are invocations of the app, or events for it.
+    /// The actor type, or `None` if the calls are invocations of the app, or events for it.
     #[serde(rename = "type")]
     pub actor_type: Option<String>,
-    /// Set if the calls are events of this topic.
+    /// The topic, if the calls are events.
     pub topic: Option<String>,
-    /// Its calls.
+    /// The call counts and latencies.
     pub figures: CallFigures,
 }
 
@@ -174,9 +174,9 @@ pub struct CallEdge {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct LastTurns {
-    /// At most 10, the latest first.
+    /// At most 10 turns, latest first.
     pub turns: Vec<PastTurn>,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -187,13 +187,13 @@ pub struct LastTurns {
 pub struct PastTurn {
     /// When the call reached the actor's mailbox.
     pub at: String,
-    /// The method; `remind/NAME` or `timer/NAME` for a callback. A long one is cut.
+    /// The method; `remind/NAME` or `timer/NAME` for a callback. A long one is truncated.
     pub method: String,
     /// How long it waited in the mailbox, in milliseconds.
     pub waited_ms: f64,
     /// How long it ran after that, in milliseconds.
     pub ran_ms: f64,
-    /// The status of the app's response. `None`: there was no response.
+    /// The status of the app's response, or `None` if there was none.
     pub status: Option<u16>,
     /// Whether it has failed.
     pub failed: bool,
@@ -207,11 +207,11 @@ pub struct PastTurn {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NotableCalls {
-    /// One for each trace, the latest first.
+    /// One call for each trace, the latest first.
     pub calls: Vec<NotableCall>,
-    /// A call is slow from this many milliseconds.
+    /// The threshold for a slow call, in milliseconds.
     pub slow_ms: u64,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -224,16 +224,16 @@ pub struct NotableCall {
     pub trace: String,
     /// When it began.
     pub at: String,
-    /// `Account/a.transfer`, `shop/orders` for an invocation, or `shop: orders` for a delivery. A
-    /// long one is cut.
+    /// The name, such as `Account/a.transfer`, `shop/orders` for an invocation, or `shop: orders`
+    /// for a delivery. A long one is truncated.
     pub name: String,
     /// The namespace of the callee.
     pub namespace: String,
     /// The node where it came in.
     pub node: String,
-    /// Its duration in milliseconds.
+    /// The duration in milliseconds.
     pub took_ms: f64,
-    /// Why it has failed. `None`: it was only slow.
+    /// The error, or `None` if the call was only slow.
     pub error: Option<String>,
 }
 
@@ -246,13 +246,13 @@ pub struct Waterfall {
     pub trace: String,
     /// When the first step began.
     pub at: String,
-    /// From then to the end of the last step, in milliseconds.
+    /// The time from `at` to the end of the last step, in milliseconds.
     pub took_ms: f64,
-    /// In the order in which they are drawn: each step is followed by those that it has caused.
+    /// The steps in drawing order: each is followed by those that it caused.
     pub steps: Vec<WaterfallStep>,
-    /// The trace had more steps than the nodes keep.
+    /// Whether the trace had more steps than the nodes keep.
     pub truncated: bool,
-    /// The nodes that have not answered.
+    /// The nodes that did not respond.
     pub silent: Vec<String>,
 }
 
@@ -265,19 +265,19 @@ pub struct WaterfallStep {
     /// (an invocation at its caller), `app` (an invocation in the app that was called), or a
     /// delivery: `event`, `binding` or `job`.
     pub kind: String,
-    /// As [`NotableCall::name`]. For a write, the actor.
+    /// The name, as in [`NotableCall::name`]. For a write, the actor.
     pub name: String,
-    /// The node that has done it.
+    /// The node that ran the step.
     pub node: String,
-    /// How many steps it is below.
+    /// The nesting depth in the tree of steps.
     pub depth: usize,
     /// When it began, in milliseconds after the first step. It depends on the node's clock.
     pub start_ms: f64,
-    /// Its duration in milliseconds.
+    /// The duration in milliseconds.
     pub took_ms: f64,
-    /// Why it has failed.
+    /// The error, if the step failed.
     pub error: Option<String>,
-    /// The app made this call without the trace context while this was its only turn. So the turn
-    /// has probably made it.
+    /// Whether the parent is a guess: the call had no trace context, and the parent was the app's
+    /// only running turn.
     pub guessed: bool,
 }

@@ -1,10 +1,10 @@
 //! Pub/sub for operators: topics, their consumer groups, and the events that wait or are parked.
 //!
-//! All take `namespace=`. Without it, the list of topics covers all namespaces, and another request
-//! means the namespace that has the topic: first that of the node. `event` is [`EventLine::event`].
-//! A change without it is about all parked events of the group. So a change refuses a parameter
-//! that is empty or unknown. An unknown topic, group or event gets 404. A group that has a
-//! subscriber is not removed: 409. Times are RFC 3339.
+//! All routes take `namespace=`. Without it, the list of topics covers all namespaces, and another
+//! request means the namespace that has the topic: first that of the node. `event` is
+//! [`EventLine::event`]. A change without it is about all parked events of the group. So a change
+//! refuses a parameter that is empty or unknown. An unknown topic, group or event gets 404. A group
+//! that has a subscriber is not removed: 409. Times are RFC 3339.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct TopicList {
-    /// Ordered by namespace, component and name.
+    /// The topics, ordered by namespace, component and name.
     pub topics: Vec<TopicLine>,
-    /// A partition has more shards than it lists, so topics may be missing and sums too low. A
-    /// filter avoids that.
+    /// Whether a partition has more shards than it lists, so topics may be missing and sums too
+    /// low. A filter avoids that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
 }
@@ -36,33 +36,33 @@ pub struct TopicLine {
     /// use any of the names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
-    /// Its name.
+    /// The name of the topic.
     pub topic: String,
     /// How many events are kept, without parked ones. All groups may have handled some of them.
     pub events: u64,
-    /// Their size, in bytes.
+    /// The size of the kept events, in bytes.
     pub bytes: u64,
     /// How many of `events` all groups have handled. They stay for the retention time; the others
     /// wait for a group.
     #[serde(default)]
     pub retained: u64,
-    /// Their size, in bytes.
+    /// The size of the retained events, in bytes.
     #[serde(default)]
     pub retained_bytes: u64,
     /// How many events wait for their due time. They count neither as kept nor as lag.
     #[serde(default)]
     pub delayed: u64,
-    /// When the first of them is due. `None`: no event is delayed.
+    /// When the first delayed event is due, or `None` if there is none.
     pub next_due_at: Option<String>,
     /// How many events are gone although a group has not handled them. Dead letters and parked
     /// events are not gone.
     pub dropped: u64,
-    /// Ordered by name.
+    /// The consumer groups, ordered by name.
     pub groups: Vec<ConsumerGroupLine>,
 }
 
 impl TopicLine {
-    /// The name of its Component and the aliases, with commas between them.
+    /// Returns the name of the Component and its aliases, separated by commas.
     pub fn pubsub_names(&self) -> String {
         [std::slice::from_ref(&self.pubsub), self.aliases.as_slice()]
             .concat()
@@ -70,20 +70,20 @@ impl TopicLine {
     }
 }
 
-/// How far a consumer group has come in a topic.
+/// The progress of a consumer group in a topic.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ConsumerGroupLine {
-    /// Its name: mostly the id of an app.
+    /// The name of the group, usually an app id.
     pub group: String,
     /// How many nodes have a healthy subscriber of it.
     pub subscribers: u64,
     /// How many events it has not acknowledged, without parked ones.
     pub lag: u64,
-    /// When the oldest of them was published. `None`: no event waits.
+    /// When the oldest unacknowledged event was published, or `None` if there is none.
     pub oldest_at: Option<String>,
-    /// How many of them have failed, and get another attempt.
+    /// How many unacknowledged events have failed, and get another attempt.
     pub retrying: u64,
     /// How many events it has given up.
     pub parked: u64,
@@ -94,9 +94,10 @@ pub struct ConsumerGroupLine {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventPage {
-    /// Ordered by shard, and within a shard by position. Delayed events are ordered by due time.
+    /// The events, ordered by shard, and within a shard by position. Delayed events are ordered by
+    /// due time.
     pub events: Vec<EventLine>,
-    /// Send it as `after` to get the next page. `None`: this is the last one.
+    /// The cursor to send as `after` for the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -105,27 +106,27 @@ pub struct EventPage {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventLine {
-    /// Names it within its topic: the shard, `-`, and the position in the shard. It is not the id
-    /// of the CloudEvent. A delayed event has no position yet, so it has a longer name until it is
-    /// due.
+    /// Identifies the event within its topic: the shard, `-`, and the position in the shard. It is
+    /// not the id of the CloudEvent. A delayed event has no position yet, so it has a longer name
+    /// until it is due.
     pub event: String,
     /// When it was published.
     pub published_at: String,
-    /// Its `partitionKey`.
+    /// The event's `partitionKey`.
     pub key: Option<String>,
     /// The size of its content, in bytes.
     pub size: u64,
-    /// When it is due. `None`: it is not delayed, or not any more.
+    /// The due time, or `None` if the event is not currently delayed.
     pub due_at: Option<String>,
-    /// When it expires. `None`: never.
+    /// The expiry time, or `None` if the event never expires.
     pub expires_at: Option<String>,
-    /// When it was parked. `None`: it is not parked.
+    /// When the event was parked, or `None` if it is not parked.
     pub parked_at: Option<String>,
-    /// For a parked event or a dead letter: how many attempts have failed.
+    /// The number of failed attempts, for a parked event or a dead letter.
     pub attempts: u32,
-    /// For a parked event or a dead letter: why the last attempt has failed.
+    /// The reason for the last failure, for a parked event or a dead letter.
     pub reason: String,
-    /// Set if it is a dead letter.
+    /// The origin of the event, if it is a dead letter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetterLine>,
 }
@@ -139,7 +140,7 @@ pub struct DeadLetterLine {
     pub topic: String,
     /// The consumer group that has given it up.
     pub group: String,
-    /// When it was sent back. `None`: not yet.
+    /// When it was sent back, if it has been.
     pub sent_back_at: Option<String>,
 }
 
@@ -148,18 +149,18 @@ pub struct DeadLetterLine {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventContent {
-    /// What a list shows of it.
+    /// The summary that lists show.
     #[serde(flatten)]
     pub line: EventLine,
     /// The metadata of its publish.
     pub metadata: BTreeMap<String, String>,
     /// The CloudEvent or the raw payload, as text.
     pub content: String,
-    /// `content` is cut at 64 KiB, or is not UTF-8.
+    /// Whether `content` is truncated at 64 KiB, or is not UTF-8.
     pub is_partial: bool,
 }
 
-/// What a seek has done. While the group runs, the numbers may be off by the events at work.
+/// The result of a seek. While the group runs, the numbers may be off by the events in flight.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -173,11 +174,11 @@ pub struct SeekCounts {
     pub withheld: u64,
 }
 
-/// What a request has done to events.
+/// The result of a request that changes events.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct TopicChange {
-    /// How many were deleted, or wait for a delivery again.
+    /// The number of events that were deleted or queued for redelivery.
     pub done: u64,
 }

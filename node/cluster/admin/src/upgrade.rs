@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How far the upgrade of a cluster has come.
+/// The progress of a cluster upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -13,7 +13,7 @@ pub struct UpgradeProgress {
     pub nodes: Vec<NodeVersion>,
 }
 
-/// The program of one node.
+/// The program version of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -22,9 +22,9 @@ pub struct NodeVersion {
     pub id: String,
     /// `--node-name`, or its default.
     pub name: String,
-    /// `host:port` for links of other nodes.
+    /// The `host:port` at which other nodes reach it.
     pub address: String,
-    /// For example `0.2.0`. `None`: the node has not answered.
+    /// The version, such as `0.2.0`, or `None` if the node did not respond.
     pub version: Option<String>,
     /// The latest protocol that it spoke at its last start.
     pub protocol: u32,

@@ -1,7 +1,7 @@
 //! Workflows for operators: the instances, their histories, and what each waits for.
 //!
-//! A reader sees inputs, outputs and errors, as a reader sees state. Long ones are cut, and end
-//! with an ellipsis. Times are RFC 3339.
+//! A reader sees inputs, outputs and errors, as a reader sees state. Long ones are truncated, and
+//! end with an ellipsis. Times are RFC 3339.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,22 +13,22 @@ pub enum WorkflowPhase {
     /// No worker has run it yet.
     #[default]
     Pending,
-    /// It works, or waits for a result, a timer or an event.
+    /// The instance is executing, or waits for a result, a timer or an event.
     Running,
-    /// It waits until it is resumed.
+    /// The instance waits until it is resumed.
     Suspended,
     /// No worker can continue it.
     Stalled,
-    /// It has returned its output.
+    /// The instance has returned its output.
     Completed,
-    /// It has ended with an error.
+    /// The instance has ended with an error.
     Failed,
     /// A client or its parent has ended it.
     Terminated,
 }
 
 impl WorkflowPhase {
-    /// Those of ended instances come last.
+    /// All phases, with the terminal ones last.
     pub const ALL: [Self; 7] = [
         Self::Pending,
         Self::Running,
@@ -39,7 +39,7 @@ impl WorkflowPhase {
         Self::Terminated,
     ];
 
-    /// Its name in Dapr's API, and in this one.
+    /// Returns the name used in Dapr's API and in this one.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Pending => "PENDING",
@@ -52,7 +52,7 @@ impl WorkflowPhase {
         }
     }
 
-    /// The opposite of [`name`](Self::name). Small letters count, too.
+    /// Parses a [`name`](Self::name), ignoring case.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
@@ -69,9 +69,9 @@ impl WorkflowPhase {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct WorkflowPage {
-    /// Children are among them.
+    /// The instances, including child workflows.
     pub instances: Vec<WorkflowLine>,
-    /// The cursor of the next page. `None`: this is the last one.
+    /// The cursor of the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -84,17 +84,17 @@ pub struct WorkflowLine {
     pub namespace: String,
     /// The app whose workers run it.
     pub app: String,
-    /// Unique within the app.
+    /// The instance id, which is unique within the app.
     pub id: String,
     /// The name of the workflow.
     pub name: String,
-    /// How far it is.
+    /// The runtime status.
     pub status: WorkflowPhase,
     /// When its start was accepted.
     pub created_at: String,
     /// When it took its last step.
     pub updated_at: String,
-    /// What the workflow says about itself.
+    /// The custom status that the workflow has set.
     pub custom_status: Option<String>,
     /// The message of the error with which it has failed.
     pub failure: Option<String>,
@@ -105,23 +105,23 @@ pub struct WorkflowLine {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct WorkflowDetails {
-    /// What a list says about it.
+    /// The summary that lists show.
     pub instance: WorkflowLine,
-    /// One sentence on what it waits for. `None`: it has ended, and has nothing left to deliver.
+    /// One sentence on what it waits for. `None` if it has ended, and has nothing left to deliver.
     pub waiting: Option<String>,
-    /// It is stalled, has work for an app that has no worker, or waits for a lost child.
+    /// Whether it is stalled, has work for an app that has no worker, or waits for a lost child.
     pub is_blocked: bool,
-    /// The instance whose child it is.
+    /// The parent instance, if this is a child workflow.
     pub parent: Option<WorkflowAddress>,
-    /// What it was started with.
+    /// The input of the instance.
     pub input: Option<String>,
-    /// What it has returned.
+    /// The output of the instance.
     pub output: Option<String>,
     /// The type, the message, the stack trace and the causes of its error.
     pub error: Option<String>,
-    /// The oldest first.
+    /// One page of the history, oldest first.
     pub events: Vec<WorkflowEventLine>,
-    /// The cursor of the next page of its history. `None`: this is the last one.
+    /// The cursor of the next page of its history, or `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -131,7 +131,7 @@ pub struct WorkflowDetails {
 pub struct WorkflowAddress {
     /// The app whose workers run it.
     pub app: String,
-    /// Unique within the app.
+    /// The instance id, which is unique within the app.
     pub id: String,
 }
 
@@ -140,12 +140,12 @@ pub struct WorkflowAddress {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct WorkflowEventLine {
-    /// The turn that has stored it, from 1. `None`: it is accepted, and waits for the next turn.
+    /// The turn that has stored it, from 1. `None` if it is accepted, and waits for the next turn.
     pub turn: Option<u32>,
-    /// As `dapr workflow history` names it, such as `TaskScheduled`.
+    /// The event type as `dapr workflow history` names it, such as `TaskScheduled`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// For people, such as `Activity called`. `None`: the event only marks a turn.
+    /// A readable title, such as `Activity called`. `None` if the event only marks a turn.
     pub title: Option<String>,
     /// When it happened.
     pub at: String,
@@ -153,7 +153,7 @@ pub struct WorkflowEventLine {
     pub step: Option<i32>,
     /// The number of the step that it ends.
     pub ends: Option<i32>,
-    /// The instance still waits for this step.
+    /// Whether the instance still waits for this step.
     pub is_open: bool,
     /// The name of the workflow, activity, timer or event.
     pub name: Option<String>,
@@ -167,14 +167,14 @@ pub struct WorkflowEventLine {
     pub status: Option<WorkflowPhase>,
     /// The id of the execution of the workflow or the activity.
     pub execution_id: Option<String>,
-    /// Its input, result or reason.
+    /// The event's input, result or reason.
     pub data: Option<String>,
     /// The type and the message of its error, and further lines.
     pub error: Option<String>,
 }
 
 impl WorkflowEventLine {
-    /// One word if the instance has not dealt with the event yet.
+    /// Returns `open` or `queued` if the instance has not dealt with the event yet.
     pub fn remark(&self) -> Option<&'static str> {
         self.is_open
             .then_some("open")
@@ -182,14 +182,14 @@ impl WorkflowEventLine {
     }
 }
 
-/// What a purge has done.
+/// The result of a purge.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PurgedWorkflows {
     /// The ids of the deleted instances. Their children are deleted with them.
     pub purged: Vec<String>,
-    /// For each instance that stays: its id, and why.
+    /// The id and the reason for each instance that was not deleted.
     pub failed: Vec<String>,
-    /// The cursor of the next page. `None`: this is the last one.
+    /// The cursor of the next page, or `None` on the last page.
     pub next: Option<String>,
 }

@@ -1,14 +1,15 @@
-//! Which instance of an app answers a service call.
+//! Chooses the instance of an app that handles a service call.
 //!
-//! Without a hash key: the instance beside this node, since that needs no other node; else the one
-//! with less load of two that are chosen at random. Not the one with the least load of all: every
-//! node sees loads that are a little old, and if all nodes sent their calls to the same instance,
-//! it would soon have the most. With a hash key: the first healthy instance from the key's position
-//! on the ring of *all* instances, so that one that is unhealthy for a moment changes the instance
-//! only for its own keys.
+//! Without a hash key, the local instance is preferred, since that needs no other node. Otherwise
+//! the less loaded of two random instances is chosen. The least loaded of all would be a bad
+//! choice: every node sees slightly stale loads, and if all nodes sent their calls to the same
+//! instance, it would soon be the busiest.
 //!
-//! An instance that is not healthy gets no calls. When none is healthy, the caller gets an error at
-//! once instead of a timeout.
+//! With a hash key, the choice is the first healthy instance from the key's position on the ring of
+//! *all* instances. An instance that is unhealthy for a moment thus affects only its own keys.
+//!
+//! An instance that is not healthy gets no calls. When none is healthy, the caller gets an error
+//! immediately instead of a timeout.
 //!
 //! Sources: Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001, and "How
 //! Useful Is Old Information?", 2000.
@@ -18,19 +19,19 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::placement::ring::{Ring, RingId};
 
-/// One running copy of an app.
+/// The id of one running instance of an app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct InstanceId(pub u64);
 
 impl InstanceId {
-    /// For an instance without a node beside it, by its name in the registry.
+    /// Derives the id of an instance that has no node from its name in the registry.
     pub fn from_name(name: &str) -> Self {
         Self(xxh3_64(name.as_bytes()))
     }
 }
 
 impl From<NodeId> for InstanceId {
-    /// The app beside this node.
+    /// Returns the id of the app beside this node.
     fn from(node: NodeId) -> Self {
         Self(node.0)
     }
@@ -45,17 +46,18 @@ impl RingId for InstanceId {
 /// An instance, as seen by the node where the call came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvokeCandidate {
-    /// What [`pick`] returns if it chooses this instance.
+    /// The id that [`pick`] returns if it chooses this instance.
     pub id: InstanceId,
-    /// It is the app beside this node.
+    /// Whether it is the app beside this node.
     pub local: bool,
-    /// An instance that is not healthy is never chosen.
+    /// Whether the instance is healthy. An unhealthy one is never chosen.
     pub healthy: bool,
-    /// How many calls this node has under way there, or any other measure that is the same for all.
+    /// How many calls this node has in flight there, or any other measure that is the same for all.
     pub load: u32,
 }
 
-/// The instance for a call without a hash key, given two random numbers. `None`: none is healthy.
+/// Chooses the instance for a call without a hash key, given two random numbers. Returns `None` if
+/// none is healthy.
 pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceId> {
     let healthy: Vec<_> = instances
         .iter()
@@ -64,6 +66,7 @@ pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceI
     if let Some(local) = healthy.iter().find(|instance| instance.local) {
         return Some(local.id);
     }
+
     let [first, second] = match healthy.len() as u64 {
         0 => return None,
         1 => [0, 0],
@@ -81,7 +84,7 @@ pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceI
     })
 }
 
-/// The instance for a call with a hash key. `None`: none is healthy.
+/// Chooses the instance for a call with a hash key. Returns `None` if none is healthy.
 pub fn pick_by_key(
     ring: &Ring<InstanceId>,
     key: &[u8],

@@ -16,10 +16,10 @@
 //! proposals. So the first proposer told this node that it had given up. It never forms that
 //! cluster later: each proposal has an id of its own.
 //!
-//! The shell stores its [`BootstrapPromise`] on disk before it tells any other node, sends its own
-//! [`BootstrapMessage`] to all others again and again, and answers theirs. If a proposer is lost
-//! for good, its grants stay binding: the other nodes report that they wait for it, and form no
-//! other cluster.
+//! The caller stores its [`BootstrapPromise`] on disk before it reports it to any other node,
+//! repeatedly sends its own [`BootstrapMessage`] to all others, and responds to theirs. If a
+//! proposer is permanently lost, its grants stay binding: the other nodes report that they wait for
+//! it, and form no other cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,18 +28,18 @@ use callboard_types::{ClusterId, NodeId};
 /// What a node has promised. It returns to `Free` only when the proposal was given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapPromise {
-    /// It may grant any proposal, or make one.
+    /// The node may grant any proposal, or make one.
     Free,
-    /// It will join no other cluster than this one, which only `proposer` can form.
+    /// The node will join no other cluster than this one, which only `proposer` can form.
     Granted {
-        /// The proposed id. Each proposal has another one.
+        /// The proposed id. Each proposal has a new one.
         cluster: ClusterId,
         /// The node that proposed it, which may be this one.
         proposer: NodeId,
     },
     /// All expected nodes have granted its proposal: this node forms the cluster.
     Making(ClusterId),
-    /// It is a member of this cluster, which exists.
+    /// The node is a member of this cluster, which exists.
     Member(ClusterId),
 }
 
@@ -54,7 +54,7 @@ impl BootstrapPromise {
     }
 }
 
-/// What a node reports about itself, as a question and as a response.
+/// A node's bootstrap state, sent in both requests and responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BootstrapMessage {
     /// The sender.
@@ -68,7 +68,7 @@ pub struct BootstrapMessage {
 /// What a node without a cluster does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootstrapStep {
-    /// Ask all other nodes again.
+    /// Poll all other nodes again.
     Poll(MissingNodes),
     /// No other node proposes: call [`BootstrapDecision::propose`] with a cluster id that was never
     /// used.
@@ -100,12 +100,12 @@ pub struct BootstrapDecision {
     promise: BootstrapPromise,
     /// Other nodes that have granted the present proposal of this node.
     grants: BTreeSet<NodeId>,
-    /// The last message of every node that answered.
+    /// The last message of every node that responded.
     responses: BTreeMap<NodeId, BootstrapMessage>,
 }
 
 impl BootstrapDecision {
-    /// `promise`: the promise that is on disk.
+    /// Creates the state of node `me`, from the `promise` that is on disk.
     pub fn new(me: NodeId, expect: usize, promise: BootstrapPromise) -> Self {
         Self {
             me,
@@ -116,12 +116,13 @@ impl BootstrapDecision {
         }
     }
 
-    /// What the shell must have on disk before it sends [`message`](Self::message).
+    /// Returns the promise that the caller must have on disk before it sends
+    /// [`message`](Self::message).
     pub fn promise(&self) -> BootstrapPromise {
         self.promise
     }
 
-    /// What this node tells the others, as a question or as a response.
+    /// Returns the message that this node sends, as a request or as a response.
     pub fn message(&self) -> BootstrapMessage {
         BootstrapMessage {
             node: self.me,
@@ -130,7 +131,9 @@ impl BootstrapDecision {
         }
     }
 
-    /// Another node asks. After this call, and when the promise is on disk, the shell answers with
+    /// Handles another node's request, and grants its proposal if possible.
+    ///
+    /// The caller then stores the promise on disk, and responds with
     /// [`BootstrapDecision::message`].
     pub fn on_request(&mut self, request: BootstrapMessage) {
         if request.expect != self.expect || request.node == self.me {
@@ -142,6 +145,7 @@ impl BootstrapDecision {
         if proposer != request.node {
             return;
         }
+
         let may_grant = match self.promise {
             BootstrapPromise::Free => true,
             // Of two proposers the lower one continues. This node can still give up, since it has
@@ -157,13 +161,14 @@ impl BootstrapDecision {
         }
     }
 
-    /// Another node has answered a question. `sent_promise`: the promise of this node when it asked.
+    /// Handles another node's response. `sent_promise` is the promise that the request carried.
     pub fn on_response(&mut self, sent_promise: BootstrapPromise, response: BootstrapMessage) {
-        // The promise has changed since the question, so the response does not apply any more.
+        // The promise has changed since the request, so the response does not apply any more.
         if sent_promise != self.promise || response.node == self.me {
             return;
         }
         self.responses.insert(response.node, response);
+
         let BootstrapPromise::Granted { cluster, proposer } = self.promise else {
             return;
         };
@@ -174,6 +179,7 @@ impl BootstrapDecision {
             }
             return;
         }
+
         match response.promise {
             BootstrapPromise::Granted {
                 cluster: granted, ..
@@ -194,7 +200,7 @@ impl BootstrapDecision {
         }
     }
 
-    /// Another node does not answer any more.
+    /// Forgets a node that has stopped responding.
     pub fn on_unresponsive(&mut self, node: NodeId) {
         self.responses.remove(&node);
     }
@@ -206,6 +212,7 @@ impl BootstrapDecision {
             BootstrapPromise::Free,
             "a node that has promised something does not propose"
         );
+
         self.set_promise(BootstrapPromise::Granted {
             cluster,
             proposer: self.me,
@@ -215,12 +222,12 @@ impl BootstrapDecision {
         }
     }
 
-    /// The node has joined a cluster, or has formed its own.
+    /// Records that the node has joined a cluster, or has formed its own.
     pub fn on_joined(&mut self, cluster: ClusterId) {
         self.set_promise(BootstrapPromise::Member(cluster));
     }
 
-    /// What to do now, given the promise and the last answers. It changes nothing.
+    /// Returns the next step, given the promise and the latest responses.
     pub fn next(&self) -> BootstrapStep {
         let members = |of: Option<ClusterId>| -> BTreeSet<NodeId> {
             let is_member = |message: &&BootstrapMessage| match message.promise {
@@ -253,6 +260,7 @@ impl BootstrapDecision {
                 if !members.is_empty() {
                     return BootstrapStep::Join(members);
                 }
+
                 // Nodes that expect another number do not count.
                 let peers: Vec<_> = self
                     .responses
@@ -262,6 +270,7 @@ impl BootstrapDecision {
                 let all_free = peers
                     .iter()
                     .all(|message| message.promise == BootstrapPromise::Free);
+
                 match self.expect.saturating_sub(peers.len() + 1) {
                     0 if all_free && peers.iter().all(|message| self.me < message.node) => {
                         BootstrapStep::Propose

@@ -1,4 +1,4 @@
-//! Which nodes' wall clocks may decide when something is due.
+//! Judges which nodes' wall clocks are accurate enough to decide when something is due.
 //!
 //! No node knows the true time; each node knows by how much the other clocks differ from its own.
 //! The median of the meta group's voters counts as the time. There is an odd number of voters, so
@@ -19,7 +19,7 @@ use callboard_util::wall_clock::ClockVerdict;
 /// The difference between a node's clock and that of the node that measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MeasuredOffset {
-    /// Microseconds; positive: the node's clock is ahead.
+    /// The offset in microseconds. It is positive if the node's clock is ahead.
     pub micros: i64,
     /// The largest possible error of the measurement.
     pub error: Duration,
@@ -33,7 +33,7 @@ const MAX_LOG_LEAD: Duration = Duration::from_secs(5);
 /// later of the two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogClockLead {
-    /// The owner adds this much to the expiry of each value that it writes. Mostly zero.
+    /// The owner adds this much to the expiry of each value that it writes. Usually zero.
     Small(Duration),
     /// A new claim must lower the clock of the log. Until then the owner writes no value that
     /// expires.
@@ -41,8 +41,8 @@ pub enum LogClockLead {
 }
 
 impl LogClockLead {
-    /// `logged` is the clock of the log, and `max_skew` the difference between two clocks that the
-    /// cluster allows.
+    /// Classifies the lead of the log's clock, `logged`, over the wall clock. `max_skew` is the
+    /// difference between two clocks that the cluster allows.
     pub fn classify(logged: Timestamp, wall: Timestamp, max_skew: Duration) -> Self {
         let lead = logged.saturating_since(wall);
         if lead > MAX_LOG_LEAD.max(max_skew) {
@@ -53,8 +53,10 @@ impl LogClockLead {
     }
 }
 
-/// Judges the clock of `node`. `offsets`: the differences that this node has measured, with 0 for
-/// itself; `voters`: those of the meta group; `max_skew`: the difference that the cluster allows.
+/// Judges the clock of `node` against the median of the meta group's `voters`.
+///
+/// `offsets` are the differences that this node has measured, with 0 for itself. `max_skew` is the
+/// difference that the cluster allows.
 pub fn judge(
     node: NodeId,
     offsets: &BTreeMap<NodeId, MeasuredOffset>,
@@ -64,6 +66,7 @@ pub fn judge(
     let Some(node_offset) = offsets.get(&node) else {
         return ClockVerdict::Good;
     };
+
     let mut voter_offsets: Vec<MeasuredOffset> = voters
         .iter()
         .filter_map(|voter| offsets.get(voter))
@@ -72,6 +75,7 @@ pub fn judge(
     if voter_offsets.len() <= voters.len() / 2 {
         return ClockVerdict::Good;
     }
+
     voter_offsets.sort_by_key(|offset| offset.micros);
     let missing = voters.len() - voter_offsets.len();
     // The missing voters could be at either end, so the median is between these two.
@@ -80,6 +84,7 @@ pub fn judge(
         voter_offsets[middle - missing.min(middle)],
         voter_offsets[middle.min(voter_offsets.len() - 1)],
     );
+
     let max_skew = micros(max_skew);
     let excessive_skew = |median: MeasuredOffset| {
         let allowed = max_skew

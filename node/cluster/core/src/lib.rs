@@ -8,7 +8,7 @@
 //! | [`bootstrap`] | how nodes that start together form exactly one cluster |
 //! | [`view`] | what the nodes report through gossip, as one consistent view |
 //! | [`voters`] | which nodes vote in the meta group |
-//! | [`meta_peers`] | which node is asked next for the meta group |
+//! | [`meta_peers`] | which node is contacted next for the meta group |
 //! | [`placement`] | which nodes hold a partition, and the next step of a change |
 //! | [`balancer`] | which instance of an app gets a service call |
 //! | [`restarting`] | which apps and actor types are expected back soon |

@@ -1,5 +1,5 @@
-//! To which node a command for the meta group is sent, and which node is asked for the group's
-//! updates.
+//! Chooses the node that gets a command for the meta group, and the node that is polled for the
+//! group's updates.
 //!
 //! This node knows the members of the group from a row that may be old, or ahead of a change that
 //! is not finished. So each attempt goes to another node.
@@ -13,11 +13,12 @@ use callboard_types::NodeId;
 pub enum MetaUpdateSource {
     /// A member of the meta group, as far as this node knows.
     Member(NodeId),
-    /// Not a member of the group, as far as this node knows.
+    /// A node that is not a member of the group, as far as this node knows.
     Other(NodeId),
 }
 
-/// One of `holders`, the nodes that may have a replica of the group. Each `attempt` names another one.
+/// Picks one of `holders`, the nodes that may have a replica of the group, rotating with each
+/// `attempt`.
 pub fn next_leader_candidate(
     holders: impl IntoIterator<Item = NodeId>,
     me: NodeId,
@@ -27,7 +28,9 @@ pub fn next_leader_candidate(
     holders.iter().nth(attempt % holders.len().max(1)).copied()
 }
 
-/// Names the members among `nodes` one after the other, and after each round one other node,
+/// Picks the node to poll for updates.
+///
+/// Rotates through the members among `nodes`, and after each round tries one other node,
 /// because all members that this node knows may have left the group.
 pub fn next_update_source(
     nodes: impl IntoIterator<Item = NodeId>,
@@ -51,9 +54,10 @@ pub fn next_update_source(
         .or_else(other)
 }
 
-/// Whether [`next_update_source`] may name gateways. Each question needs a link, so a gateway asks other gateways
-/// only when it has had no response to `unanswered` questions in a row, and that covers all `members`
-/// of the group.
+/// Whether [`next_update_source`] may pick gateways.
+///
+/// Each request needs a link, so a gateway polls other gateways only after as many consecutive
+/// `unanswered` requests as the group has `members`.
 pub const fn may_poll_gateways(is_gateway: bool, unanswered: usize, members: usize) -> bool {
     !is_gateway || unanswered >= members
 }

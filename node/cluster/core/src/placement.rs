@@ -1,11 +1,10 @@
 //! Which nodes hold the replicas of each partition, and how the cluster gets there.
 //!
-//! These are two separate questions. *Where should everything be?* is answered by [`propose()`]: a
-//! pure function of the registered nodes and the present table. It runs when either changes, and
-//! the meta group commits its result. *What is the next step on the way?* is answered by [`step`]:
-//! a pure function of one row of that table and of what its group reports. The node that leads the
-//! group calls it again and again. It does not have to remember what it or the former leader did
-//! before.
+//! These are two separate decisions. [`propose()`] computes the *target placement*, as a pure
+//! function of the registered nodes and the current table. It runs when either changes, and the
+//! meta group commits its result. [`step`] computes the *next step towards it*, as a pure function
+//! of one row of that table and of what its group reports. The group's leader calls it repeatedly,
+//! and does not have to remember what it or the former leader did before.
 //!
 //! ```text
 //!   members + table ── propose ──► target table, a few rows at a time ──┐
@@ -16,7 +15,7 @@
 //! The rule of voters: a group always has an odd number of them. With one or two storage nodes it
 //! has one voter (the second node holds a learner), with three or more it has three, as far as the
 //! replication factor allows. All registered nodes count, whether or not they are up: if a cluster
-//! made its groups smaller because nodes do not answer, it could become two clusters.
+//! made its groups smaller because nodes do not respond, it could become two clusters.
 //!
 //! | module | decides |
 //! |---|---|
@@ -55,7 +54,7 @@ pub use self::step::{CatchUpLimits, ObservedGroup, PlacementStep, StepDecision};
 /// Why a partition gets another owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrainCause {
-    /// The placement table has changed, or the partition splits. The node goes on.
+    /// The placement table has changed, or the partition splits. The node keeps running.
     OwnerMove,
     /// The node stops.
     Shutdown {
@@ -64,14 +63,14 @@ pub enum DrainCause {
     },
 }
 
-/// How many changes may be under way.
+/// Limits on concurrent placement changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveLimits {
-    /// Groups that are changing to another row, in the whole cluster.
+    /// The maximum number of groups that are changing to another row, in the whole cluster.
     pub moves: usize,
-    /// Leaders that a node moves for balance at the same time.
+    /// The maximum number of leaders that a node moves for balance at the same time.
     pub transfers: usize,
-    /// How many entries a member may lack and still count as caught up.
+    /// How many entries a member may lag and still count as caught up.
     pub caught_up: u64,
 }
 
@@ -90,28 +89,29 @@ impl Default for MoveLimits {
 pub struct PlacementNode {
     /// A registered node. Its id decides its positions on the ring.
     pub node: NodeId,
-    /// Nodes of one zone may fail together. If all are empty, no zones are known.
+    /// The failure domain. Nodes of one zone may fail together. If all are empty, no zones are
+    /// known.
     pub zone: Arc<str>,
-    /// Its share in relation to others, 1 to [`MAX_WEIGHT`](crate::placement::ring::MAX_WEIGHT);
+    /// The node's relative share, 1 to [`MAX_WEIGHT`](crate::placement::ring::MAX_WEIGHT);
     /// other values are limited to that.
     pub weight: u32,
-    /// From [`LivenessTracker::standing`], or `Out`.
+    /// The result of [`LivenessTracker::standing`], or `Out`.
     pub standing: NodeStanding,
 }
 
-/// What a node may be given.
+/// A node's eligibility for replicas and leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeStanding {
-    /// A storage node that answers.
+    /// A storage node that responds.
     Live,
     /// A storage node that is about to stop for a while. It keeps its replicas. Where it is the
     /// only voter of a group, its vote moves to another node, so that the group can continue.
     Stopping,
-    /// A storage node that does not answer, or did not until a moment ago. It keeps its replicas up
-    /// to its share, and gets no others while other nodes can take them.
+    /// A storage node that does not respond, or did not until a moment ago. It keeps its replicas
+    /// up to its share, and gets no others while other nodes can take them.
     Down,
-    /// A storage node that has not answered for too long. Its replicas are created again on other
-    /// nodes where there is room. It still counts as a registered node.
+    /// A storage node that has been unresponsive for too long. Its replicas are recreated on other
+    /// nodes that have capacity. It still counts as a registered node.
     Lost,
     /// A gateway, or a node that leaves or is drained: it holds nothing.
     Out,
@@ -120,13 +120,13 @@ pub enum NodeStanding {
 /// Whether a replica votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum VotingRole {
-    /// It counts for the majority, and may lead.
+    /// The replica counts for the majority, and may lead.
     Voter,
-    /// It follows the log without a vote.
+    /// The replica follows the log without a vote.
     Learner,
 }
 
-/// One copy of a partition.
+/// A planned replica of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replica {
     /// The node that holds it.
@@ -135,10 +135,11 @@ pub struct Replica {
     pub role: VotingRole,
 }
 
-/// Where one partition should be.
+/// The target placement of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetRow {
-    /// At most one per node. The preferred leader first, then the other voters, then the learners.
+    /// The replicas, at most one per node. The preferred leader first, then the other voters, then
+    /// the learners.
     pub replicas: Vec<Replica>,
     /// The preferred leader, which is a voter.
     pub leader: NodeId,
@@ -162,7 +163,7 @@ impl TargetRow {
             .map(|replica| replica.node)
     }
 
-    /// `None`: the node holds no replica.
+    /// Returns the role of the node's replica, or `None` if it holds none.
     pub(crate) fn role(&self, node: NodeId) -> Option<VotingRole> {
         self.replicas
             .iter()
@@ -171,15 +172,15 @@ impl TargetRow {
     }
 }
 
-/// Where everything should be: the part of the placement table that decisions need.
+/// The target placement of all partitions: the part of the placement table that decisions need.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlacementTable {
-    /// By partition number. `None`: not placed.
+    /// The rows by partition number, with `None` for a partition that is not placed.
     pub rows: Vec<Option<TargetRow>>,
 }
 
 impl PlacementTable {
-    /// `None`: the partition is not placed, or the cluster does not have it.
+    /// Returns a partition's row, or `None` if it is not placed or does not exist.
     pub fn row(&self, partition: PartitionId) -> Option<&TargetRow> {
         self.rows.get(partition.0 as usize)?.as_ref()
     }
@@ -189,7 +190,7 @@ impl PlacementTable {
         self.row(partition).map(|row| row.leader)
     }
 
-    /// For how many partitions a node is the preferred leader.
+    /// Returns the number of partitions whose preferred leader is `node`.
     pub fn leader_count(&self, node: NodeId) -> u32 {
         self.rows
             .iter()
@@ -198,7 +199,7 @@ impl PlacementTable {
             .count() as u32
     }
 
-    /// How many replicas a node should hold.
+    /// Returns how many replicas a node should hold.
     pub fn replica_count(&self, node: NodeId) -> u32 {
         self.rows
             .iter()

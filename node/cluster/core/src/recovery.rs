@@ -1,9 +1,9 @@
-//! What happens to a group when nodes are lost for good.
+//! Decides what happens to a group when nodes are permanently lost.
 //!
 //! A group that still has a majority needs nothing. One that has lost its majority continues with a
-//! single copy, the one with the latest entry: by Raft's rules it has every committed entry that
-//! any other copy has. Entries that only lost nodes had are gone. A group without any copy starts
-//! again empty.
+//! single replica, the one with the latest entry: by Raft's rules it has every committed entry that
+//! any other surviving replica has. Entries that only lost nodes had are gone. A group without any
+//! replica starts again empty.
 //!
 //! "Latest" is Raft's comparison of logs, by the term and then the index of the last entry: Ongaro
 //! and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014, section 5.4.1.
@@ -17,22 +17,22 @@ use callboard_types::NodeId;
 pub struct RemainingReplica {
     /// The node that holds it, with or without a vote.
     pub node: NodeId,
-    /// Term and index of its last entry; zeros: its log is empty.
+    /// The term and index of its last entry, or zeros if its log is empty.
     pub last: (u64, u64),
 }
 
 /// What happens to a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupFate {
-    /// It still has its majority.
+    /// The group still has its majority.
     Unharmed,
-    /// The copy on this node becomes the whole group.
+    /// The replica on this node becomes the whole group.
     Alone(NodeId),
-    /// No copy is left.
+    /// No replica is left.
     Gone,
 }
 
-/// Decides for a group whose voters are `electorates`, as its latest copy knows them.
+/// Decides the fate of a group. `electorates` are its voter sets, as its latest replica knows them.
 pub fn decide(electorates: &[BTreeSet<NodeId>], replicas: &[RemainingReplica]) -> GroupFate {
     let survives = |node: &&NodeId| replicas.iter().any(|replica| replica.node == **node);
     let has_majority =
@@ -40,8 +40,8 @@ pub fn decide(electorates: &[BTreeSet<NodeId>], replicas: &[RemainingReplica]) -
     if !electorates.is_empty() && electorates.iter().all(has_majority) {
         return GroupFate::Unharmed;
     }
-    // Of equal copies, the one on the node with the lowest id counts, so that every node decides
-    // the same.
+
+    // The lowest node id breaks ties, so that every node reaches the same decision.
     let latest = replicas
         .iter()
         .filter(|replica| replica.last > (0, 0))

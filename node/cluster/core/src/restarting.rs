@@ -1,4 +1,4 @@
-//! Apps and actor types whose nodes stop in order. Calls wait for them, because they may start
+//! Apps and actor types whose nodes stop gracefully. Calls wait for them, because they may start
 //! again.
 
 use std::collections::HashMap;
@@ -10,7 +10,7 @@ use callboard_util::Instant;
 /// How long calls wait after the last node has stopped.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What may start again, and when it was last seen to stop.
+/// The apps or actor types that may restart, with the time at which each was last seen stopping.
 #[derive(Debug)]
 pub struct RestartingSet<K>(HashMap<K, Instant>);
 
@@ -21,19 +21,19 @@ impl<K> Default for RestartingSet<K> {
 }
 
 impl<K: Eq + Hash> RestartingSet<K> {
-    /// `stopping`: what stops now. Forgets what has stopped too long ago.
+    /// Records the keys that are `stopping` now, and forgets those that stopped too long ago.
     pub fn observe(&mut self, now: Instant, stopping: impl IntoIterator<Item = K>) {
         self.0.extend(stopping.into_iter().map(|key| (key, now)));
         self.0
             .retain(|_, seen| now.saturating_since(*seen) < RESTART_TIMEOUT);
     }
 
-    /// As of the last [`observe`](Self::observe).
+    /// Whether a restart of `key` is expected, as of the last [`observe`](Self::observe).
     pub fn contains(&self, key: &K) -> bool {
         self.0.contains_key(key)
     }
 
-    /// All whose restart is awaited, in no order.
+    /// Returns all keys whose restart is expected, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &K> {
         self.0.keys()
     }

@@ -1,4 +1,4 @@
-//! What a node knows of the others at one moment.
+//! An immutable snapshot of what gossip reports about all nodes.
 //!
 //! Every node publishes a few facts about itself through gossip. A [`ClusterView`] is built once
 //! from the facts of all nodes and never changes: code that routes a call takes the current view
@@ -13,7 +13,7 @@
 //! - *Two owners of one partition.* Each reports the epoch under which it owns the partition; the
 //!   higher epoch is the later claim. A recovery raises the recovery generation, which counts
 //!   before the epoch.
-//! - *No owner.* Then the table's preferred leader is asked, if it is up: it will probably claim
+//! - *No owner.* Then the table's preferred leader is tried, if it is up: it will probably claim
 //!   the partition soon.
 //!
 //! Only nodes that are up host, own or serve anything. A node that is leaving still owns the
@@ -34,13 +34,13 @@ use crate::placement::ring::Ring;
 pub struct NodeReport {
     /// The node that reports. Its id stays the same over restarts.
     pub node: NodeId,
-    /// Rises with every start of the node.
+    /// The incarnation number, which increases with every start of the node.
     pub node_start: u64,
-    /// From the failure detector of gossip, and from what the node says of its stop.
+    /// Whether the node is up, according to the failure detector and its own announcement.
     pub presence: NodePresence,
-    /// For operators. Decisions use the id.
+    /// The name shown to operators. Decisions use the id.
     pub name: Arc<str>,
-    /// Nodes of one zone may fail together. Empty: not known.
+    /// The failure domain, or empty if it is unknown. Nodes of one zone may fail together.
     pub zone: Arc<str>,
     /// Whether it may hold replicas.
     pub role: ViewRole,
@@ -48,7 +48,7 @@ pub struct NodeReport {
     pub peer: Arc<str>,
     /// The namespace of its app and of the actor types in `types`.
     pub namespace: Arc<str>,
-    /// `None`: the node runs without an app.
+    /// The node's app, if it has one.
     pub app: Option<ViewApp>,
     /// Actor types that its app hosts, each with the digest of its configuration. Empty while the
     /// app is unhealthy.
@@ -57,28 +57,29 @@ pub struct NodeReport {
     pub recovery: u64,
     /// The partitions that it owns, with the epoch of each claim.
     pub owns: BTreeMap<PartitionId, Epoch>,
-    /// The topics have used their share of its disk.
+    /// Whether the topics have used their share of its disk.
     pub topics_over_budget: bool,
-    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes
-    /// events.
+    /// Whether the topics have reached the hard limit of its disk, so that no shard with a replica
+    /// there accepts events.
     pub topics_at_limit: bool,
-    /// Its disk needs the room of retained events.
+    /// Whether its disk needs the space that retained events use.
     pub evicts_events: bool,
-    /// Its disk is nearly full.
+    /// Whether its disk is nearly full.
     pub disk_short: bool,
-    /// Its disk takes a second or longer to sync.
+    /// Whether its disk takes a second or longer to sync.
     pub disk_slow: bool,
-    /// It has found damage in its data.
+    /// Whether it has found corruption in its data.
     pub data_corrupt: bool,
-    /// Its report has problems, so the periodic survey asks it even if it holds no replicas.
+    /// Whether it has problems to report, so that the periodic survey queries it even if it holds
+    /// no replicas.
     pub has_problems: bool,
-    /// The rules for missed firings of its app's reminders and jobs. Empty: it has none.
+    /// The rules for missed firings of its app's reminders and jobs. Empty if it has none.
     pub missed_firings: Arc<str>,
-    /// Changes with the subscriptions to topics that it serves. 0: it serves none.
+    /// A digest of the topic subscriptions that it serves, or 0 if there are none.
     pub subscriptions: u64,
-    /// `--app-id`, also if the app has no port.
+    /// The value of `--app-id`, even if the app has no port.
     pub app_id: Arc<str>,
-    /// A digest of what its workers of workflows offer. 0: it has never had one.
+    /// A digest of what its workflow workers offer, or 0 if it has never had a worker.
     pub workers: u64,
 }
 
@@ -89,23 +90,23 @@ impl NodeReport {
     }
 }
 
-/// Whether a node answers, as gossip sees it.
+/// Whether a node is up, as gossip sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodePresence {
-    /// It answers and takes work.
+    /// The node responds and accepts work.
     Up,
     /// Up, but about to stop: it gets no new work.
     Leaving,
-    /// It does not answer: it hosts, owns and serves nothing.
+    /// The node is unresponsive: it hosts, owns and serves nothing.
     Down,
 }
 
 /// Whether a node may hold replicas, as it reports through gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ViewRole {
-    /// It may hold replicas, and so own partitions.
+    /// The node may hold replicas, and so own partitions.
     Storage,
-    /// It holds no replica, and forwards calls to the owners.
+    /// The node holds no replica, and forwards calls to the owners.
     Gateway,
 }
 
@@ -114,9 +115,10 @@ pub enum ViewRole {
 pub struct ViewApp {
     /// The app id, which all instances of the app share.
     pub id: Arc<str>,
-    /// An app that is not healthy gets no calls.
+    /// Whether the app is healthy. An unhealthy app gets no calls.
     pub healthy: bool,
-    /// An app that is not ready gets invocations only while no healthy instance is ready.
+    /// Whether the app is ready. If not, it gets invocations only while no healthy instance is
+    /// ready.
     pub ready: bool,
 }
 
@@ -125,11 +127,11 @@ pub struct ViewApp {
 pub struct OwnerLocation {
     /// A node that is up or leaving.
     pub node: NodeId,
-    /// `None`: this is only the preferred leader.
+    /// The node's claim, or `None` if it is only the preferred leader.
     pub claim: Option<OwnerClaim>,
 }
 
-/// Of two claims the greater one is later.
+/// An owner's claim to a partition. A greater claim is a later one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OwnerClaim {
     /// The recovery generation. It is compared first.
@@ -143,7 +145,7 @@ pub struct OwnerClaim {
 pub struct TypeHost {
     /// A node that is up and not leaving.
     pub node: NodeId,
-    /// Of its app's whole actor configuration. When it changes, other nodes fetch that
+    /// The digest of its app's whole actor configuration. When it changes, other nodes fetch that
     /// configuration again.
     pub digest: u64,
 }
@@ -151,19 +153,19 @@ pub struct TypeHost {
 /// The instances of one app that have a node beside them.
 #[derive(Debug, Clone, Default)]
 pub struct AppInstances {
-    /// By node id.
+    /// The instances, sorted by node id.
     nodes: Vec<AppInstance>,
     ring: OnceLock<Ring<InstanceId>>,
 }
 
-/// One running copy of an app.
+/// One running instance of an app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppInstance {
     /// The node beside it.
     pub node: NodeId,
-    /// As the node reports it. An instance that is not healthy gets no calls.
+    /// Whether its node reports it as healthy. An instance that is not healthy gets no calls.
     pub healthy: bool,
-    /// See [`ViewApp::ready`].
+    /// Whether it is ready. See [`ViewApp::ready`].
     pub ready: bool,
 }
 
@@ -181,28 +183,29 @@ impl AppInstances {
             .map(|instance| instance.node)
     }
 
-    /// All instances, healthy or not, for calls with a hash key. Built when it is first used.
+    /// Returns the ring of all instances, healthy or not, for calls with a hash key. Built when it
+    /// is first used.
     pub fn ring(&self) -> &Ring<InstanceId> {
         self.ring
             .get_or_init(|| Ring::new(self.nodes.iter().map(|instance| (instance.node.into(), 1))))
     }
 }
 
-/// All nodes at one moment. Shared, never changed.
+/// A shared, immutable snapshot of all nodes.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterView {
     version: u64,
     nodes: BTreeMap<NodeId, Arc<NodeReport>>,
-    /// By partition.
+    /// The owners, indexed by partition.
     owners: Vec<Option<OwnerLocation>>,
-    /// Namespace, then type.
+    /// The hosts of actor types, by namespace and then by type.
     hosts: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Vec<TypeHost>>>,
-    /// Namespace, then app id.
+    /// The instances of apps, by namespace and then by app id.
     apps: BTreeMap<Arc<str>, BTreeMap<Arc<str>, AppInstances>>,
 }
 
 impl ClusterView {
-    /// The view that results from the reports, which may be in any order and include several of one
+    /// Builds a view from the reports, which may be in any order and include several of one
     /// node.
     pub fn new(
         version: u64,
@@ -214,12 +217,14 @@ impl ClusterView {
             owners: vec![None; partitions as usize],
             ..Self::default()
         };
+
         for report in reports {
             let existing = view.nodes.get(&report.node);
             if existing.is_none_or(|existing| existing.node_start <= report.node_start) {
                 view.nodes.insert(report.node, report);
             }
         }
+
         let present: Vec<_> = view
             .nodes
             .values()
@@ -230,9 +235,11 @@ impl ClusterView {
             view.index_owners(report);
             view.index_offers(report);
         }
+
         view
     }
 
+    /// Records the node as the owner of each partition to which it has the latest claim so far.
     fn index_owners(&mut self, report: &NodeReport) {
         for (partition, epoch) in &report.owns {
             let claim = Some(OwnerClaim {
@@ -251,11 +258,13 @@ impl ClusterView {
         }
     }
 
+    /// Records the node's actor types and app, unless it is leaving.
     fn index_offers(&mut self, report: &NodeReport) {
         let node = report.node;
         if report.presence == NodePresence::Leaving {
             return;
         }
+
         if !report.types.is_empty() {
             let types = self.hosts.entry(report.namespace.clone()).or_default();
             for (name, &digest) in &report.types {
@@ -265,6 +274,7 @@ impl ClusterView {
                     .push(TypeHost { node, digest });
             }
         }
+
         if let Some(app) = &report.app {
             let apps = self.apps.entry(report.namespace.clone()).or_default();
             apps.entry(app.id.clone())
@@ -278,7 +288,8 @@ impl ClusterView {
         }
     }
 
-    /// Rises with every view of this node. Versions of different nodes cannot be compared.
+    /// The version, which increases with every view of this node. Versions of different nodes
+    /// cannot be compared.
     pub const fn version(&self) -> u64 {
         self.version
     }
@@ -294,8 +305,8 @@ impl ClusterView {
             .filter(move |report| report.node != me && report.presence != NodePresence::Down)
     }
 
-    /// The report of the node's latest start, even if it is down. `None`: gossip does not know the
-    /// node.
+    /// The report of the node's latest start, even if it is down. `None` if gossip does not know
+    /// the node.
     pub fn node(&self, node: NodeId) -> Option<&Arc<NodeReport>> {
         self.nodes.get(&node)
     }
@@ -307,7 +318,8 @@ impl ClusterView {
             .is_some_and(|report| report.presence != NodePresence::Down)
     }
 
-    /// Which node to ask about a partition.
+    /// Returns the probable owner of a partition: the latest claimant, or else the preferred leader
+    /// if it is up.
     pub fn owner(&self, partition: PartitionId, table: &PlacementTable) -> Option<OwnerLocation> {
         let preferred = || table.leader(partition).filter(|node| self.is_up(*node));
         let claimed = self.owners.get(partition.0 as usize).copied().flatten();
@@ -351,8 +363,9 @@ impl ClusterView {
             .is_some_and(|app| app.healthy().next().is_some())
     }
 
-    /// The namespace of an app whose node is on the machine of the node `caller`. `None`: no such
-    /// app, or it is in several namespaces.
+    /// Returns the namespace of an app that runs on the same machine as the node `caller`.
+    ///
+    /// Returns `None` if there is no such app, or if it is in several namespaces.
     ///
     /// A node that stops may restart. It counts if the app has no other node here, so that calls
     /// can wait for it.
@@ -369,6 +382,8 @@ impl ClusterView {
             };
             serves && (caller_host.is_some() && report.host() == caller_host || is_loopback())
         };
+
+        // `None`: no local node has this presence. `Some(None)`: their namespaces differ.
         let unique_namespace = |presence: NodePresence| {
             let local = self
                 .nodes()
@@ -378,12 +393,13 @@ impl ClusterView {
             let first = namespaces.next()?;
             Some(namespaces.all(|other| other == first).then_some(first))
         };
+
         [NodePresence::Up, NodePresence::Leaving, NodePresence::Down]
             .into_iter()
             .find_map(unique_namespace)?
     }
 
-    /// The instances of an app. `None`: no node has such an app.
+    /// Returns the instances of an app, or `None` if no node has it.
     pub fn instances(&self, namespace: &str, app_id: &str) -> Option<&AppInstances> {
         self.apps.get(namespace)?.get(app_id)
     }

@@ -1,4 +1,4 @@
-//! Which nodes vote in the meta group.
+//! Chooses which nodes vote in the meta group.
 //!
 //! The meta group moves as every group does ([`step::next`](crate::placement::step::next)), but its
 //! row is not in the table. [`target`] makes that row from the registered storage nodes: one voter
@@ -11,9 +11,9 @@
 //!
 //! - Registered nodes count, whether or not they are up. There are fewer voters only after a node
 //!   was removed.
-//! - A voter is replaced after it has not answered for the whole wait of [`LIVENESS`], and then by
-//!   a node that answers. That wait is shorter than for partitions: the meta group is small, and
-//!   all placement waits for it.
+//! - A voter is replaced after it has been unresponsive for the whole wait of [`LIVENESS`], and
+//!   then by a node that responds. That wait is shorter than for partitions: the meta group is
+//!   small, and all placement waits for it.
 //! - Voters change only if a majority is up both before and after the change; the steps check that.
 //! - A voter keeps its vote unless it is lost or leaves, or another node would spread the votes
 //!   over more zones.
@@ -26,13 +26,13 @@ use crate::placement::{
     LivenessConfig, NodeStanding, ObservedGroup, PlacementNode, Replica, TargetRow, VotingRole,
 };
 
-/// How long the meta group waits for a voter that does not answer.
+/// How long the meta group waits for an unresponsive voter.
 pub const LIVENESS: LivenessConfig = LivenessConfig {
     lost_after: Duration::from_secs(60),
     settle: Duration::from_secs(10),
 };
 
-/// Voters of the meta group on this many registered storage nodes.
+/// Returns the number of voters in the meta group on this many registered storage nodes.
 pub const fn size(registered: usize) -> usize {
     match registered {
         0..=2 => 1,
@@ -41,7 +41,7 @@ pub const fn size(registered: usize) -> usize {
     }
 }
 
-/// The row that the meta group should have. `None`: no storage node is registered.
+/// Returns the row that the meta group should have, or `None` if no storage node is registered.
 pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<TargetRow> {
     let mut registered: Vec<_> = members
         .iter()
@@ -49,6 +49,7 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
         .collect();
     registered.sort_unstable_by_key(|member| member.node);
     registered.dedup_by_key(|member| member.node);
+
     let mut chosen: Vec<&PlacementNode> = Vec::new();
     let size = size(registered.len());
     while chosen.len() < size {
@@ -59,10 +60,12 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
         let next = next.min_by_key(|member| voter_rank(member, size, &chosen, group))?;
         chosen.push(next);
     }
+
     let spare = registered
         .into_iter()
         .filter(|member| !chosen.contains(member) && can_be_learner(member, size, group));
     let learner = spare.min_by_key(|member| voter_rank(member, size, &chosen, group));
+
     let voter = |member: &PlacementNode| Replica {
         node: member.node,
         role: VotingRole::Voter,
@@ -71,6 +74,7 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
         node: member.node,
         role: VotingRole::Learner,
     });
+
     // Any voter may lead, so the present leader stays.
     let leader = chosen
         .iter()
@@ -83,7 +87,10 @@ pub fn target(members: &[PlacementNode], group: &ObservedGroup) -> Option<Target
     })
 }
 
-/// Smaller is better. `size`: how many voters there will be.
+/// Ranks a node as the next of `size` voters. Smaller is better.
+///
+/// Compares availability, then the votes in its zone, its current role, whether it is live, and its
+/// id.
 fn voter_rank(
     member: &PlacementNode,
     size: usize,
@@ -110,7 +117,8 @@ fn voter_rank(
     } else {
         2 + u8::from(!group.learners.contains(&member.node))
     };
-    // When there are to be fewer voters, those that do not answer lose their vote first.
+
+    // When there are to be fewer voters, unresponsive ones lose their vote first.
     (
         availability_rank,
         zone_votes,

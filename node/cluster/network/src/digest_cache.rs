@@ -1,8 +1,8 @@
-//! Details of other nodes that are too large for gossip, such as their actor types. A node
+//! Caches details of other nodes that are too large for gossip, such as their actor types. A node
 //! announces only a digest.
 //!
 //! The instances of an app have the same details, and so the same digest. Only one of them is
-//! asked, so the number of questions follows the apps, and not the sidecars.
+//! queried, so the number of requests grows with the apps, and not with the sidecars.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,24 +16,23 @@ use futures_util::{FutureExt, StreamExt};
 use rand::seq::IteratorRandom;
 use tokio::time::{Instant, sleep};
 
-/// After this time without the right answer, the question is repeated: to another node, if there is
-/// one.
+/// How long to wait for a matching response before retrying, on another node if there is one.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The details of a node, with their digest. `None`: it has not answered.
+/// The digest and details of a node, or `None` if it did not respond.
 pub type DigestResponse<T> = Option<(u64, T)>;
 
 /// The details of each node, as far as they are known.
 pub struct DigestCache<T> {
     entries: BTreeMap<NodeId, (u64, Arc<T>)>,
-    /// The nodes that have not answered yet, and when they were asked.
+    /// The nodes that have not responded yet, and when each request was sent.
     in_flight: BTreeMap<NodeId, Instant>,
     events: FuturesUnordered<BoxFuture<'static, DigestEvent<T>>>,
 }
 
 enum DigestEvent<T> {
     Completed(NodeId, DigestResponse<T>),
-    /// It is time to ask another node.
+    /// It is time to try another node.
     RetryDue,
 }
 
@@ -48,8 +47,9 @@ impl<T> Default for DigestCache<T> {
 }
 
 impl<T: Send + 'static> DigestCache<T> {
-    /// Takes the digests that the nodes announce now, and asks for the unknown ones. A node keeps
-    /// its former details until then. Returns whether the details of any node have changed.
+    /// Takes the digests that the nodes announce now, and fetches the details for the unknown ones.
+    /// A node keeps its former details until then. Returns whether the details of any node have
+    /// changed.
     pub fn update(
         &mut self,
         announced: impl IntoIterator<Item = (NodeId, u64)>,
@@ -65,6 +65,7 @@ impl<T: Send + 'static> DigestCache<T> {
                 outdated.entry(digest).or_default().push(node);
             }
         }
+
         let mut has_changed = false;
         for (digest, nodes) in outdated {
             match self
@@ -81,9 +82,12 @@ impl<T: Send + 'static> DigestCache<T> {
                 None => self.fetch_from_one(digest, &nodes, &fetch),
             }
         }
+
         has_changed
     }
 
+    /// Requests the details from a random one of `nodes`, unless a recent request is still in
+    /// flight.
     fn fetch_from_one(
         &mut self,
         digest: u64,
@@ -101,11 +105,13 @@ impl<T: Send + 'static> DigestCache<T> {
         let Some(&node) = candidates.choose(&mut rand::rng()) else {
             return;
         };
+
         self.in_flight.insert(node, now);
         let response = fetch(node);
         self.events.push(Box::pin(async move {
             let response = response.await;
-            // The node may have changed since its announcement. It is asked again right after this.
+            // The node may have changed since its announcement. It is queried again right after
+            // this.
             if response
                 .as_ref()
                 .is_none_or(|(received, _)| *received != digest)
@@ -114,6 +120,7 @@ impl<T: Send + 'static> DigestCache<T> {
             }
             DigestEvent::Completed(node, response)
         }));
+
         if nodes.len() > 1 {
             self.events
                 .push(sleep(RETRY_DELAY).map(|()| DigestEvent::RetryDue).boxed());
@@ -121,7 +128,7 @@ impl<T: Send + 'static> DigestCache<T> {
     }
 
     /// Resolves when [`DigestCache::update`] must be called again. Returns whether a node has
-    /// answered. It may be cancelled.
+    /// responded. This method is cancel safe.
     pub async fn changed(&mut self) -> bool {
         let Some(event) = self.events.next().await else {
             return std::future::pending().await;
@@ -129,13 +136,14 @@ impl<T: Send + 'static> DigestCache<T> {
         let DigestEvent::Completed(node, response) = event else {
             return false;
         };
+
         self.in_flight.remove(&node);
         response
             .map(|(digest, details)| self.entries.insert(node, (digest, Arc::new(details))))
             .is_some()
     }
 
-    /// Forgets all other nodes. Returns whether there were any.
+    /// Forgets the nodes that `keep` rejects. Returns whether there were any.
     pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) -> bool {
         let before = self.entries.len();
         self.entries.retain(|node, _| keep(*node));

@@ -1,7 +1,7 @@
-//! Notices that another cluster of this node's name sends to this node's address.
+//! Detects that another cluster with the same name sends to this node's address.
 //!
 //! A contact proves nothing: every program can send a hello, and the sender of a datagram can be
-//! false. It only says where this node can ask.
+//! spoofed. It only gives this node an address to query.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// Most contacts that wait. A further one replaces the oldest.
+/// The maximum number of queued contacts. A further one replaces the oldest.
 const MAX_CONTACTS: usize = 8;
 
 /// A message of a node that says it is in another cluster of this name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForeignContact {
-    /// It has dialled from this address, and has expected another node here.
+    /// A node dialled from this address, and expected another node here.
     Hello(IpAddr),
-    /// The same on a connection that this node has refused: with mTLS, the sender has shown no
-    /// valid certificate.
+    /// Such a hello arrived on a connection that this node has refused: with mTLS, the sender has
+    /// shown no valid certificate.
     RefusedHello(IpAddr),
-    /// It has sent gossip from this address. A node accepts links on the port of its gossip.
+    /// A node sent gossip from this address. A node accepts links on the port of its gossip.
     Gossip(SocketAddr),
 }
 
@@ -34,12 +34,13 @@ impl ForeignContacts {
         self.0.lock().pop_front()
     }
 
-    /// Adds a contact, unless it waits already.
+    /// Queues a contact, unless it is already queued.
     pub fn record(&self, contact: ForeignContact) {
         let mut contacts = self.0.lock();
         if contacts.contains(&contact) {
             return;
         }
+
         if contacts.len() >= MAX_CONTACTS {
             contacts.pop_front();
         }

@@ -1,5 +1,5 @@
-//! Which nodes run and what each of them offers *now*: gossip, turned into a value on which this
-//! node bases decisions.
+//! Gossip membership: tracks which nodes are running and what each offers, and publishes that as a
+//! view.
 //!
 //! ```text
 //! storage node   publish ─► announce (keys, values) ─► task ─► chitchat ─► transport ─► wire ─► UDP
@@ -9,13 +9,13 @@
 //!                view    ◄─ members ◄─ followed ◄─ follower ◄─ link ◄─ feed ◄─ members of its home node
 //! ```
 //!
-//! Only storage nodes gossip, because each message of gossip lists all who take part. A gateway has
+//! Only storage nodes gossip, because each message of gossip lists all participants. A gateway has
 //! a *home node* among them, which speaks for it. Both kinds of node have the same handle and the
 //! same view.
 //!
 //! Gossip is a hint. It says which address to dial, which node to prefer and for which node not to
 //! wait. It does not decide which node owns a partition or which nodes are members of the cluster.
-//! That is in the replicated logs, and code that changes it must ask them.
+//! That is in the replicated logs, and code that changes it must consult them.
 //!
 //! If the UDP datagrams of a node do not arrive, the same datagrams travel over a link (`hearing`,
 //! `over_links`). So a node that calls can reach does not seem dead.
@@ -85,7 +85,7 @@ use transport::GossipSockets;
 pub use wire::ClusterKeys;
 pub use wire::names_cluster;
 
-/// Longest time that a leaving node spends on informing the others.
+/// The maximum time that a leaving node spends notifying the others.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle of this node's gossip. Clones share it.
@@ -113,9 +113,10 @@ struct GossipHandleInner {
 }
 
 impl GossipHandle {
-    /// For a storage node: gossips over `sockets`, at most one per address family, until `tasks`
-    /// stop. `seeds` are `host:port`. Seeds that do not answer or cannot be resolved yet are tried
-    /// again and again.
+    /// Starts gossip on a storage node, until `tasks` stop.
+    ///
+    /// `sockets` has at most one socket per address family. `seeds` are `host:port`; those that do
+    /// not respond or cannot be resolved yet are retried indefinitely.
     ///
     /// # Errors
     ///
@@ -139,9 +140,9 @@ impl GossipHandle {
         ))
     }
 
-    /// For a gateway: follows a storage node, until `tasks` stop. It calls nodes over `nodes`, and
-    /// seeds over `peers`. If it [becomes a storage node](Self::set_storage_nodes), it gossips from
-    /// then on.
+    /// Starts a gateway's task that follows a storage node, until `tasks` stop. It calls nodes over
+    /// `nodes`, and seeds over `peers`. If it [becomes a storage node](Self::set_storage_nodes), it
+    /// gossips from then on.
     ///
     /// # Errors
     ///
@@ -157,12 +158,14 @@ impl GossipHandle {
         let counters = Arc::new(GossipCounters::default());
         let sockets = Arc::new(GossipSockets::new(sockets, &config, counters.clone())?);
         let (handle, channels) = Self::with_channels(&config, counters, me, seeds, tasks);
+
         let sources = Box::new(LinkedSources {
             nodes,
             peers,
             sockets: sockets.clone(),
         });
         let follower = MemberFollower::new(config, channels, sources);
+
         let (sender, senders) = watch::channel(None);
         tasks.spawn(TaskKind::Service, "gossip", async move {
             let promoted = tokio::select! {
@@ -174,6 +177,7 @@ impl GossipHandle {
                 GossipTask::new(config, channels, sockets).run().await;
             }
         });
+
         Ok(handle)
     }
 
@@ -194,7 +198,7 @@ impl GossipHandle {
         handle
     }
 
-    /// A handle, and the other end of it for its task.
+    /// Creates a handle and the channels for its task, and starts resolving the seeds.
     fn with_channels(
         config: &MembershipConfig,
         counters: Arc<GossipCounters>,
@@ -207,6 +211,7 @@ impl GossipHandle {
             watch::Sender::new(seeds),
             watch::Sender::default(),
         );
+
         let (addresses_tx, addresses) = watch::channel(Arc::default());
         let (needs_seeds, needs_seeds_rx) = watch::channel(true);
         let resolving = seeds::follow(
@@ -217,6 +222,7 @@ impl GossipHandle {
             tasks.clone(),
         );
         tasks.spawn(TaskKind::Service, "seeds", resolving);
+
         let channels = GossipChannels {
             announcement: announcement.subscribe(),
             seeds: addresses,
@@ -232,6 +238,7 @@ impl GossipHandle {
             left: CancellationToken::new(),
             tasks: tasks.clone(),
         };
+
         let inner = GossipHandleInner {
             node: config.node,
             node_start: config.node_start,
@@ -248,6 +255,7 @@ impl GossipHandle {
             leave: channels.leave.clone(),
             left: channels.left.clone(),
         };
+
         (
             Self {
                 inner: Arc::new(inner),
@@ -275,13 +283,14 @@ impl GossipHandle {
         self.inner.announcement.borrow().clone()
     }
 
-    /// The view for routing. Each change makes a new value. Empty until gossip has begun.
+    /// Subscribes to the view for routing. Each change makes a new value. Empty until gossip has
+    /// begun.
     pub fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.inner.view.clone()
     }
 
-    /// All known nodes, with facts that routing does not need, such as since when a node is dead.
-    /// The version is that of the view, or for a moment one lower.
+    /// Subscribes to all known nodes, with facts that routing does not need, such as since when a
+    /// node is dead. The version is that of the view, or for a moment one lower.
     pub fn members(&self) -> watch::Receiver<Arc<GossipMembers>> {
         self.inner.members.clone()
     }
@@ -295,13 +304,13 @@ impl GossipHandle {
         });
     }
 
-    /// The nodes that the cluster's log names. Of others, gossip takes only a few.
+    /// Sets the nodes that the cluster's log has registered. Gossip admits only a few others.
     pub fn register(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inner.registered.replace(nodes);
     }
 
-    /// The storage nodes among them. A gateway takes one of these as its home node, unless it is
-    /// one itself.
+    /// Sets the registered storage nodes. A gateway takes one of these as its home node, unless it
+    /// is one itself.
     pub fn set_storage_nodes(&self, nodes: BTreeSet<NodeId>) {
         if nodes.contains(&self.inner.node) && !self.is_gossiping() {
             self.publish(|me| me.role = ViewRole::Storage);
@@ -316,11 +325,12 @@ impl GossipHandle {
         self.inner.hearing.lock().live_blocked(clock::monotonic())
     }
 
-    /// Tells the other nodes that this one ends, so that they do not wait for it, and stops gossip.
-    /// May be called again.
+    /// Notifies the other nodes that this one is leaving, so that they do not wait for it, and
+    /// stops gossip. May be called again.
     pub async fn leave(&self) {
         self.publish(|me| me.phase = AnnouncedPhase::Leaving);
         self.inner.leave.cancel();
+
         if tokio::time::timeout(LEAVE_TIMEOUT, self.inner.left.cancelled())
             .await
             .is_err()

@@ -1,5 +1,5 @@
-//! What a node knows of its cluster at one moment. Membership makes it, and the parts beside it
-//! follow it.
+//! A snapshot of a node's knowledge of its cluster. The membership service publishes it, and other
+//! components subscribe to it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +10,15 @@ use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 use tokio::sync::watch;
 
-/// Gets a value after each change of gossip or of the meta state, and five times a second. `None`
-/// before the first one.
+/// A receiver that gets a snapshot after each change of gossip or of the meta state, and five times
+/// a second. `None` before the first one.
 pub type ClusterUpdates = watch::Receiver<Option<Arc<KnownCluster>>>;
 
+/// The gossip view and the meta state at one moment.
+///
 /// The links already have the addresses of all nodes that are up in this view.
 pub struct KnownCluster {
-    /// What gossip says.
+    /// The view from gossip.
     pub view: Arc<ClusterView>,
     /// What the meta group has committed, as far as this node has followed it.
     pub state: Arc<MetaState>,

@@ -10,7 +10,7 @@
 //! | [`meta`] | commands for the meta group and a copy of its state, on any node |
 //! | [`known_cluster`] | gossip, the meta state and the links at one moment |
 //! | [`node_client`] | the small interface through which actors and the registry call other nodes |
-//! | [`queries`] | asks all nodes what they have in memory, and gathers their responses |
+//! | [`queries`] | queries all nodes for what they have in memory, and gathers their responses |
 //!
 //! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which
 //! node owns a partition.
@@ -28,18 +28,18 @@
 //! # How a gateway is a member
 //!
 //! Only storage nodes gossip. A gateway has the same view, from its *home node*. When it becomes a
-//! storage node, it goes on with gossip.
+//! storage node, it starts to gossip.
 //!
 //! Twice a second, and at each change:
 //!
 //! 1. `gossip/follower.rs`: calls its home node; looks for another one if that fails or sees no
 //!    majority.
-//! 2. `gossip/feed.rs`: on the home node: takes the announcement, and answers with the members that
-//!    have changed.
+//! 2. `gossip/feed.rs`: on the home node: takes the announcement, and responds with the members
+//!    that have changed.
 //! 3. `gossip/gateways.rs`: repeats the announcement in gossip, and says there when the gateway
-//!    falls silent.
+//!    becomes unresponsive.
 //!
-//! Actor types and subscriptions travel as a digest, and one node answers for all that have it
+//! Actor types and subscriptions travel as a digest, and one node responds for all that have it
 //! (`digest_cache.rs`). A host renews leases only at the owners of its actors
 //! (`node/blocks/actors/server/src/host/sessions.rs`).
 //!
@@ -47,8 +47,9 @@
 //!
 //! - Gossip from outside the cluster is ignored; with encryption, only members get a link; only
 //!   members get a tunnel (`gossip/wire.rs`, `peer/{handshake,paths}.rs`).
-//! - Strangers get tiny limits at the peer port; no port decodes a flood of compressed headers for
-//!   them (`peer/http2.rs`; `node/platform/http/src/server/header_guard.rs`).
+//! - Unauthenticated clients get tiny limits at the peer port; no port decodes a flood of
+//!   compressed headers for them (`peer/http2.rs`;
+//!   `node/platform/http/src/server/header_guard.rs`).
 
 pub mod digest_cache;
 pub mod foreign;

@@ -15,13 +15,13 @@ use tokio::sync::watch;
 
 use super::peer::{NodeLinks, PeerFailure, StoredBody};
 
-/// Pause between two attempts to find the meta group's leader.
+/// The delay between two attempts to find the meta group's leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A command fails if no leader has answered it for this long.
+/// How long a command waits for a leader's response, over all attempts.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the response to a follower is delayed until there is an update.
+/// The maximum time that a follower's long poll waits for an update.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// Handle of the meta group. Clones share it.
@@ -32,7 +32,7 @@ pub struct MetaClient {
     node: NodeId,
 }
 
-/// The result of asking a node for an update.
+/// The result of polling a node for an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FollowResult {
     Updated,
@@ -43,13 +43,14 @@ enum FollowResult {
 /// Why a command failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The command may still be applied. Commands of the meta group may be repeated.
+    /// No leader responded in time. The command may still be applied. Commands of the meta group
+    /// may be repeated.
     #[error("the meta group has no leader that can be reached")]
     NoLeader,
 }
 
 impl MetaClient {
-    /// `node` is the id of this node, and `groups` and `peers` are its groups and links.
+    /// Creates a client from this node's groups, links and id.
     pub fn new(groups: Groups, peers: NodeLinks, node: NodeId) -> Self {
         Self {
             groups,
@@ -58,12 +59,12 @@ impl MetaClient {
         }
     }
 
-    /// This node's copy of the state, and each change of it. It may be behind the leader's.
+    /// Subscribes to this node's copy of the state. It may lag behind the leader's.
     pub fn watch(&self) -> watch::Receiver<Arc<MetaState>> {
         self.groups.meta().watch()
     }
 
-    /// This node's copy of the state now. It may be behind the leader's.
+    /// Returns this node's current copy of the state. It may lag behind the leader's.
     pub fn state(&self) -> Arc<MetaState> {
         self.watch().borrow().clone()
     }
@@ -74,14 +75,15 @@ impl MetaClient {
         self.state().recovery_generation < self.peers.identity().recovery_generation
     }
 
-    /// Waits until the leader has applied the command, on whichever node it is. Commands may be
-    /// repeated, so one whose response is lost is sent again.
+    /// Proposes a command, and waits until the leader has applied it, on whichever node it is.
+    /// Commands may be repeated, so one whose response is lost is sent again.
     ///
     /// # Errors
     ///
-    /// [`Error::NoLeader`] if no leader has answered within 15 s. The command may still be applied.
+    /// [`Error::NoLeader`] if no leader has responded within 15 s. The command may still be
+    /// applied.
     pub async fn propose(&self, command: MetaCommand) -> Result<MetaResponse, Error> {
-        // A leader that has lost its majority takes commands, too. It answers only when the
+        // A leader that has lost its majority takes commands, too. It responds only when the
         // majority is back.
         let response =
             tokio::time::timeout(PROPOSE_TIMEOUT, self.propose_with_retries(command)).await;
@@ -99,6 +101,7 @@ impl MetaClient {
                     ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Corrupt(_),
                 ) => None,
             };
+
             // A replica that was removed from the group does not learn of new leaders. So only
             // every second attempt uses the leader that this node's replica knows.
             let leader = hint
@@ -115,6 +118,7 @@ impl MetaClient {
             let target = leader
                 .or_else(|| meta_peers::next_leader_candidate(holders(), self.node, attempt / 2));
             attempt += 1;
+
             if let Some(leader) = target {
                 match self.propose_at(leader, &command).await {
                     Ok(response) => return response,
@@ -125,6 +129,7 @@ impl MetaClient {
         }
     }
 
+    /// Sends a command to `leader`. The error names a better candidate, if that node knows one.
     async fn propose_at(
         &self,
         leader: NodeId,
@@ -138,6 +143,7 @@ impl MetaClient {
             .request(leader, &request, ATTEMPT_TIMEOUT)
             .await
             .map_err(|_| None)?;
+
         if response.response.is_empty() {
             return Err((response.leader != 0).then_some(NodeId(response.leader)));
         }
@@ -148,8 +154,8 @@ impl MetaClient {
     ///
     /// # Errors
     ///
-    /// The command cannot be decoded. A node that does not lead answers without an error, and names
-    /// the leader.
+    /// The command cannot be decoded. A node that does not lead responds without an error, and
+    /// names the leader.
     pub async fn handle_propose(
         self,
         message: wire::Propose,
@@ -167,9 +173,10 @@ impl MetaClient {
         Ok(wire::Proposed { response, leader })
     }
 
-    /// The changes after `after`, for another node. Waits `wait` at most for one. If they may
-    /// contain the cluster's keys, links without mTLS are shut out first: a stranger may wait on
-    /// one for exactly this update.
+    /// Returns the changes after `after` for another node, waiting at most `wait` for one.
+    ///
+    /// If they may contain the cluster's keys, links without mTLS are shut out first: an
+    /// unauthenticated client may be waiting on one for exactly this update.
     pub async fn update_for_peer(&self, after: MetaLogPosition, wait: Duration) -> MetaUpdate {
         let update = self.groups.meta_update(after, wait).await;
         if let Some(secured) = self.peers.secured().filter(|_| self.state().keys.is_some()) {
@@ -178,7 +185,8 @@ impl MetaClient {
         update
     }
 
-    /// Answers another node that follows the meta group: sends the update as soon as there is one.
+    /// Handles the long poll of a node that follows the meta group: sends the update as soon as
+    /// there is one.
     ///
     /// # Errors
     ///
@@ -192,6 +200,7 @@ impl MetaClient {
             index: message.index,
         };
         let wait = Duration::from_millis(message.wait_ms).min(FOLLOW_WAIT);
+
         let update = tokio::select! {
             update = self.update_for_peer(after, wait) => update,
             () = self.peers.closing() => self.update_for_peer(after, Duration::ZERO).await,
@@ -220,8 +229,8 @@ impl MetaClient {
                     };
                     match result {
                         FollowResult::Updated => {}
-                        // The node that was asked may itself be removed from the group and wait for
-                        // an update. So ask another one next.
+                        // The polled node may itself have been removed from the group, and be
+                        // waiting for an update. Try another one next.
                         FollowResult::Unchanged => attempt += 1,
                         FollowResult::Unavailable => {
                             attempt += 1;
@@ -230,6 +239,7 @@ impl MetaClient {
                     }
                 }
             };
+
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
@@ -239,7 +249,8 @@ impl MetaClient {
         }
     }
 
-    /// `unanswered`: how many attempts in a row have failed.
+    /// Polls one node for an update, and applies it. `unanswered` counts the consecutive failed
+    /// attempts.
     async fn follow_once(&self, attempt: usize, unanswered: usize) -> FollowResult {
         let state = self.state();
         let is_member = |node| state.meta.replica_on(node).is_some();
@@ -266,6 +277,7 @@ impl MetaClient {
                 Some(MetaUpdateSource::Other(node)) => (node, RETRY_DELAY),
                 None => return FollowResult::Unavailable,
             };
+
         let position = self.groups.meta_position();
         let wait_ms = wait.as_millis() as u64;
         let request = wire::MetaFollow {
@@ -284,6 +296,7 @@ impl MetaClient {
                 return FollowResult::Unavailable;
             }
         };
+
         match self.groups.apply_meta_update(update) {
             Ok(new_position) if new_position == position => FollowResult::Unchanged,
             Ok(_) => FollowResult::Updated,

@@ -28,8 +28,8 @@ pub enum LinkError {
     Refused {
         /// The reason, for logs.
         text: String,
-        /// The error of an owner or a host. `None` if the node had no room for the request, or did
-        /// not understand it.
+        /// The error of an owner or a host. `None` if the node had no capacity for the request, or
+        /// did not understand it.
         error: Option<ActorError>,
     },
 }
@@ -50,8 +50,8 @@ impl From<PeerError> for LinkError {
 
 /// Sends requests to other nodes. The cluster implements it over links, and tests do so in memory.
 pub trait NodeClient: Send + Sync + 'static {
-    /// Sends a body and waits for the response, at most for `limit`. If the future is dropped early,
-    /// the request is cancelled where possible.
+    /// Sends a body and waits for the response, at most for `limit`. If the future is dropped
+    /// early, the request is cancelled where possible.
     fn send(
         &self,
         to: NodeId,

@@ -17,15 +17,15 @@
 //!
 //! **Identity.** Each link begins with a hello from both sides (`hello`). A node of another cluster
 //! is refused before any call is sent. Addresses are hints ([`AddressDirectory`]): if another node
-//! answers at an address, the address is forgotten.
+//! responds at an address, the address is forgotten.
 //!
 //! **Limits.** Calls and bytes in the queue, calls in flight, bodies, running handlers, connections
-//! and links each have a limit ([`PeerConfig`]). A call that would exceed one fails at once and
+//! and links each have a limit ([`PeerConfig`]). A call that would exceed one fails immediately and
 //! does not wait.
 //!
 //! **Loss.** HTTP/2 pings find a dead link within a few seconds. Its calls end at once, and the
-//! node is dialled again with growing pauses. A call that finds no link waits for one, for a short
-//! time.
+//! node is dialled again with exponential backoff. A call that finds no link waits for one, for a
+//! short time.
 //!
 //! **Idle links.** The first call makes a link. A link without calls closes within a minute, unless
 //! it is a Raft lane.
@@ -123,8 +123,10 @@ struct NodeLinksInner {
 }
 
 impl NodeLinks {
-    /// Dials a node on the first call to it. Accepts links after [`NodeLinks::serve`]. Does neither
-    /// before [`NodeLinks::secure`].
+    /// Creates the links of a node.
+    ///
+    /// A node is dialled on the first call to it, and links are accepted after
+    /// [`NodeLinks::serve`]. Neither happens before [`NodeLinks::secure`].
     pub fn new(
         config: PeerConfig,
         identity: NodeIdentity,
@@ -159,6 +161,7 @@ impl NodeLinks {
             all_closing.cancel();
             all_cut.cancel();
         });
+
         let acceptor = LinkAcceptor::new(&dialler, directory, closing);
         Self {
             inner: Arc::new(NodeLinksInner {
@@ -175,7 +178,8 @@ impl NodeLinks {
         *self.inner.dialler.secured.write() = Some(secured);
     }
 
-    /// `None` when links are not encrypted, or `secure` was not called yet.
+    /// Returns the TLS settings, or `None` if links are not encrypted, or `secure` was not called
+    /// yet.
     pub fn secured(&self) -> Option<SecuredLinks> {
         self.inner.dialler.secured.read().clone().flatten()
     }
@@ -186,8 +190,8 @@ impl NodeLinks {
             .is_some_and(|secured| !secured.is_permissive())
     }
 
-    /// From now on, refuses connections without encryption for which `check` is true. `None`:
-    /// refuses none.
+    /// Sets the check that selects unencrypted connections to refuse. With `None`, none are
+    /// refused.
     pub fn refuse_other_users(&self, check: Option<OtherUserCheck>) {
         *self.inner.acceptor.other_users.lock() = check;
     }
@@ -224,7 +228,7 @@ impl NodeLinks {
         )
     }
 
-    /// The same for the node at `address`: see [`NodeLinks::call_address`].
+    /// Sends a request to the node at `address`: see [`NodeLinks::call_address`].
     ///
     /// # Errors
     ///
@@ -274,8 +278,8 @@ impl NodeLinks {
         )
     }
 
-    /// The same for a caller that can ask other nodes instead: it waits for a missing link only
-    /// very shortly.
+    /// Calls another node, but waits only briefly for a missing link. This suits a caller that can
+    /// try other nodes instead.
     ///
     /// # Errors
     ///
@@ -325,6 +329,7 @@ impl NodeLinks {
             Ok((peer, outcome)) => (Some(peer), outcome),
             Err(error) => (None, Err(error)),
         };
+
         match (peer, self.record_outcome(outcome)) {
             (Some(peer), Ok(body)) => Ok((peer, body)),
             (_, Err(error)) => Err(error),
@@ -332,8 +337,10 @@ impl NodeLinks {
         }
     }
 
-    /// Says where another process runs as this node, if the node at `address` is that process or
-    /// has links with it. `None` also if no node answers there within `limit`.
+    /// Checks whether another process runs as this node, and describes where.
+    ///
+    /// The node at `address` must be that process or have links with it. Also returns `None` if no
+    /// node responds there within `limit`.
     pub async fn find_duplicate_process(&self, address: &str, limit: Duration) -> Option<String> {
         let (target, offsets) = (
             DialTarget {
@@ -358,7 +365,7 @@ impl NodeLinks {
         }
     }
 
-    /// Whether a node answers at `address` within `limit`, and one of the two does not accept the
+    /// Whether a node responds at `address` within `limit`, and one of the two does not accept the
     /// other's keys. That includes a node that encrypts its links while the other one does not.
     pub async fn has_other_keys(&self, address: &str, limit: Duration) -> bool {
         let (target, offsets) = (
@@ -385,6 +392,7 @@ impl NodeLinks {
         &self.inner.acceptor.foreign
     }
 
+    /// Makes one call over a temporary link. The outer error means that the call was not sent.
     async fn dial_and_call(
         &self,
         address: &str,
@@ -411,6 +419,7 @@ impl NodeLinks {
                 Ok(Err(error)) => return Err(PeerError::NotSent(error.text().to_owned())),
                 Err(_) => return Err(PeerError::NotSent(format!("{address}: no link in time"))),
             };
+
         let link = SingleCallLink(link);
         let remaining = deadline.saturating_duration_since(clock::runtime());
         match link.0.submit(kind, remaining, &mut { body }) {
@@ -430,7 +439,7 @@ impl NodeLinks {
         outcome
     }
 
-    /// HTTP requests of other nodes under [`INVOKE_PATH`] go to `requests`.
+    /// Routes HTTP requests of other nodes under [`INVOKE_PATH`] to `requests`.
     pub fn serve_requests(&self, requests: Arc<dyn PeerRequests>) {
         self.inner.acceptor.set_request_handler(requests);
     }
@@ -449,6 +458,7 @@ impl NodeLinks {
             .dialler
             .generation
             .record(identity.recovery_generation);
+
         self.inner.dialler.identity.send_if_modified(|current| {
             identity.protocol = identity.protocol.max(current.protocol);
             let differs = **current != identity;
@@ -460,7 +470,7 @@ impl NodeLinks {
     }
 
     /// Refuses peers that lack this protocol from now on, and ends their links. The protocol never
-    /// falls.
+    /// decreases.
     pub fn require_protocol(&self, protocol: u32) {
         self.inner.dialler.identity.send_if_modified(|current| {
             let rises = protocol > current.protocol;
@@ -488,22 +498,23 @@ impl NodeLinks {
         self.inner.remotes.clock_offset(node)
     }
 
-    /// Whether there is a link to the node. It may still fail to answer.
+    /// Whether there is a link to the node. It may still fail to respond.
     pub fn is_connected(&self, node: NodeId, lane: PeerLane) -> bool {
         self.inner.remotes.is_connected(node, lane)
     }
 
-    /// Calls need a link to the node and there is none: the links were lost, or none could be made.
+    /// Whether calls need a link to the node and there is none: the links were lost, or none could
+    /// be made.
     pub fn is_cut_off(&self, node: NodeId) -> bool {
         self.inner.remotes.is_cut_off(node)
     }
 
-    /// How this node reaches each node that it needs at the moment.
+    /// Returns the route to each node that this one needs at the moment.
     pub fn routes(&self) -> BTreeMap<NodeId, LinkRoute> {
         self.inner.remotes.routes()
     }
 
-    /// The nodes that the cluster's log names. Tunnels begin at, pass and end at these nodes only.
+    /// Sets the registered members. Tunnels begin at, pass and end at these nodes only.
     pub fn set_members(&self, members: impl IntoIterator<Item = NodeId>) {
         self.inner
             .dialler
@@ -534,6 +545,7 @@ impl NodeLinks {
         } = &*self.inner;
         acceptor.closing.cancel();
         dialler.live_links.close();
+
         let ended = async {
             dialler.live_links.wait().await;
             acceptor.ended().await;
@@ -541,6 +553,7 @@ impl NodeLinks {
         if tokio::time::timeout(grace, ended).await.is_err() {
             tracing::debug!("the grace period is over; the remaining links to other nodes are cut");
         }
+
         acceptor.cut.cancel();
     }
 }

@@ -5,11 +5,11 @@ use std::sync::LazyLock;
 
 use callboard_machine::meta::LATEST_PROTOCOL;
 
-/// With the value `true`, a node acts as the next version. So the test of upgrades needs no second
-/// binary.
+/// The environment variable that, if `true`, makes a node act as the next version. So the upgrade
+/// test needs no second binary.
 const NEXT_PROTOCOL_ENV: &str = "CALLBOARD_TEST_NEXT_PROTOCOL";
 
-/// [`LATEST_PROTOCOL`], or the next one in the test of upgrades.
+/// Returns [`LATEST_PROTOCOL`], or the next protocol in the upgrade test.
 pub fn latest_protocol() -> u32 {
     static IS_NEXT: LazyLock<bool> =
         LazyLock::new(|| std::env::var(NEXT_PROTOCOL_ENV).is_ok_and(|value| value == "true"));

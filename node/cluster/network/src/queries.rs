@@ -1,9 +1,10 @@
-//! Asks nodes what they have in memory, and gathers their responses: statistics, running calls.
+//! Queries nodes for their in-memory state, such as statistics and running calls, and gathers the
+//! responses.
 //!
-//! A question and its response are serde types, and travel as JSON. Give a field that is added later
-//! `#[serde(default)]`, because the nodes of a cluster may run two versions. A node is silent if it
-//! is down, does not answer in time, or does not know the question. Asking never fails: the caller
-//! shows what it has, and names the silent nodes.
+//! A query and its response are serde types, and travel as JSON. Give a field that is added later
+//! `#[serde(default)]`, because the nodes of a cluster may run two versions. A node is unresponsive
+//! if it is down, does not respond in time, or does not know the query. A query never fails: the
+//! caller displays what it has, and lists the unresponsive nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,43 +28,43 @@ use crate::peer::{Kind, PeerCall, PeerFailure, PeerHandlers};
 
 /// How long a node has for its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Two nodes know each other by gossip within this time after their starts.
+/// The time after their starts within which two nodes discover each other by gossip.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many nodes are asked at a time.
+/// How many nodes are queried at a time.
 const MAX_CONCURRENT_QUERIES: usize = 256;
-/// Of how many shared stores the process is remembered.
+/// The maximum number of shared stores whose holder is remembered.
 const MAX_HOLDERS: usize = 4_096;
 
-/// What one node asks others.
+/// A query that one node sends to others.
 pub trait NodeQuery: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Selects the handler. It has no line break, and never changes.
     const NAME: &'static str;
-    /// What one node answers. Its handler must limit its size.
+    /// The response of one node. Its handler must limit its size.
     type Response: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// What the nodes have answered.
+/// The result of a query to all nodes.
 #[derive(Debug)]
 pub struct GatheredResponses<A> {
-    /// The nodes that have answered, this one among them.
+    /// The response of each node that has responded, including this one.
     pub responses: BTreeMap<NodeId, A>,
-    /// The nodes that have not.
+    /// The nodes that have not responded.
     pub unresponsive: BTreeSet<NodeId>,
 }
 
-/// Asks the nodes of the cluster. Clones share it.
+/// A client that queries the nodes of the cluster. Clones share it.
 #[derive(Clone)]
 pub struct NodeQueryClient {
     node: NodeId,
     links: Arc<dyn NodeClient>,
     meta: MetaClient,
     view: watch::Receiver<Arc<ClusterView>>,
-    /// For each shared store that has answered, the node in whose process it was.
+    /// For each shared store that has responded, the node in whose process it was.
     holders: Arc<Mutex<BTreeMap<NodeId, NodeId>>>,
 }
 
 impl NodeQueryClient {
-    /// `node` is this node. `links` must reach it, too.
+    /// Creates a client for the local node `node`. `links` must reach that node, too.
     pub fn new(
         node: NodeId,
         links: Arc<dyn NodeClient>,
@@ -79,7 +80,7 @@ impl NodeQueryClient {
         }
     }
 
-    /// Asks all nodes that are registered or up, and this one.
+    /// Queries all nodes that are registered or up, and this one.
     pub async fn query_all<Q: NodeQuery>(&self, query: &Q) -> GatheredResponses<Q::Response> {
         let view = self.view.borrow().clone();
         let mut nodes: BTreeSet<NodeId> = self.meta.state().nodes.keys().copied().collect();
@@ -89,6 +90,7 @@ impl NodeQueryClient {
                 .map(|report| report.node),
         );
         nodes.insert(self.node);
+
         let body = encode(query);
         let requests: Vec<_> = nodes
             .into_iter()
@@ -99,6 +101,7 @@ impl NodeQueryClient {
                 .buffer_unordered(MAX_CONCURRENT_QUERIES)
                 .collect::<Vec<_>>(),
         );
+
         let mut gathered = GatheredResponses {
             responses: BTreeMap::new(),
             unresponsive: BTreeSet::new(),
@@ -113,16 +116,17 @@ impl NodeQueryClient {
         gathered
     }
 
-    /// Asks one node, which may be this one. `None`: it is silent.
+    /// Queries one node, which may be this one. Returns `None` if it is unresponsive.
     pub async fn query<Q: NodeQuery>(&self, node: NodeId, query: &Q) -> Option<Q::Response> {
         self.send::<Q::Response>(node, encode(query)).await.1
     }
 
-    /// The running nodes that may belong to an app: those that say so, and registered ones that
-    /// gossip has not shown yet.
+    /// Returns the running nodes that may belong to an app: those that report it, and registered
+    /// ones that gossip has not discovered yet.
     pub fn nodes_for_app(&self, namespace: &str, app_id: &str) -> BTreeSet<NodeId> {
         let view = self.view.borrow().clone();
         let state = self.meta.state();
+
         let running = view
             .nodes()
             .filter(|report| report.presence != NodePresence::Down);
@@ -133,17 +137,19 @@ impl NodeQueryClient {
             .keys()
             .copied()
             .filter(|node| view.node(*node).is_none() && !self.is_discovery_overdue(*node));
+
         in_app.map(|report| report.node).chain(unknown).collect()
     }
 
-    /// The node as users know it: a shared store that has answered belongs to the node in whose
-    /// process it is.
+    /// Returns the node that represents `node` to users.
+    ///
+    /// For a shared store that has responded, that is the node in whose process it runs.
     pub fn process_node(&self, node: NodeId) -> NodeId {
         self.holders.lock().get(&node).copied().unwrap_or(node)
     }
 
-    /// The name of the node's [process](Self::process_node), for people. Its id, if the name is not
-    /// known.
+    /// Returns the display name of the node's [process](Self::process_node), or its id if the name
+    /// is unknown.
     pub fn name(&self, node: NodeId) -> String {
         let node = self.process_node(node);
         let registered = distinct_name(&self.meta.state(), node);
@@ -153,6 +159,7 @@ impl NodeQueryClient {
                 .node(node)
                 .map(|report| report.name.to_string())
         };
+
         registered
             .or_else(from_gossip)
             .unwrap_or_else(|| node.to_string())
@@ -168,12 +175,16 @@ impl NodeQueryClient {
                 Timestamp::from_micros(i64::try_from(state.nodes.get(&node)?.node_start).ok()?);
             Some(clock::wall().saturating_since(start))
         };
+
         [node, self.node]
             .into_iter()
             .all(|node| uptime(node) > Some(DISCOVERY_TIMEOUT))
     }
 
-    /// A node that gossip calls down is not asked. Otherwise a dead node would delay every response.
+    /// Sends an encoded query to one node.
+    ///
+    /// A node that gossip reports as down is skipped. Otherwise a dead node would delay every
+    /// response.
     fn send<A>(&self, node: NodeId, body: Bytes) -> BoxFuture<'static, (NodeId, Option<A>)>
     where
         A: DeserializeOwned + Send + 'static,
@@ -189,6 +200,7 @@ impl NodeQueryClient {
             if is_down {
                 return (node, None);
             }
+
             let response = links
                 .send(node, Kind::Question, body, RESPONSE_TIMEOUT)
                 .await;
@@ -198,6 +210,7 @@ impl NodeQueryClient {
             let Some((holder, response)) = decoded else {
                 return (node, None);
             };
+
             if let Some(holder) = holder {
                 let mut holders = holders.lock();
                 if holders.len() >= MAX_HOLDERS {
@@ -210,9 +223,11 @@ impl NodeQueryClient {
     }
 }
 
-/// The name of a registered node, for people. By default all nodes of an app have its id as their
-/// name. Each of them is then called `name@address`, or `name@id` if it has no address. A node that
-/// replaces another at its address is no second node.
+/// Returns an unambiguous display name for a registered node.
+///
+/// By default all nodes of an app have its id as their name. Each of them is then called
+/// `name@address`, or `name@id` if it has no address. A node that replaces another at its address
+/// does not count as a second node.
 pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
     let subject = state.nodes.get(&node)?;
     let mut namesakes = state
@@ -223,6 +238,7 @@ pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
     {
         return Some(subject.name.clone());
     }
+
     let suffix = if subject.address.is_empty() {
         node.to_string()
     } else {
@@ -231,18 +247,18 @@ pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
     Some(format!("{}@{suffix}", subject.name))
 }
 
-/// Takes a question as JSON, and the holder. Returns the holder and the response as JSON.
+/// Takes a query as JSON, and the holder. Returns the holder and the response as JSON.
 type JsonHandler = Box<dyn Fn(&[u8], Option<u64>) -> serde_json::Result<Vec<u8>> + Send + Sync>;
 
-/// The questions that this node answers.
+/// The handlers for the queries that this node serves.
 #[derive(Default)]
 pub struct NodeQueryHandlers {
     by_name: BTreeMap<&'static str, JsonHandler>,
 }
 
 impl NodeQueryHandlers {
-    /// Adds a question. `handle` must be quick: it waits for no other task, and reads no content
-    /// from disk.
+    /// Registers the handler for a query. `handle` must be quick: it must not wait for other tasks
+    /// or read content from disk.
     #[must_use]
     pub fn on<Q: NodeQuery>(
         mut self,
@@ -255,7 +271,7 @@ impl NodeQueryHandlers {
         self
     }
 
-    /// Adds the questions to the handlers of a node. If the node is a shared store, `holder` names
+    /// Adds the queries to the handlers of a node. If the node is a shared store, `holder` names
     /// the other node of its process.
     pub fn serve(
         self,
@@ -282,13 +298,14 @@ impl NodeQueryHandlers {
             .by_name
             .get(name)
             .ok_or("this node does not know the question")?;
+
         handler(json.as_bytes(), holder.map(|node| node.0))
             .map(Bytes::from)
             .map_err(|error| error.to_string())
     }
 }
 
-/// The name in the first line, then the JSON.
+/// Encodes a query as its name on the first line, followed by its JSON.
 fn encode<Q: NodeQuery>(query: &Q) -> Bytes {
     format!(
         "{}\n{}",

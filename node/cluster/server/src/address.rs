@@ -1,4 +1,4 @@
-//! Where other nodes reach this one.
+//! Determines the addresses at which other nodes reach this one.
 //!
 //! Other nodes connect to a name, which they look up each time: a node that moves to another
 //! machine keeps its name. Gossip needs an IP address; the node looks its own up at each start.
@@ -11,10 +11,10 @@ use callboard_os::listeners::PeerListeners;
 /// How many addresses of one name are used.
 const MAX_ADDRESSES: usize = 32;
 
-/// The addresses that the node tells the others.
+/// The addresses that the node advertises to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdvertisedAddress {
-    /// `host:port` for links: the host that the user gave, else the address of gossip.
+    /// The `host:port` for links: the configured host, or else the gossip address.
     pub(crate) peer: String,
     /// The UDP address for gossip. It has the same port as `peer`.
     pub(crate) gossip: SocketAddr,
@@ -27,6 +27,7 @@ impl AdvertisedAddress {
             .iter()
             .filter_map(|listener| listener.local_addr().ok());
         let listen_ips: Vec<IpAddr> = listen_ips.map(|address| address.ip()).collect();
+
         Self::choose(
             config.advertise.as_deref(),
             &listen_ips,
@@ -35,7 +36,8 @@ impl AdvertisedAddress {
         )
     }
 
-    /// The IP address by which clients reach a port of this node that listens on `listen_ips`.
+    /// Returns the IP address by which clients reach a port of this node that listens on
+    /// `listen_ips`.
     pub fn host_for(config: &Config, listen_ips: &[IpAddr]) -> IpAddr {
         if let Some(first) = listen_ips
             .first()
@@ -43,6 +45,7 @@ impl AdvertisedAddress {
         {
             return *first;
         }
+
         Self::choose(
             config.advertise.as_deref(),
             listen_ips,
@@ -53,6 +56,7 @@ impl AdvertisedAddress {
         .ip()
     }
 
+    /// Chooses the addresses from the configured host and the addresses on which the node listens.
     fn choose(
         advertise: Option<&str>,
         listen_ips: &[IpAddr],
@@ -69,6 +73,7 @@ impl AdvertisedAddress {
             Some(ip) if ip.is_unspecified() => advertise.and_then(look_up).or_else(outward),
             ip => ip,
         });
+
         let gossip = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), port);
         let peer = match advertise {
             Some(name) if configured_ip.is_none() => format!("{name}:{port}"),
@@ -104,8 +109,9 @@ pub(crate) fn is_loopback(host: &str) -> bool {
             .is_ok_and(|ip| ip.is_loopback())
 }
 
-/// The addresses of these names at this moment. A name that cannot be looked up stays: the error of
-/// the connection says why.
+/// Resolves `names` to their current addresses, without duplicates.
+///
+/// A name that cannot be resolved is kept, so that the connection error gives the reason.
 pub(crate) async fn resolve_all(names: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for name in names {
@@ -125,21 +131,23 @@ pub(crate) async fn resolve_all(names: &[String]) -> Vec<String> {
             }
         }
     }
+
     found
 }
 
-/// How an IP address is found where none is given: for a name, and for this machine.
+/// The functions that find an IP address if none is configured: for a name, and for this machine.
 type AddressLookup = (fn(&str) -> Option<IpAddr>, fn() -> Option<IpAddr>);
 
-/// The address by which other machines reach this one under `name`. Many machines resolve their own
-/// name to loopback, and a name service may still return the address of the machine that had the
-/// name before: neither is of use to others.
+/// Looks up the address by which other machines reach this one under `name`. Many machines resolve
+/// their own name to loopback, and a name service may still return the address of the machine that
+/// had the name before: neither is of use to others.
 fn lookup_local_ip(name: &str) -> Option<IpAddr> {
     let found: Vec<IpAddr> = (name, 0)
         .to_socket_addrs()
         .ok()?
         .map(|address| address.ip())
         .collect();
+
     let is_own = |ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok();
     let mut external = found.iter().filter(|ip| !ip.is_loopback() && is_own(ip));
     external
@@ -149,8 +157,7 @@ fn lookup_local_ip(name: &str) -> Option<IpAddr> {
         .copied()
 }
 
-/// The address from which this machine sends to other networks. The kernel tells it without sending
-/// anything.
+/// Returns the source address that this machine uses for other networks. No packet is sent.
 fn outbound_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     // RFC 5737: no machine has this address. The kernel only looks up the route to it.

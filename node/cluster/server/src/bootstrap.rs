@@ -1,9 +1,10 @@
-//! Lets nodes that start together make one cluster. The rules are in
+//! Bootstraps one cluster from nodes that start together. The rules are in
 //! [`callboard_cluster_core::bootstrap`].
 //!
-//! A node writes its promise to disk before it tells another node. Each node asks all others that
-//! it knows, a few times a second, what they have promised, and answers the same question. It knows
-//! them by `--join`, by the directory of this machine's nodes, and by the responses of other nodes.
+//! A node writes its promise to disk before it reveals it to another node. A few times a second,
+//! each node queries all known peers for their promises, and it responds to the same query. It
+//! finds its peers by `--join`, in the directory of this machine's nodes, and in the responses of
+//! other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,17 +32,17 @@ use crate::address::resolve_all;
 
 /// The file of the node's promise, in its data directory.
 const PROMISE_FILE: &str = "forming";
-/// A node waits this long for another one's response.
+/// How long a node waits for a peer's response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause between two rounds of questions.
+/// The delay between two rounds of queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_CONCURRENT_QUERIES: usize = 16;
 /// How often the log repeats what is missing.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// A node asks this many others at most.
+/// The maximum number of peers that a node tracks and queries.
 const MAX_PEERS: usize = 128;
 
-/// A node that makes a cluster together with others. Clones share it.
+/// This node's part in bootstrapping a cluster together with others. Clones share it.
 #[derive(Clone)]
 pub struct ClusterBootstrap {
     inner: Arc<ClusterBootstrapInner>,
@@ -56,7 +57,7 @@ struct ClusterBootstrapInner {
 
 struct BootstrapProgress {
     decision: BootstrapDecision,
-    /// Other nodes by address. `None`: known by address only, no response yet.
+    /// The other nodes, by address. The value is `None` until the node there has identified itself.
     peers: BTreeMap<String, Option<BootstrapPeer>>,
 }
 
@@ -68,14 +69,17 @@ struct BootstrapPeer {
 
 /// What the nodes have agreed on.
 pub enum BootstrapOutcome {
+    /// This node creates the cluster with this id.
     Create(ClusterId),
-    /// One of the nodes at these addresses makes the cluster.
+    /// One of the nodes at these addresses creates the cluster.
     Join(Vec<String>),
 }
 
 impl ClusterBootstrap {
-    /// `None`: the node makes its cluster without others. When all nodes have agreed to its
-    /// cluster, `expect` has no effect any more.
+    /// Loads the node's promise from `dir`, and prepares a bootstrap of `expect` nodes.
+    ///
+    /// Returns `None` if the node creates its cluster alone. Once all nodes have agreed to its
+    /// cluster, `expect` has no effect.
     pub fn open(
         dir: &Path,
         node: NodeId,
@@ -106,6 +110,7 @@ impl ClusterBootstrap {
             | BootstrapPromise::Member(_)
             | BootstrapPromise::Making(_) => {}
         }
+
         let decision = BootstrapDecision::new(node, usize::try_from(expect)?, promise);
         let state = Mutex::new(BootstrapProgress {
             decision,
@@ -121,7 +126,7 @@ impl ClusterBootstrap {
         }))
     }
 
-    /// Answers other nodes while this one has no cluster.
+    /// Returns the handlers that serve other nodes while this one has no cluster.
     pub fn handlers(&self) -> PeerHandlers {
         PeerHandlers::new()
             .serve(self, Self::handle_join)
@@ -144,11 +149,12 @@ impl ClusterBootstrap {
         saved.map_err(|error| {
             PeerFailure::busy(format!("what it promises is not saved: {error}"))
         })?;
+
         state.remember_addresses(&self.inner.address, &request);
         Ok(self.local_message(&state))
     }
 
-    /// Asks the other nodes until all have agreed.
+    /// Queries the other nodes until all have agreed on a cluster.
     pub async fn agree(
         &self,
         peers: &NodeLinks,
@@ -181,6 +187,7 @@ impl ClusterBootstrap {
                 }
                 BootstrapStep::Poll(missing) => Some(missing),
             };
+
             let now = clock::monotonic();
             if let Some(missing) = missing {
                 let should_log = match &last_logged {
@@ -199,6 +206,7 @@ impl ClusterBootstrap {
                     last_logged = Some((missing, now));
                 }
             }
+
             self.query_all(peers, join, local).await?;
             tokio::time::sleep(QUERY_INTERVAL).await;
         }
@@ -219,6 +227,7 @@ impl ClusterBootstrap {
         );
         addresses.extend(self.inner.state.lock().await.peers.keys().cloned());
         addresses.remove(&self.inner.address);
+
         let queries = stream::iter(addresses.into_iter().take(MAX_PEERS))
             .map(|address| self.query_peer(peers, address));
         let responses: Vec<_> = queries
@@ -240,6 +249,7 @@ impl ClusterBootstrap {
             .request_at_address(&address, &request, QUERY_TIMEOUT)
             .await
             .ok();
+
         let mut state = self.inner.state.lock().await;
         match response {
             Some(response) => {
@@ -275,11 +285,12 @@ impl ClusterBootstrap {
                 .map_err(io::Error::other)??;
             tracing::debug!(?promise, "on the way to a cluster");
         }
+
         state.decision = next;
         Ok(())
     }
 
-    /// Notes that the node is a member of `cluster`, and removes its promise.
+    /// Records that the node is a member of `cluster`, and removes its promise.
     pub async fn record_joined(&self, cluster: ClusterId) {
         self.inner.state.lock().await.decision.on_joined(cluster);
         // A file that cannot be removed does no harm: a node that has data does not read it.
@@ -319,7 +330,7 @@ impl ClusterBootstrap {
             .collect()
     }
 
-    /// What the cluster waits for, as text for the log.
+    /// Describes what the bootstrap waits for, for the log.
     async fn describe_missing(&self, missing: &MissingNodes) -> String {
         let state = self.inner.state.lock().await;
         let labels: BTreeMap<NodeId, String> = state
@@ -331,6 +342,7 @@ impl ClusterBootstrap {
             })
             .collect();
         let found_nodes = labels.values().cloned().collect::<Vec<_>>().join(", ");
+
         match missing {
             MissingNodes::Nodes(count) => {
                 let expect = state.decision.message().expect;
@@ -380,6 +392,7 @@ impl BootstrapProgress {
         if self.peers.len() < MAX_PEERS || self.peers.contains_key(&message.address) {
             self.peers.insert(message.address.clone(), Some(peer));
         }
+
         for other in message
             .others
             .iter()
@@ -393,7 +406,7 @@ impl BootstrapProgress {
     }
 }
 
-/// The response of a node that has a cluster.
+/// Responds to a bootstrap query on a node that already has a cluster.
 pub async fn respond_as_member(
     (meta, node): (MetaClient, NodeId),
     _: wire::BootstrapMessage,
@@ -404,6 +417,7 @@ pub async fn respond_as_member(
             "this node is not registered with its cluster yet",
         ));
     };
+
     Ok(wire::BootstrapMessage {
         node: node.0,
         name: record.name.clone(),
@@ -449,6 +463,7 @@ fn decode_message(message: &wire::BootstrapMessage) -> BootstrapMessage {
             BootstrapPromise::Member(id(cluster))
         }
     };
+
     BootstrapMessage {
         node: NodeId(message.node),
         expect: usize::try_from(message.expect).unwrap_or(usize::MAX),
@@ -461,6 +476,7 @@ fn read_promise(file: &Path) -> anyhow::Result<BootstrapPromise> {
     let Some(text) = read_line(file)? else {
         return Ok(BootstrapPromise::Free);
     };
+
     let cluster = |id: &str| u128::from_str_radix(id, 16).map(ClusterId);
     Ok(
         match text.split_whitespace().collect::<Vec<_>>().as_slice() {

@@ -1,5 +1,5 @@
-//! Whose wall clock is too far from the others', by the offsets that the links of this node have
-//! measured.
+//! Finds the nodes whose wall clock is too far from the others', from the offsets that this node's
+//! links have measured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use callboard_util::wall_clock::ClockVerdict;
 
 use crate::joined_node::JoinedNode;
 
-/// Nodes whose clocks are too far off, each with its offset in microseconds, as this node has
-/// measured it.
+/// Returns the nodes whose clocks are too far off, each with its offset in microseconds, as this
+/// node has measured it.
 pub fn skewed_clocks(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i64> {
     let Some(settings) = &state.settings else {
         return BTreeMap::new();
     };
     let max_offset = Duration::from_millis(settings.max_clock_offset_ms);
+
     let measure = |node: NodeId| match node == joined.node() {
         true => Some(MeasuredOffset::default()),
         false => joined
@@ -35,6 +36,7 @@ pub fn skewed_clocks(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId,
         .keys()
         .filter_map(|node| Some((*node, measure(*node)?)))
         .collect();
+
     let voters: Vec<_> = state.meta.voters().map(|placed| placed.node).collect();
     let skew = |node: &NodeId| match judge(*node, &offsets, &voters, max_offset) {
         ClockVerdict::Good => None,
@@ -43,7 +45,7 @@ pub fn skewed_clocks(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId,
     offsets.keys().filter_map(skew).collect()
 }
 
-/// An offset as text for the log.
+/// Formats an offset for the log.
 pub fn describe_offset(micros: i64) -> String {
     let offset = human::millis(micros.unsigned_abs() as f64 / 1e3);
     let side = if micros < 0 { "behind" } else { "ahead of" };

@@ -19,16 +19,17 @@ use crate::joined_node::JoinedNode;
 use crate::placement::GroupLeadership;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
-/// Other nodes take partitions over within this time; then the node ends its ownership of the rest.
+/// How long other nodes have to take partitions over. The node then ends its ownership of the rest.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the clocks until the tasks stop.
 pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLeadership) {
     let (mut set_back, mut set_back_at) = (ClockSetBack::default(), clock::monotonic());
     let mut set_forward = ClockSetForward::default();
+
     loop {
         let (now, wall) = clock::monotonic_and_wall();
-        // A clock that differs from the others has a problem of its own.
+        // A clock that differs from the others' is reported as a separate problem.
         let step = set_forward
             .observe(now, wall)
             .filter(|_| own_clock.off_by() == 0 && !joined.groups().partitions().is_empty());
@@ -36,6 +37,7 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
             .tasks()
             .problems()
             .set(ProblemKind::ClockOff, step.map(early_expiry_problem));
+
         let skew = skewed_clocks(&joined, &joined.meta.state())
             .get(&joined.node())
             .copied();
@@ -67,7 +69,7 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
                         human::millis(offset.as_secs_f64() * 1e3)
                     );
                 }
-                // If only this clock was set back, it is found off meanwhile.
+                // The delay leaves time to detect that only this node's clock was set back.
                 if clock::monotonic().saturating_since(set_back_at) >= JUMP_QUARANTINE {
                     joined.owners().lower_log_clocks().await;
                 }
@@ -77,6 +79,7 @@ pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: G
                 own_clock.set_good();
             }
         }
+
         tokio::select! {
             biased;
             () = joined.tasks().stopping() => return,

@@ -14,13 +14,13 @@ use futures_util::future::join_all;
 
 use crate::local_node::LocalNode;
 
-/// A running node answers within this time. If a node is down, the start waits this long.
+/// How long to wait for a node's response. A node that is down delays the start by this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
-/// The last process of this node may have just ended. Its links end within this time.
+/// How long to wait for the links of this node's previous process to end. It may have just exited.
 const STALE_LINK_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// `local_address`: the address of this process.
+/// Checks that no other process runs as this node.
 ///
 /// # Errors
 ///
@@ -44,7 +44,7 @@ pub async fn ensure_sole_process(
     Ok(())
 }
 
-/// Says where another process runs as this node.
+/// Searches for another process that runs as this node, and describes where it is.
 async fn find_other_process(
     local: &LocalNode,
     neighbours: Option<&LocalNodes>,
@@ -59,6 +59,7 @@ async fn find_other_process(
             entry.data.display()
         ));
     }
+
     let state = local.store.groups.meta().state();
     let candidates = state.nodes.iter().filter(|(other, record)| {
         (**other == node || record.role == StoredRole::Storage) && record.address != local_address

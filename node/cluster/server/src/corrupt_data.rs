@@ -1,29 +1,33 @@
-//! A node whose data is damaged *resets*, if the other nodes have all of that data: it sets its
-//! store aside, and joins the cluster again with an empty one.
+//! Detects corrupt data, and *resets* the node if the other nodes have all of that data.
 //!
-//! RocksDB compares each block that it reads with its checksum. The node also reads everything from
-//! time to time, so that it notices damage while others still have copies. When it finds damage:
+//! A node that resets sets its store aside, and rejoins the cluster with an empty one.
 //!
-//! 1. it asks the other nodes whether every group can go on without it, and drains, as for a
-//!    restart. It requests the reset by the file `damage-found` (`check`);
-//! 2. it starts again, and asks once more before it opens its store. If the others have everything,
-//!    it renames the file to `place-left`; else it keeps its store (`at_start`);
-//! 3. at the next start it sets its store aside, and joins the cluster as a new node in place of
+//! RocksDB verifies the checksum of each block that it reads. The node also reads everything
+//! periodically, so that it detects corruption while others still have replicas. When it finds
+//! corruption:
+//!
+//! 1. It checks with the other nodes that every group can continue without it, and drains, as for a
+//!    restart. It requests the reset by writing the file `damage-found` (`check`).
+//! 2. It restarts, and checks again before it opens its store. If the others have everything, it
+//!    renames the file to `place-left`; otherwise it keeps its store (`at_start`).
+//! 3. At the next start it sets its store aside, and joins the cluster as a new node that replaces
 //!    the old one (`reset_files`).
 //!
-//! Until then its copies do not count (`health`), and it hands each group that it leads to a sound
-//! voter (`placement`).
+//! Until then its replicas do not count (`health`), and it hands each group that it leads to a
+//! voter with intact data (`placement`).
 //!
-//! If the store does not open, the node asks the nodes that the file `reset_files` names.
+//! If the store does not open, the node queries the nodes that the file `reset_files` names.
 //!
-//! A node that runs with an older copy of its data does the same. It gets what it lacks at once.
-//! But if the copy has run elsewhere, its state may contain writes that the others never had.
+//! A node that runs on an older copy of its data resets too. It receives the missing entries
+//! immediately, but if the copy has run elsewhere, its state may contain writes that the others
+//! never had.
 //!
-//! So does a node with committed entries that the others have gone on without. Its old store is
+//! So does a node with committed entries that the rest of the cluster has lost. Its old store is
 //! never removed, and the status names it.
 //!
-//! Only the response of step 2 counts. A node that asks does not answer others. So if two nodes need
-//! each other's data, at most one of them gets a response, and they never both give up their data.
+//! Only the check of step 2 is decisive. During that check, a node does not respond to others. So
+//! if two nodes need each other's data, at most one of them gets a response, and they never both
+//! give up their data.
 
 mod at_start;
 mod check;

@@ -2,7 +2,7 @@
 //!
 //! *Drain* marks the node as leaving, in the registry. The planner then gives its replicas to other
 //! nodes, a few groups at a time, and the node hands over at once the groups that it leads. Every
-//! leader of the meta group goes on with a drain that has begun. A drained node still accepts
+//! leader of the meta group continues a drain that has begun. A drained node still accepts
 //! requests and hosts actors. A restart removes the mark.
 //!
 //! *Leave* is a drain after which the node removes itself from the registry and stops.
@@ -35,10 +35,10 @@ use crate::status::{ClusterSurvey, ClusterSurveyor};
 
 /// How often the node checks what is left, because not every change has an event.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// This node's copy of the meta state shows a committed command within this time.
+/// How long to wait for a committed command to appear in the local meta state.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A gateway that stops removes itself from the registry within this time, or leaves that to the
-/// planner.
+/// How long a stopping gateway tries to remove itself from the registry before it leaves that to
+/// the planner.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a node is not drained, does not leave, or is not removed.
@@ -62,10 +62,10 @@ pub enum Error {
     /// The node's copy of the meta state has no record of it.
     #[error("this node is not registered with its cluster yet")]
     Unregistered,
-    /// The node that is to be removed has answered.
+    /// The node that is to be removed has responded.
     #[error("that node runs. To take it out, run `callboard leave` there")]
     StillRunning,
-    /// The node that is to be removed has not answered, but gossip or a leader has heard from it
+    /// The node that is to be removed has not responded, but gossip or a leader has heard from it
     /// lately.
     #[error("that node does not answer here, but other nodes have heard from it a moment ago")]
     RecentlySeen,
@@ -75,7 +75,7 @@ pub enum Error {
          recover`"
     )]
     NoMajority,
-    /// The meta group has not answered.
+    /// The meta group has not responded.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
     /// The meta group has refused to mark the node as leaving.
@@ -83,19 +83,19 @@ pub enum Error {
     Rejected(MetaRejection),
 }
 
-/// What other nodes still have to take.
+/// The progress of a drain: what other nodes still have to take over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemainingData {
-    /// Groups of which this node has a replica, the meta group among them.
+    /// The number of groups with a replica on this node, including the meta group.
     pub held: usize,
-    /// Groups among these that it leads.
+    /// The number of groups that this node leads.
     pub led: usize,
-    /// Rows of the table that still name this node.
+    /// The number of placement rows that still name this node.
     pub placed: usize,
-    /// Turns that have begun here, run on under other owners, and need this node for their
-    /// responses.
+    /// The number of turns that began here, continue under other owners, and need this node for
+    /// their responses.
     pub turns: usize,
-    /// The registry does not know the node any more.
+    /// Whether the node was removed from the registry.
     pub left: bool,
 }
 
@@ -137,12 +137,13 @@ impl NodeDeparture {
         }
     }
 
-    /// Whether the node removes itself from the registry.
+    /// Whether the node has begun to remove itself from the registry.
     pub fn is_unregistering(&self) -> bool {
         self.unregistering.load(Ordering::Acquire)
     }
 
-    /// Notes that the node removes itself from the registry. False: that was noted before.
+    /// Records that the node is removing itself from the registry. Returns `false` if that was
+    /// already recorded.
     fn mark_unregistering(&self) -> bool {
         !self.unregistering.swap(true, Ordering::AcqRel)
     }
@@ -152,6 +153,7 @@ impl NodeDeparture {
         if *self.left.borrow() {
             return Ok(());
         }
+
         let node = self.joined.node();
         if !self.remaining().is_empty() {
             self.check_drain_targets(node).await?;
@@ -159,6 +161,7 @@ impl NodeDeparture {
         if self.mark_leaving(node).await? {
             tracing::info!("this node drains: other nodes take its data");
         }
+
         if !self.handing_over.swap(true, Ordering::AcqRel) {
             let departure = self.clone();
             self.joined
@@ -178,15 +181,17 @@ impl NodeDeparture {
         self.mark_leaving(node).await.map(drop)
     }
 
-    /// Has other nodes take the place of a dead one, and then removes it from the registry. Waits
-    /// `timeout` at most for the moves. They go on without a caller; the planner removes the node
-    /// from the registry when it counts as lost.
+    /// Moves the replicas of a dead node to others, and then removes it from the registry.
+    ///
+    /// Waits at most `timeout` for the moves. They continue without a caller; the planner removes
+    /// the node from the registry when it counts as lost.
     pub async fn remove(&self, node: NodeId, timeout: Duration) -> Result<RemainingData, Error> {
         let survey = self.surveyor.survey().await;
         check_removal(&survey, node)?;
         if self.mark_leaving(node).await? {
             tracing::info!(%node, "an operator removes a dead node: other nodes get copies in place of its own");
         }
+
         let placed = |state: &MetaState| {
             state
                 .placement_rows()
@@ -215,6 +220,7 @@ impl NodeDeparture {
             )
             .await;
         }
+
         let placed = placed(&self.joined.meta.state());
         Ok(RemainingData {
             held: 0,
@@ -225,7 +231,7 @@ impl NodeDeparture {
         })
     }
 
-    /// False: the node had the mark before.
+    /// Marks `node` as leaving. Returns `false` if it was already marked.
     async fn mark_leaving(&self, node: NodeId) -> Result<bool, Error> {
         let record = self
             .joined
@@ -238,6 +244,7 @@ impl NodeDeparture {
         if record.leaving {
             return Ok(false);
         }
+
         let record = NodeRecord {
             leaving: true,
             ..record
@@ -255,8 +262,8 @@ impl NodeDeparture {
         }
     }
 
-    /// Checks that another node can take the data. Its copies get their votes later, when they have
-    /// caught up.
+    /// Checks that another node can take the data. Its replicas get their votes later, when they
+    /// have caught up.
     async fn check_drain_targets(&self, leaving: NodeId) -> Result<(), Error> {
         let survey = self.surveyor.survey_storage_nodes().await;
         let running = survey.health().running;
@@ -273,15 +280,18 @@ impl NodeDeparture {
             .filter(can_take_data)
             .map(|(other, _)| *other)
             .collect();
+
         let is_slow = |node: &NodeId| {
             survey
                 .reports
                 .get(node)
                 .map(|report| report.slowest_sync >= SLOW_SYNC)
         };
+        // A slow disk is acceptable only if the leaving node's disk is slow too.
         let is_fit = |other: &NodeId| {
             is_slow(other).is_some_and(|slow| !slow || is_slow(&leaving) == Some(true))
         };
+
         match (others.is_empty(), others.iter().any(is_fit)) {
             (true, _) => Err(Error::LastStorageNode),
             (false, false) => Err(Error::NoHealthyTarget),
@@ -289,14 +299,15 @@ impl NodeDeparture {
         }
     }
 
-    /// Drains, removes the node from the registry, and has it stop. This goes on when the caller no
+    /// Drains, removes the node from the registry, and stops it. This continues when the caller no
     /// longer waits.
     pub async fn begin_leave(&self, stop: CancellationToken) -> Result<(), Error> {
-        // A command asks again and again. Its last request may come when the cluster no longer
-        // lists this node.
+        // The command line repeats this request. Its last request may come when the cluster no
+        // longer lists this node.
         if self.is_unregistering() {
             return Ok(());
         }
+
         self.begin_drain().await?;
         if self.mark_unregistering() {
             let departure = self.clone();
@@ -334,6 +345,7 @@ impl NodeDeparture {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         tracing::info!("this node has left the cluster");
         self.left.send_replace(true);
     }
@@ -353,13 +365,14 @@ impl NodeDeparture {
             Some(record) => record.role == StoredRole::Gateway,
             None => self.joined.local.config.role != Some(NodeRole::Storage),
         };
+
         if is_gateway && self.remaining().is_empty() && self.mark_unregistering() {
             let gone = meta.propose(MetaCommand::RemoveNode { node }).await;
             tracing::debug!(?gone, "this gateway has removed itself from the registry");
         }
     }
 
-    /// What is left at this moment.
+    /// Returns what other nodes still have to take over.
     pub fn remaining(&self) -> RemainingData {
         let statuses = self.joined.groups().statuses();
         let state = self.joined.meta.state();
@@ -378,8 +391,7 @@ impl NodeDeparture {
         }
     }
 
-    /// Waits until nothing is left, and, if the node is to leave, until it has left; `timeout` at
-    /// most.
+    /// Waits at most `timeout` until the node is drained and, if it is leaving, has left.
     pub async fn wait_until_drained(&self, timeout: Duration) -> RemainingData {
         let done = async {
             self.wait_until_empty().await;

@@ -1,4 +1,4 @@
-//! The id of a node, and the place of its store, in the data directory.
+//! The id of a node, and the location of its store, in the data directory.
 
 use std::path::Path;
 
@@ -25,6 +25,7 @@ pub fn node_id(dir: &Path) -> anyhow::Result<NodeId> {
         write_line(path, &id.to_string()).with_context(|| format!("write {}", path.display()))?;
         return Ok(id);
     };
+
     let id = u64::from_str_radix(&text, 16)
         .map_err(|_| checksum::CorruptFile("it does not hold a node id"));
     Ok(NodeId(

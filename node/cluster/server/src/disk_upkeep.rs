@@ -1,12 +1,12 @@
-//! What a node does to keep room on its own disk, and to get it back.
+//! Background tasks that preserve and reclaim free space on this node's disk.
 //!
-//! - It measures its topics, for their budget ([`TopicPressure`]).
+//! - The node measures its topics, for their budget ([`TopicPressure`]).
 //! - It lists what is too large for a partition.
 //! - It keeps its [`ballast`] at the right size.
-//! - While the disk is short, it compacts its store. A deletion frees nothing before that, and
+//! - While disk space is short, it compacts its store. A deletion frees nothing before that, and
 //!   RocksDB by itself compacts only while it gets writes.
-//! - While the disk is full, RocksDB begins no compaction by itself, because it does not ask
-//!   whether one fits.
+//! - While the disk is full, it pauses RocksDB's automatic compactions, which do not check whether
+//!   they fit.
 //!
 //! Each of these has its own task, because a compaction may take minutes.
 
@@ -26,19 +26,19 @@ use callboard_storage::{CompactionSpace, DiskPlan};
 use crate::disk::STORE;
 use crate::joined_node::JoinedNode;
 
-/// If a measurement takes longer than this, a pause follows. There may be a million shards.
+/// The duration above which a measurement is followed by a cooldown. There may be a million shards.
 const SLOW_MEASUREMENT_THRESHOLD: Duration = Duration::from_millis(50);
-/// That pause is this many times as long as the excess.
+/// The cooldown after a slow measurement, as a multiple of the time above the threshold.
 const MEASUREMENT_COOLDOWN_FACTOR: u32 = 5;
-/// The pause after a compaction is this many times as long as the compaction.
+/// The cooldown after a compaction, as a multiple of its duration.
 const COMPACTION_COOLDOWN_FACTOR: u32 = 2;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
-/// A flush needs this many bytes beside its rows.
+/// The number of bytes that a flush needs in addition to its rows.
 const FLUSH_OVERHEAD: u64 = 1 << 20;
-/// The pause after the ballast could not grow.
+/// The delay before the ballast may grow again after a failed resize.
 const BALLAST_RETRY_DELAY: Duration = Duration::from_secs(3_600);
 
-/// The tasks that look after this node's disk.
+/// The tasks that maintain this node's disk.
 #[derive(Clone)]
 pub struct DiskUpkeep {
     pub joined: Arc<JoinedNode>,
@@ -51,6 +51,7 @@ impl DiskUpkeep {
         if callboard_storage::simulated::engine().is_some() {
             return;
         }
+
         self.spawn("topic-budget", self.clone().measure_topics());
         self.spawn("outgrown", crate::outgrown::monitor(self.joined.clone()));
         self.spawn(
@@ -100,10 +101,12 @@ impl DiskUpkeep {
                 let Ok((backlogs, retained)) = tokio::task::spawn_blocking(measure).await else {
                     return;
                 };
+
                 self.disk
                     .set_topic_bytes(backlogs.into_iter().fold(0, u64::saturating_add));
                 self.disk
                     .set_retained_bytes(retained.into_iter().fold(0, u64::saturating_add));
+
                 // A measurement also takes long if the CPU is busy, and that is when the
                 // topics grow fastest.
                 let slow_by = clock::monotonic()
@@ -111,12 +114,14 @@ impl DiskUpkeep {
                     .saturating_sub(SLOW_MEASUREMENT_THRESHOLD);
                 tokio::time::sleep(slow_by * MEASUREMENT_COOLDOWN_FACTOR).await;
             }
+
             self.report_problems();
             clock::next_beat(self.disk.check_interval()).await;
         }
     }
 
-    /// It changes with each write, so an idle node measures nothing.
+    /// Returns the applied index of each partition. They change with each write, so an idle node
+    /// measures nothing.
     fn applied_indexes(&self) -> Vec<u64> {
         self.joined
             .groups()
@@ -138,6 +143,7 @@ impl DiskUpkeep {
             )
         });
         problems.set(ProblemKind::TopicBudgetFull, over_budget);
+
         let description = if self.disk.is_full() {
             Some("the disk is full, so the copies on it take no new data")
         } else {
@@ -165,6 +171,7 @@ impl DiskUpkeep {
             };
             let is_paused = self.disk.is_full()
                 && free_bytes(&self.joined.local.dir).is_some_and(is_low_on_space);
+
             if is_paused != was_paused {
                 was_paused = is_paused;
                 let groups = self.joined.groups().clone();
@@ -174,6 +181,7 @@ impl DiskUpkeep {
                     return;
                 };
             }
+
             clock::next_beat(self.disk.check_interval()).await;
         }
     }
@@ -187,6 +195,7 @@ impl DiskUpkeep {
             if !self.disk.is_short() || !free_bytes(&self.joined.local.dir).is_some_and(can_flush) {
                 continue;
             }
+
             let started = clock::monotonic();
             let dir = self.joined.local.dir.clone();
             let available_space = move || {
@@ -212,6 +221,7 @@ impl DiskUpkeep {
         let mut store = 0;
         let mut last_applied = None;
         let mut grows_from = clock::monotonic();
+
         while let Some((free, size)) = free_bytes(dir) {
             let plan = DiskPlan::new(size);
             let held = ballast::allocated_bytes(dir);
@@ -220,6 +230,7 @@ impl DiskUpkeep {
                 last_applied = applied;
                 store = directory_size(&dir.join(STORE));
             }
+
             let debt = self.joined.groups().compaction_debt(plan);
             let target_size = BallastFacts {
                 plan,
@@ -230,6 +241,7 @@ impl DiskUpkeep {
                 free_before,
             }
             .target_size();
+
             if target_size < held || (target_size > held && grows_from <= clock::monotonic()) {
                 let dir = dir.clone();
                 if let Ok(Err(error)) =
@@ -239,6 +251,7 @@ impl DiskUpkeep {
                     grows_from = clock::monotonic().saturating_add(BALLAST_RETRY_DELAY);
                 }
             }
+
             free_before = free;
             clock::next_beat(self.disk.check_interval()).await;
         }

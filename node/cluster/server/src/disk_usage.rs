@@ -1,4 +1,4 @@
-//! How much room the data of a node takes. A node measures that only when it is asked.
+//! The query for a node's disk usage, which is measured only on request.
 
 use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
 use callboard_os::disk_space::{directory_size, free_bytes};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::STORE;
 use crate::joined_node::JoinedNode;
 
-/// Asks a node for the use of its disk.
+/// Requests the disk usage of a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DiskUsageQuery;
 
@@ -16,17 +16,17 @@ impl NodeQuery for DiskUsageQuery {
     type Response = DiskUsage;
 }
 
-/// The disk of a data directory.
+/// The disk usage of a data directory.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct DiskUsage {
     /// The size of the files of the store.
     pub data_bytes: u64,
-    /// `None`: the system does not say.
+    /// The free space on the disk, or `None` if the system does not report it.
     pub free_bytes: Option<u64>,
 }
 
-/// Adds the response of this node. As the metrics do, it reads the sizes of the files, and none of
-/// their content.
+/// Registers this node's handler for the query. Like the metrics, it reads the sizes of the files,
+/// and none of their content.
 pub(crate) fn serve(handlers: NodeQueryHandlers, joined: &JoinedNode) -> NodeQueryHandlers {
     let dir = joined.local.dir.clone();
     handlers.on(move |_: DiskUsageQuery| DiskUsage {

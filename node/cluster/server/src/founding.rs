@@ -1,7 +1,7 @@
-//! Keeps a node that has lost its disk from making a second cluster beside its old one.
+//! Keeps a node that has lost its disk from bootstrapping a second cluster beside its old one.
 //!
-//! Such a node has a new id and no keys. But the old cluster still dials its address and gossips to
-//! it. So a node that other machines can reach listens before it makes a cluster, and goes on
+//! Such a node has a new id and no keys, but the old cluster still dials its address and gossips to
+//! it. So a node that other machines can reach listens before it bootstraps a cluster, and keeps
 //! listening while it is the only member. A contact is no proof: the node connects to the sender,
 //! and reads the members of that cluster itself. `rules` decides what follows.
 
@@ -35,20 +35,20 @@ use crate::address::{AdvertisedAddress, MemberScope};
 use crate::keyring::{KeySource, Keyring};
 use crate::shared_dir::SharedStoreDirectory;
 
-/// A running cluster dials and gossips to each missing member at least once within this time.
+/// How long one round of listening lasts. A running cluster dials and gossips to each missing
+/// member at least once within this time.
 const LISTEN_DURATION: Duration = Duration::from_secs(3);
-/// A claim without proof has ended when the node has listened so many times in a row, and has not
-/// heard it.
+/// The number of consecutive rounds without an unproven claim after which that claim has ended.
 const QUIET_ROUNDS: u32 = 4;
-/// How often a node that starts looks for contacts.
+/// How often a starting node polls for contacts.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A running node answers within this time.
+/// How long to wait for another node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than every datagram of gossip.
+/// The size of the receive buffer, which exceeds every gossip datagram.
 const DATAGRAM_BUFFER_BYTES: usize = 2_048;
-/// Most datagrams that are read from one socket at a time.
+/// The maximum number of datagrams that are read from one socket at a time.
 const MAX_DATAGRAMS_PER_POLL: usize = 1_024;
-/// The log names this many clusters at most that do not stop the node.
+/// The maximum number of clusters that are logged although they do not stop the node.
 const MAX_WARNINGS: usize = 16;
 
 /// Another cluster of this name has a member at the address of this node, which has no cluster yet.
@@ -60,15 +60,16 @@ const MAX_WARNINGS: usize = 16;
      --cluster name"
 )]
 pub(crate) struct AddressClaimed {
+    /// The address of a node of that cluster.
     pub at: String,
     /// Whether the node has read the members of that cluster. Otherwise the claim may be a forged
     /// hello.
     pub is_proven: bool,
 }
 
-/// Listens before the shared store in `directory` makes its cluster. The store's node has a port of
-/// its own, so the node beside the app does this: other machines know its port. `dir` is the
-/// directory of that node.
+/// Listens for claims before the shared store in `directory` bootstraps its cluster. The store's
+/// node has a port of its own, so the node beside the app does this: other machines know its port.
+/// `dir` is the directory of that node.
 ///
 /// # Errors
 ///
@@ -86,6 +87,7 @@ pub async fn check_before_shared_store(
     if directory.has_store() || !directory.other_clusters().is_empty() {
         return Ok(());
     }
+
     let secured = Keyring::new(config, dir)?.secure(None, KeySource::Bootstraps)?;
     wait_until_unclaimed(|| {
         listen_for_claim(config, listeners, secured.clone(), MemberScope::Machine)
@@ -93,8 +95,10 @@ pub async fn check_before_shared_store(
     .await
 }
 
-/// Calls `listen` until the node may make a cluster. Only a proven claim is an error. Any other may
-/// be that of a stranger, so the node waits as long as its sender repeats it.
+/// Calls `listen` until the node may bootstrap a cluster.
+///
+/// Only a proven claim is an error. Any other may come from an unauthenticated client, so the node
+/// waits as long as its sender repeats it.
 pub(crate) async fn wait_until_unclaimed<F>(mut listen: impl FnMut() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<Option<AddressClaimed>>>,
@@ -114,8 +118,10 @@ where
     Ok(())
 }
 
-/// Listens for a moment, unless only this machine can reach the node. `None`: the node may make a
-/// cluster.
+/// Listens for one round for a cluster that claims this node's address, unless only this machine
+/// can reach the node.
+///
+/// Returns `None` if the node may bootstrap a cluster.
 pub(crate) async fn listen_for_claim(
     config: &Config,
     listeners: &PeerListeners,
@@ -125,6 +131,7 @@ pub(crate) async fn listen_for_claim(
     if !config.is_reachable(PortPurpose::Peer) {
         return Ok(None);
     }
+
     tracing::info!(
         "listens for {LISTEN_DURATION:?} whether a cluster of this name has a member at this address"
     );
@@ -133,9 +140,9 @@ pub(crate) async fn listen_for_claim(
     verifier.listen(listeners, None).await
 }
 
-/// Asks the senders of contacts for the members of their cluster.
+/// Verifies claims to this node's address, by fetching the members of the sender's cluster.
 pub(crate) struct ClaimVerifier {
-    /// Links without a cluster, because every cluster of this name answers those.
+    /// Links without a cluster, because every cluster of this name accepts those.
     links: NodeLinks,
     tasks: Tasks,
     own_addresses: OwnAddresses,
@@ -167,6 +174,7 @@ impl ClaimVerifier {
             tasks.clone(),
         );
         links.secure(secured);
+
         Self {
             links,
             tasks,
@@ -176,8 +184,10 @@ impl ClaimVerifier {
         }
     }
 
-    /// Uses the ports of a node that does not serve them yet, and then ends its own tasks. Returns
-    /// the claim of the cluster to which the node has to give way. `first_contact` is asked first.
+    /// Listens on the ports of a node that does not serve them yet, and then stops its own tasks.
+    ///
+    /// Returns the claim of the cluster to which the node has to yield. `first_contact` is checked
+    /// first.
     pub async fn listen(
         mut self,
         listeners: &PeerListeners,
@@ -202,6 +212,7 @@ impl ClaimVerifier {
             self.links
                 .serve(listener.try_clone()?, PeerHandlers::new())?;
         }
+
         let stage = if self.cluster.is_some() {
             MembershipStage::Alone
         } else {
@@ -209,6 +220,7 @@ impl ClaimVerifier {
         };
         let (contacts, identity) = (self.links.foreign_contacts().clone(), self.links.identity());
         let (started, mut buffer) = (clock::monotonic(), vec![0; DATAGRAM_BUFFER_BYTES]);
+
         while clock::monotonic().saturating_since(started) < LISTEN_DURATION {
             for socket in &listeners.gossip {
                 for _ in 0..MAX_DATAGRAMS_PER_POLL {
@@ -220,6 +232,7 @@ impl ClaimVerifier {
                     }
                 }
             }
+
             if let Some(contact) = first_contact.take().or_else(|| contacts.take())
                 && let Some(claimed) = self.check_contact(contact, || stage).await
             {
@@ -230,7 +243,7 @@ impl ClaimVerifier {
         Ok(None)
     }
 
-    /// Returns the sender's claim if this node has to give way to its cluster.
+    /// Returns the sender's claim if this node has to yield to its cluster.
     pub async fn check_contact(
         &mut self,
         contact: ForeignContact,
@@ -244,6 +257,7 @@ impl ClaimVerifier {
             }
             ForeignContact::Gossip(from) => from.to_string(),
         };
+
         let evidence = self.fetch_evidence(&at).await.with_contact(contact);
         if stage().must_yield(evidence) {
             return Some(AddressClaimed {
@@ -251,6 +265,7 @@ impl ClaimVerifier {
                 is_proven: evidence == ClaimEvidence::Listed,
             });
         }
+
         if evidence != ClaimEvidence::Nothing
             && self.warned.len() < MAX_WARNINGS
             && self.warned.insert(at.clone())
@@ -279,6 +294,7 @@ impl ClaimVerifier {
                 ClaimEvidence::Nothing
             };
         };
+
         ClaimEvidence::from_members(&update.into_state().1, self.cluster, &self.own_addresses)
     }
 }

@@ -1,7 +1,7 @@
 //! The first announcement of this node, and what its links and groups learn from gossip.
 //!
 //! They learn the addresses of the other nodes, and which leaders are dead. Gossip is a hint: both
-//! uses allow that it is old or wrong.
+//! uses tolerate stale or wrong data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,12 +28,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often this node starts an election in a group whose leader seems dead.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(75);
 
-/// What both loops need.
+/// Passes gossip on to the links, and starts elections when a leader seems dead.
 #[derive(Clone)]
 pub struct GossipSync {
     joined: Arc<JoinedNode>,
     gossip: GossipHandle,
-    /// The nodes of this machine, as they show themselves to each other. Their ports may have
+    /// The nodes of this machine, as they announce themselves to each other. Their ports may have
     /// changed since the cluster last heard of them.
     neighbours: watch::Receiver<Arc<Vec<LocalEntry>>>,
 }
@@ -51,6 +51,7 @@ impl GossipSync {
         }
     }
 
+    /// Spawns both loops, and returns a receiver for what this node knows of the cluster.
     pub fn start(self) -> ClusterUpdates {
         let (sender, updates) = watch::channel(None);
         let tasks = self.joined.tasks().clone();
@@ -64,10 +65,12 @@ impl GossipSync {
         let mut meta = self.joined.groups().meta().watch();
         let mut addressed = BTreeSet::new();
         let mut warned = BTreeSet::new();
+
         loop {
             let current_view = view.borrow_and_update().clone();
             let state = meta.borrow_and_update().clone();
             let machine_peers = self.machine_peers(&mut warned);
+
             self.update_addresses(&current_view, &state, &machine_peers, &mut addressed);
             self.update_seeds(&current_view, &state, machine_peers);
             self.gossip.register(state.nodes.keys().copied());
@@ -76,6 +79,7 @@ impl GossipSync {
                 .local
                 .peers
                 .set_members(state.nodes.keys().copied());
+
             let table = placement::table(&state);
             let cut_off = self.cut_off_nodes(&current_view);
             updates.send_replace(Some(Arc::new(KnownCluster {
@@ -84,6 +88,7 @@ impl GossipSync {
                 table,
                 cut_off,
             })));
+
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
@@ -94,7 +99,8 @@ impl GossipSync {
         }
     }
 
-    /// A node of this process needs no link.
+    /// Returns the running nodes to which a needed link is down. A node in this process needs no
+    /// link.
     fn cut_off_nodes(&self, view: &ClusterView) -> BTreeSet<NodeId> {
         let local = &self.joined.local;
         let others = view
@@ -126,14 +132,17 @@ impl GossipSync {
         );
     }
 
-    /// The addresses of the other nodes of this cluster on this machine. `warned`: the nodes of
-    /// another cluster of this name that the log has named.
+    /// Returns the addresses of the other nodes of this cluster on this machine.
+    ///
+    /// It warns once about each node of another cluster of this name, and records those in
+    /// `warned`.
     fn machine_peers(&self, warned: &mut BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
         let (neighbours, cluster) = (self.neighbours.borrow(), self.joined.meta.state().cluster);
         let (ours, other_clusters): (Vec<_>, Vec<_>) = neighbours
             .iter()
             .filter(|entry| entry.node != self.joined.node())
             .partition(|entry| entry.cluster == cluster);
+
         for entry in other_clusters
             .iter()
             .filter(|entry| entry.cluster.is_some())
@@ -148,6 +157,7 @@ impl GossipSync {
             }
         }
         warned.retain(|node| other_clusters.iter().any(|entry| entry.node == *node));
+
         ours.iter()
             .filter_map(|entry| Some((entry.node, entry.peer.first()?.clone())))
             .collect()
@@ -169,6 +179,7 @@ impl GossipSync {
         for gone in addressed.difference(&members) {
             self.joined.local.peers.directory().remove(*gone);
         }
+
         for node in members.iter().filter(|node| **node != self.joined.node()) {
             let registered = || {
                 machine_peers
@@ -188,6 +199,7 @@ impl GossipSync {
                     .set(*node, vec![address]);
             }
         }
+
         *addressed = members;
     }
 
@@ -207,6 +219,7 @@ impl GossipSync {
                 .map(|report| report.node)
                 .filter(seems_dead)
                 .collect();
+
             let needs_election = |status: &callboard_raft::GroupStatus| {
                 let votes = status
                     .voters
@@ -229,6 +242,7 @@ impl GossipSync {
                         .leader
                         .is_some_and(|(_, leader)| dead.contains(&leader))
             };
+
             let orphaned: Vec<_> = if dead.is_empty() {
                 Vec::new()
             } else {
@@ -242,13 +256,14 @@ impl GossipSync {
             for status in &orphaned {
                 let _ = self.joined.groups().campaign(status.group).await;
             }
+
             let delay = if orphaned.is_empty() {
                 POLL_INTERVAL
             } else {
                 CAMPAIGN_INTERVAL
             };
-            // While a node is dead, this is not on the beat: candidates that ask at the same moment
-            // split the votes.
+            // While a node is dead, the delay is not aligned to the clock: candidates that campaign
+            // at the same moment split the votes.
             let next_round = if dead.is_empty() {
                 clock::next_beat(POLL_INTERVAL)
             } else {
@@ -264,7 +279,7 @@ impl GossipSync {
     }
 }
 
-/// The nodes that gossip: those that hold replicas, or may get some.
+/// Returns the nodes that gossip: those that hold replicas, or may get some.
 pub fn storage_nodes(state: &MetaState) -> BTreeSet<NodeId> {
     let stores = state
         .nodes
@@ -276,8 +291,10 @@ pub fn storage_nodes(state: &MetaState) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// The addresses of the other storage nodes, and then those of the gateways that are not
-/// `is_excluded`. A gateway answers no gossip, but it learns from it where a storage node is.
+/// Returns the addresses of the other storage nodes, and then those of the gateways that are not
+/// excluded.
+///
+/// A gateway does not respond to gossip, but it learns from it where a storage node is.
 pub fn seeds(
     state: &MetaState,
     local_node: NodeId,
@@ -290,6 +307,7 @@ pub fn seeds(
         .copied()
         .filter(|node| !storage.contains(node) && !is_excluded(*node))
         .collect();
+
     let others = storage
         .into_iter()
         .chain(gateways)
@@ -300,7 +318,7 @@ pub fn seeds(
         .filter(|address| !address.is_empty())
 }
 
-/// The first announcement of a node.
+/// Builds the first announcement of a node.
 pub fn announcement(
     config: &Config,
     cluster: ClusterId,
@@ -312,6 +330,7 @@ pub fn announcement(
         healthy: false,
         ready: app.readiness.is_none(),
     });
+
     gossip::NodeAnnouncement {
         name: config.node_name.as_str().into(),
         zone: config.zone.as_str().into(),

@@ -1,4 +1,4 @@
-//! The requests of other nodes about groups and membership, each kind with its handler.
+//! The handlers for requests from other nodes about groups and membership.
 
 use callboard_network::meta::MetaClient;
 use callboard_network::peer::{Kind, PeerCall, PeerFailure, PeerHandlers};
@@ -8,9 +8,11 @@ use crate::joined_node::JoinedNode;
 use crate::reports::LocalReporter;
 use crate::{bootstrap, join, status_report};
 
-/// Adds the messages of the groups, the meta group's commands and log, and requests to join.
+/// Registers the handlers for the messages of the groups, the meta group's commands and log, and
+/// requests to join.
 pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers {
     let (groups, meta) = (joined.groups().clone(), &joined.meta);
+
     handlers
         .serve(meta, MetaClient::handle_propose)
         .serve(meta, MetaClient::handle_follow)
@@ -22,7 +24,7 @@ pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers
         })
 }
 
-/// Answers with the status of this node, for operators.
+/// Responds with the status of this node, for operators.
 pub async fn handle_report(
     reporter: LocalReporter,
     _: wire::ReportQuery,

@@ -1,13 +1,13 @@
-//! Which copies count, and so how many nodes may fail. Pure: this decides by the reports of the
-//! nodes, and asks no node.
+//! Decides from the nodes' reports which replicas count, and so how many nodes may fail. It does no
+//! I/O.
 //!
-//! A copy counts if its group could rely on it at once: its leader has heard from it lately, it is
-//! nearly current, its node answers, its disk syncs and has room, it has no known damage, and it
-//! may vote. A group without a reporting leader has no spare copy. Gossip can only take a copy out,
-//! and never makes one count.
+//! A replica *counts* if its group could rely on it immediately: its leader has heard from it
+//! recently, it is nearly current, its node responds, its disk syncs and has free space, it has no
+//! known corruption, and it may vote. A group without a reporting leader has no spare replica.
+//! Gossip can only disqualify a replica, and never makes one count.
 //!
 //! The status, the readiness probe, the moves of a drain, the metrics and the log all use this
-//! rule. It errs on one side: where the evidence is missing, no node may fail.
+//! rule. It is conservative: where the evidence is missing, no node may fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,41 +21,43 @@ use callboard_types::{GroupId, NodeId, ReplicaId};
 use crate::meta_records::is_replaced;
 use crate::status_report::{GroupReport, ReplicaReport, StatusReport};
 
-/// A disk is slow, or hangs, if a sync takes this long.
+/// The sync duration from which a disk counts as slow or hanging.
 pub const SLOW_SYNC: Duration = Duration::from_secs(1);
-/// A copy has answered its leader lately if it did so within this time. That is several heartbeats.
+/// The maximum age of a replica's last response to its leader that counts as recent. That is
+/// several heartbeats.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a copy does not count.
+/// Why a replica does not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplicaFlaw {
-    /// Its node has not answered.
+    /// Its node has not responded.
     NoReport,
     /// Its disk takes [`SLOW_SYNC`] or longer.
     SlowDisk,
     /// Its leader has not heard from it lately.
     NoRecentContact,
-    /// It lacks entries that are not new, or has not applied them.
+    /// It is missing entries that it should have by now, or has not applied them.
     Behind,
     /// It refuses some votes.
     Restricted,
-    /// Its disk is nearly full. A group stores only while most of its copies have room.
+    /// Its disk is nearly full. A group stores only while most of its replicas have free space.
     ShortDisk,
     /// Its node is about to stop.
     Stopping,
-    /// Its node has found damage in its data. It votes, but may be unable to serve.
+    /// Its node has found corruption in its data. It votes, but may be unable to serve.
     Corrupt,
 }
 
-/// One member of a group.
+/// The health of one member of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaHealth {
     pub node: NodeId,
     pub votes: bool,
-    /// `None`: it counts.
+    /// Why the replica does not count, or `None` if it does.
     pub flaw: Option<ReplicaFlaw>,
 }
 
+/// The health of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupHealth {
     pub group: GroupId,
@@ -69,34 +71,35 @@ pub struct GroupHealth {
     pub has_majority: bool,
     /// How many more voters count than a majority needs.
     pub spare: usize,
-    /// Whether any one node may be stopped in order. The only vote of a group then moves to another
-    /// copy, if it has one.
+    /// Whether any one node may be stopped gracefully. The only vote of a group then moves to
+    /// another replica, if it has one.
     pub may_stop: bool,
 }
 
 /// Whether a node has passed its readiness probe since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ProbeHistory {
-    /// It must first get its copies, and also those without a vote must catch up: they may replace
-    /// a lost disk.
+    /// It must first get its replicas, and also those without a vote must catch up: they may
+    /// replace a lost disk.
     #[default]
     NeverReady,
-    /// It stays ready while it gets further copies. In a move, all nodes may get some at the same
+    /// It stays ready while it gets further replicas. In a move, all nodes may get some at the same
     /// time.
     WasReady,
 }
 
-/// The verdict on a cluster at one moment.
+/// The health of a cluster at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterHealth {
     pub groups: Vec<GroupHealth>,
     /// Nodes of which there is any recent sign: a report, a response to a leader, or gossip.
     pub running: BTreeSet<NodeId>,
-    /// Whether nodes with copies cannot connect to each other.
+    /// Whether nodes with replicas cannot connect to each other.
     has_weak_link: bool,
 }
 
 impl ClusterHealth {
+    /// Assesses every group from the nodes' reports and the gossip view.
     pub fn assess(
         state: &MetaState,
         reports: &BTreeMap<NodeId, StatusReport>,
@@ -112,6 +115,7 @@ impl ClusterHealth {
             .placement_rows()
             .map(|(group, row)| evidence.assess_group(group, row))
             .collect();
+
         Self {
             groups,
             running,
@@ -136,9 +140,11 @@ impl ClusterHealth {
         !self.has_weak_link && self.groups.iter().all(|group| group.may_stop)
     }
 
-    /// The zones that the cluster cannot lose at this moment without loss of service, by name.
-    /// Nodes without a zone count as one zone with an empty name. `None`: no node with a vote has a
-    /// zone. `state` is that of this verdict.
+    /// Returns the names of the zones that the cluster cannot currently lose without loss of
+    /// service.
+    ///
+    /// Nodes without a zone count as one zone with an empty name. Returns `None` if no voter has a
+    /// zone. `state` must be the one that was assessed.
     pub fn needed_zones(&self, state: &MetaState) -> Option<Vec<String>> {
         let zone_for = |node: NodeId| {
             state
@@ -157,6 +163,7 @@ impl ClusterHealth {
             .flat_map(|(_, row)| row.voters())
             .map(|placed| placed.node);
         let zones: BTreeSet<&str> = voters.chain(planned).map(zone_for).collect();
+
         let may_lose = |zone: &str| {
             let mut groups = self.groups.iter().zip(state.placement_rows());
             !self.has_weak_link
@@ -194,8 +201,10 @@ impl ClusterHealth {
         self.groups.iter().all(|group| group.has_majority)
     }
 
-    /// Why `node` fails its readiness probe, and its history after this probe. `state` is that of
-    /// this verdict.
+    /// Runs the readiness probe of `node`. Returns why it fails, if it does, and the updated
+    /// history.
+    ///
+    /// `state` must be the one that was assessed.
     pub fn probe(
         &self,
         state: &MetaState,
@@ -211,6 +220,7 @@ impl ClusterHealth {
         let flaw = self
             .readiness_flaw(node, history)
             .or(waits.then_some(ReplicaFlaw::Behind));
+
         let has_replicas = self
             .groups
             .iter()
@@ -226,9 +236,9 @@ impl ClusterHealth {
         )
     }
 
-    /// Why `node` is not ready. It is ready in spite of a flaw if no other node is better:
-    /// otherwise, slow disks or an overload on all nodes would take all of them out of their load
-    /// balancer.
+    /// Returns why `node` is not ready, or `None` if it is ready. It is ready in spite of a flaw if
+    /// no other node is better: otherwise, slow disks or an overload on all nodes would take all of
+    /// them out of their load balancer.
     pub fn readiness_flaw(&self, node: NodeId, history: ProbeHistory) -> Option<ReplicaFlaw> {
         // A group that waits for other nodes says nothing about this one, which serves the rest.
         let replicas = || {
@@ -246,8 +256,10 @@ impl ClusterHealth {
             replica.node == node && (replica.votes || history == ProbeHistory::NeverReady)
         });
         let flaw = own_replicas.filter_map(blocking_flaw).min()?;
+
         let voters = || replicas().filter(|replica| replica.votes && replica.node != node);
-        // A leader with a slow disk makes its followers late. So the only slow disk has no excuse.
+        // A leader with a slow disk makes its followers late. So the only node with a slow disk is
+        // never ready.
         let syncs = |replica: &ReplicaHealth| {
             !matches!(
                 replica.flaw,
@@ -257,6 +269,7 @@ impl ClusterHealth {
         if flaw == ReplicaFlaw::SlowDisk && voters().count() > 0 && voters().all(syncs) {
             return Some(flaw);
         }
+
         // A node with a slow disk is still better than one that has not caught up.
         let is_as_bad =
             |other: ReplicaFlaw| other != ReplicaFlaw::SlowDisk || flaw == ReplicaFlaw::SlowDisk;
@@ -268,7 +281,7 @@ impl ClusterHealth {
     }
 }
 
-/// Whether the group keeps its majority without the nodes that fail: with its voters of now, and
+/// Whether the group keeps its majority without the nodes that fail: with its current voters, and
 /// with those of its row.
 fn survives(group: &GroupHealth, row: &PartitionRecord, fails: impl Fn(NodeId) -> bool) -> bool {
     let counted = group
@@ -280,13 +293,16 @@ fn survives(group: &GroupHealth, row: &PartitionRecord, fails: impl Fn(NodeId) -
         .filter(|node| !fails(*node))
         .collect();
     let planned_survivors = row.voters().filter(|placed| !fails(placed.node)).count();
+
     group.has_leader
         && spare_voters(&group.electorates, &survivors).is_some()
         && 2 * planned_survivors > row.voters().count()
 }
 
-/// Whether the group still has a member whose place `node` takes, or its row names `node` and it is
-/// no current member.
+/// Whether `node` still waits for its replica of the group.
+///
+/// It does if the group still has a member that `node` replaces, or if the row names `node` and it
+/// is not an up-to-date member.
 fn awaits_replica(
     state: &MetaState,
     row: &PartitionRecord,
@@ -299,8 +315,9 @@ fn awaits_replica(
     } else {
         row.possible_replicas().any(|placed| replaces(placed.node))
     };
-    // A voter has caught up once. If it is late again, `ClusterHealth::readiness_flaw` compares it with
-    // the others.
+
+    // A voter has caught up once. If it is late again, `ClusterHealth::readiness_flaw` compares it
+    // with the others.
     let is_current = |replica: &ReplicaHealth| {
         replica.votes
             || !matches!(
@@ -312,9 +329,11 @@ fn awaits_replica(
         .replicas
         .iter()
         .any(|replica| replica.node == node && is_current(replica));
+
     has_predecessor || (row.replica_on(node).is_some() && !is_member)
 }
 
+/// The inputs from which the health of the groups is assessed.
 struct HealthEvidence<'a> {
     reports: &'a BTreeMap<NodeId, StatusReport>,
     view: &'a ClusterView,
@@ -343,6 +362,7 @@ impl HealthEvidence<'_> {
                     .collect(),
             ),
         };
+
         let counted: BTreeSet<NodeId> = replicas
             .iter()
             .filter(|replica| replica.votes && replica.flaw.is_none())
@@ -356,6 +376,7 @@ impl HealthEvidence<'_> {
         let is_complete = leader.is_some()
             && row.is_settled()
             && replicas.iter().all(|replica| replica.flaw.is_none());
+
         GroupHealth {
             group,
             has_leader: leader.is_some(),
@@ -367,6 +388,7 @@ impl HealthEvidence<'_> {
         }
     }
 
+    /// Assesses a replica by its leader's report and its own.
     fn assess_with_leader(&self, leader: &GroupReport, member: &ReplicaReport) -> ReplicaHealth {
         let votes = member.votes || (leader.is_joint && member.incoming);
         let flaw = self.flaw(member.node, |report| {
@@ -379,6 +401,7 @@ impl HealthEvidence<'_> {
             else {
                 return Some(ReplicaFlaw::Behind);
             };
+
             let expected = leader.expected.unwrap_or(leader.last_log);
             lag_flaw(
                 member.last_contact.filter(|_| follower.term == leader.term),
@@ -389,6 +412,7 @@ impl HealthEvidence<'_> {
                 .then_some(ReplicaFlaw::Behind))
             .or((votes && follower.restricted).then_some(ReplicaFlaw::Restricted))
         });
+
         ReplicaHealth {
             node: member.node,
             votes,
@@ -396,7 +420,7 @@ impl HealthEvidence<'_> {
         }
     }
 
-    /// Without a leader, a copy is compared with the other copies.
+    /// Assesses a replica of a leaderless group by comparing it with the other replicas.
     fn assess_without_leader(&self, group: GroupId, node: NodeId) -> ReplicaHealth {
         let applied = self
             .reports
@@ -410,6 +434,7 @@ impl HealthEvidence<'_> {
             }
             Some(_) | None => Some(ReplicaFlaw::Behind),
         });
+
         ReplicaHealth {
             node,
             votes: true,
@@ -417,7 +442,7 @@ impl HealthEvidence<'_> {
         }
     }
 
-    /// The flaw of a node as a whole, or that of its copy.
+    /// Returns the flaw of a node as a whole, or that of its replica.
     fn flaw(
         &self,
         node: NodeId,
@@ -429,6 +454,7 @@ impl HealthEvidence<'_> {
         if report.slowest_sync >= SLOW_SYNC {
             return Some(ReplicaFlaw::SlowDisk);
         }
+
         let flaw = replica_flaw(report).or_else(|| {
             let entry = self.view.node(node)?;
             let is_stopping = entry.presence == NodePresence::Leaving;
@@ -440,7 +466,7 @@ impl HealthEvidence<'_> {
     }
 }
 
-/// Whether a replica of a group that this node leads has answered lately, and is nearly current.
+/// Whether a replica of a group that this node leads has responded recently, and is nearly current.
 pub fn is_keeping_up(status: &GroupStatus, replica: ReplicaId) -> bool {
     let (since_contact, matched) = (
         status.since_last_ack.get(&replica).copied(),
@@ -460,8 +486,8 @@ fn is_recent(since_contact: Option<Duration>) -> bool {
     since_contact.is_some_and(|since_contact| since_contact <= CONTACT_TIMEOUT)
 }
 
-/// The leader of a group, and its report. If several nodes report that they lead, the latest term
-/// counts.
+/// Finds the leader of a group, and its report. If several nodes report that they lead, the latest
+/// term counts.
 pub fn find_leader(
     reports: &BTreeMap<NodeId, StatusReport>,
     group: GroupId,
@@ -473,7 +499,7 @@ pub fn find_leader(
         .max_by_key(|(_, report)| report.term)
 }
 
-/// Nodes of which there is any recent sign. No such node is taken for lost.
+/// Returns the nodes with any recent sign of life. No such node is considered lost.
 pub fn running_nodes(
     reports: &BTreeMap<NodeId, StatusReport>,
     view: &ClusterView,
@@ -489,6 +515,7 @@ pub fn running_nodes(
         .nodes()
         .map(|entry| entry.node)
         .filter(|node| view.is_up(*node));
+
     reports
         .keys()
         .copied()
@@ -497,8 +524,8 @@ pub fn running_nodes(
         .collect()
 }
 
-/// How many more voters are among `nodes` than the majority of each set needs. `None`: a set has no
-/// majority there.
+/// Returns how many more voters are among `nodes` than the majority of each set needs, or `None` if
+/// a set has no majority there.
 fn spare_voters(electorates: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> Option<usize> {
     let spare = |voters: &BTreeSet<NodeId>| {
         voters
@@ -509,9 +536,11 @@ fn spare_voters(electorates: &[BTreeSet<NodeId>], nodes: &BTreeSet<NodeId>) -> O
     electorates.iter().map(spare).min().flatten()
 }
 
+/// Whether two nodes with replicas have no direct link.
+///
 /// A relay may be the node that fails, and an election needs connections in both directions. No
-/// group depends on the links of a node without copies. A node that has not answered has no copy
-/// that counts anyway.
+/// group depends on the links of a node without replicas. A node that has not responded has no
+/// replica that counts anyway.
 fn has_weak_link(reports: &BTreeMap<NodeId, StatusReport>) -> bool {
     let is_weak = |from: &StatusReport, to: &StatusReport, route: &LinkRoute| match route {
         LinkRoute::Direct => false,
@@ -519,6 +548,7 @@ fn has_weak_link(reports: &BTreeMap<NodeId, StatusReport>) -> bool {
             !from.groups.is_empty() && !to.groups.is_empty()
         }
     };
+
     reports.values().any(|from| {
         from.routes
             .iter()

@@ -5,7 +5,7 @@
 //! skips a marked directory. The mark ends when a node uses the directory again.
 //!
 //! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]).
-//! `run --check` asks no cluster. For it, a data directory has a note of the stores that were
+//! `run --check` contacts no cluster. For it, a data directory has a record of the stores that were
 //! imported from Redis ([`record_redis_import`]).
 
 use std::path::Path;
@@ -16,14 +16,15 @@ use callboard_types::bucket::StateBucket;
 
 /// The file of the mark: the ids of the clusters, one per line.
 const IMPORTED_FILE: &str = "imported";
-/// The file of the note: the names of the stores, one per line.
+/// The file that lists the stores imported from Redis, one per line.
 const REDIS_IMPORTS_FILE: &str = "imported-from-redis";
 /// The state store of the marks. No Component can have this name.
 pub const STORE: &str = "@imports";
-/// How the name of each source in Redis begins.
+/// The prefix of the name of each Redis source.
 pub const REDIS_PREFIX: &str = "redis://";
 
-/// The clusters that have all data of a directory. Empty if a node has used the directory since.
+/// Returns the clusters that have all data of a directory. Empty if a node has used the directory
+/// since.
 pub fn imported_into(directory: &Path) -> Vec<String> {
     let modified = |file: &Path| fs::metadata(file)?.modified();
     let marker = directory.join(IMPORTED_FILE);
@@ -32,6 +33,7 @@ pub fn imported_into(directory: &Path) -> Vec<String> {
         (Ok(imported), Ok(used)) => imported >= used,
         (imported, _) => imported.is_ok(),
     };
+
     let clusters = fs::read_to_string(&marker).unwrap_or_default();
     if is_current {
         clusters.lines().map(str::to_owned).collect()
@@ -40,7 +42,7 @@ pub fn imported_into(directory: &Path) -> Vec<String> {
     }
 }
 
-/// Notes that the cluster has all data of the directory.
+/// Records that the cluster has all data of the directory.
 ///
 /// # Errors
 ///
@@ -64,14 +66,14 @@ pub fn bucket(namespace: &str) -> StateBucket {
     }
 }
 
-/// The key in [`bucket`] that says: `source` was imported, with its keys of the state API in
+/// Returns the key in [`bucket`] that marks `source` as imported, with its state API keys in
 /// `store`.
 pub fn key(store: &str, source: &str) -> String {
     format!("{store} from {source}")
 }
 
-/// The state stores whose data was imported from Redis, as far as the node of this directory has
-/// seen.
+/// Returns the state stores whose data was imported from Redis, as far as the node of this
+/// directory has seen.
 pub fn redis_imports(directory: &Path) -> Vec<String> {
     fs::read_to_string(directory.join(REDIS_IMPORTS_FILE))
         .unwrap_or_default()
@@ -80,8 +82,8 @@ pub fn redis_imports(directory: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Changes what [`redis_imports`] says about one store. Errors are ignored: the note only decides
-/// about a warning.
+/// Records whether `store` was imported from Redis, for [`redis_imports`]. Errors are ignored: the
+/// record only controls a warning.
 pub fn record_redis_import(directory: &Path, store: &str, is_imported: bool) {
     let mut stores = redis_imports(directory);
     if stores.iter().any(|existing| existing == store) != is_imported {

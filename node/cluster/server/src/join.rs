@@ -34,35 +34,35 @@ use crate::local_node::LocalNode;
 use crate::meta_records::wait_for_row;
 use crate::shared_dir::{SHARED_STORE, SharedStoreDirectory};
 
-/// A node waits this long for a response, then it asks the next one.
+/// How long a node waits for a response before it tries the next address.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause between two rounds of requests.
+/// The delay between two rounds of requests.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(150);
 /// How often the log says that no node has accepted this one yet.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// A node that only joins because of a claim without proof listens again after this time.
+/// How long a node tries to join because of an unproven claim before it listens for claims again.
 const CLAIM_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long another node of this machine may take to make the cluster.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Former members on this machine are up within this time, if the user starts them together with
-/// this node.
+/// How long to wait for former members on this machine, which the user may start together with this
+/// node.
 const FORMER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Code of a final refusal: asking again does not help.
+/// The failure code of a final refusal, which must not be retried.
 const REFUSED_CODE: u32 = 2;
 
 /// How a node without a cluster gets one.
 #[derive(Clone, Copy)]
 pub enum JoinMode<'a> {
-    /// As its flags say, or by the nodes that it finds on this machine.
+    /// The node has its own store, and follows its flags or the nodes that it finds on this
+    /// machine.
     OwnStore,
-    /// It is the node of the store that the nodes of this machine share: it makes the cluster, and
-    /// never joins one.
+    /// The node runs this machine's shared store. It bootstraps the cluster, and never joins one.
     SharedStore(&'a SharedStoreDirectory),
-    /// It keeps no data, and joins the cluster of the store in this directory as soon as a node serves
-    /// it.
+    /// The node keeps no data, and joins the cluster of the store in this directory as soon as a
+    /// node serves it.
     UsesSharedStore(&'a SharedStoreDirectory),
 }
 
@@ -72,25 +72,24 @@ pub enum JoinMode<'a> {
 #[error("a cluster of this name runs on this machine, with data directories of its own")]
 pub(crate) struct OtherCluster;
 
-/// What a node needs to make or join a cluster, and to show itself on this machine.
+/// What a node needs to bootstrap or join a cluster, and to register on this machine.
 pub(crate) struct ClusterJoin<'a> {
     pub local: &'a LocalNode,
     pub mode: JoinMode<'a>,
-    /// Of the cluster that it may make.
+    /// The settings of the cluster, if this node bootstraps it.
     pub settings: ClusterSettings,
-    /// The node, as its cluster is to know it.
+    /// The record that the cluster will store for this node.
     pub record: NodeRecord,
-    /// `None` with `--standalone`.
+    /// The directory of this machine's nodes, or `None` with `--standalone`.
     pub neighbours: Option<&'a LocalNodes>,
-    /// Other nodes start at the same time and have no cluster either.
+    /// The joint bootstrap, if other nodes start at the same time and have no cluster either.
     pub bootstrap: Option<&'a ClusterBootstrap>,
     /// Nodes that have data of a cluster of this name on this machine.
     pub former_members: Vec<String>,
 }
 
 impl ClusterJoin<'_> {
-    /// Makes or joins a cluster if the node has none, and shows the node to the others on this
-    /// machine.
+    /// Bootstraps or joins a cluster if the node has none, and registers the node on this machine.
     pub async fn join_or_form(&self) -> anyhow::Result<()> {
         if !self.groups().is_empty() {
             return self.register_locally(None);
@@ -100,6 +99,7 @@ impl ClusterJoin<'_> {
             JoinMode::SharedStore(directory) => return self.form_for_shared_store(directory).await,
             JoinMode::UsesSharedStore(directory) => return self.join_shared_store(directory).await,
         }
+
         if let Some(former) = &self.local.former_membership {
             let local_token = keyring::read_token(&self.local.dir.join(keyring::TOKEN))?;
             self.secure(KeySource::Joins { local_token })?;
@@ -114,15 +114,18 @@ impl ClusterJoin<'_> {
             self.join_any(addresses).await?;
             return self.register_locally(None);
         }
+
         if let Some(bootstrap) = self.bootstrap {
             return self.form_together(bootstrap).await;
         }
+
         let join = &self.local.config.join;
         if !join.is_empty() {
             self.secure(KeySource::Joins { local_token: None })?;
             self.join_any(|| join.clone()).await?;
             return self.register_locally(None);
         }
+
         if let Some(neighbours) = self.neighbours {
             return self.join_or_form_on_machine(neighbours).await;
         }
@@ -130,10 +133,12 @@ impl ClusterJoin<'_> {
         self.register_locally(None)
     }
 
-    /// For a node that is to make a cluster together with others. If a cluster has a member at its
-    /// address, it only joins: several nodes may have lost their disks, and they must not agree on
-    /// a second cluster. A claim without proof counts only as long as its sender repeats it. False:
-    /// there is no claim, and the node has not joined.
+    /// Joins instead of bootstrapping with others, if a cluster has a member at this node's
+    /// address.
+    ///
+    /// Several nodes may have lost their disks, and they must not agree on a second cluster. An
+    /// unproven claim counts only as long as its sender repeats it. Returns `false` if there is no
+    /// claim, and the node has not joined.
     pub async fn join_if_claimed(&self) -> anyhow::Result<bool> {
         let LocalNode {
             config,
@@ -152,6 +157,7 @@ impl ClusterJoin<'_> {
             if claimed.is_proven {
                 return Box::pin(self.join_or_form()).await.map(|()| true);
             }
+
             self.secure(KeySource::Joins { local_token: None })?;
             let until = clock::monotonic().saturating_add(CLAIM_RECHECK_INTERVAL);
             let addresses = || {
@@ -164,6 +170,7 @@ impl ClusterJoin<'_> {
             if self.join_any(addresses).await? {
                 return self.register_locally(None).map(|()| true);
             }
+
             // Without an address, `join_any` returns at once.
             tokio::time::sleep(until.saturating_since(clock::monotonic())).await;
         }
@@ -187,9 +194,10 @@ impl ClusterJoin<'_> {
             .collect()
     }
 
-    /// Makes a cluster of this node, unless another cluster has a member at its address.
+    /// Bootstraps a single-node cluster, unless another cluster has a member at its address.
     async fn form_alone(&self) -> anyhow::Result<()> {
         self.secure(KeySource::Bootstraps)?;
+
         let LocalNode {
             config,
             listeners,
@@ -205,15 +213,17 @@ impl ClusterJoin<'_> {
             founding::listen_for_claim(config, listeners, peers.secured(), scope)
         })
         .await?;
+
         self.bootstrap(ClusterId(rand::random())).await
     }
 
-    /// Joins the cluster of this name that runs on this machine, or makes it.
+    /// Joins the cluster of this name that runs on this machine, or bootstraps it.
     async fn join_or_form_on_machine(&self, neighbours: &LocalNodes) -> anyhow::Result<()> {
         let guard = neighbours
             .lock_forming(FORMING_TIMEOUT)
             .await
             .context("look for other nodes of the cluster on this machine")?;
+
         let others = || {
             neighbours
                 .peers()
@@ -221,6 +231,7 @@ impl ClusterJoin<'_> {
                 .filter(|entry| entry.cluster.is_some())
         };
         let addresses = || others().flat_map(|entry| entry.peer).collect::<Vec<_>>();
+
         loop {
             if others().next().is_none() && !self.former_members.is_empty() {
                 // The user may have started them together with this node.
@@ -236,6 +247,7 @@ impl ClusterJoin<'_> {
                 };
                 let _ = tokio::time::timeout(FORMER_MEMBERS_TIMEOUT, appear).await;
             }
+
             if others().next().is_none() {
                 if !self.former_members.is_empty() {
                     tracing::warn!(
@@ -248,33 +260,37 @@ impl ClusterJoin<'_> {
                 self.form_alone().await?;
                 break;
             }
+
             let local_token =
                 others().find_map(|entry| keyring::read_token(entry.token.as_ref()?).transpose());
             self.secure(KeySource::Joins {
                 local_token: local_token.transpose()?,
             })?;
+
             let at = addresses();
             tracing::info!(
                 ?at,
                 "a cluster of this name runs on this machine: joining it (--standalone: never)"
             );
-            // False: all of them have stopped before one has answered.
+            // The result is `false` if all of them have stopped before one has responded.
             if self.join_any(addresses).await? {
                 break;
             }
         }
+
         self.register_locally(Some(guard))
     }
 
-    /// Makes the cluster of the shared store, unless another one of its name runs here.
+    /// Bootstraps the cluster of the shared store, unless another one of its name runs here.
     async fn form_for_shared_store(&self, directory: &SharedStoreDirectory) -> anyhow::Result<()> {
         let guard = match self.neighbours {
             Some(neighbours) => Some(neighbours.lock_forming(FORMING_TIMEOUT).await?),
             None => None,
         };
-        // By the same rule as when the store was taken. Otherwise this process would take it again
-        // and again.
+        // This is the same rule as when the store was taken. Otherwise this process would take it
+        // again and again.
         anyhow::ensure!(directory.other_clusters().is_empty(), OtherCluster);
+
         self.secure(KeySource::Bootstraps)?;
         self.bootstrap(ClusterId(rand::random())).await?;
         self.register_locally(guard)
@@ -313,8 +329,10 @@ impl ClusterJoin<'_> {
         &self.local.store.groups
     }
 
-    /// `None`: a node that makes the cluster stores its data, one that joins stores nothing before
-    /// its app has actors.
+    /// Returns the role that this node requests, if any.
+    ///
+    /// Without one, a node that bootstraps the cluster stores its data, and one that joins stores
+    /// nothing before its app has actors.
     fn role(&self) -> Option<NodeRole> {
         // Nodes that make the cluster together store its data together, and one that stored data
         // before does so again.
@@ -335,10 +353,11 @@ impl ClusterJoin<'_> {
         Ok(())
     }
 
-    /// Makes the cluster, or joins the one that the others make.
+    /// Agrees on a cluster with the other starting nodes, and then creates or joins it.
     async fn form_together(&self, bootstrap: &ClusterBootstrap) -> anyhow::Result<()> {
         // The other nodes of this machine must find this one before it has a cluster.
         self.local.publish_entry(&self.entry())?;
+
         match bootstrap
             .agree(&self.local.peers, &self.local.config.join, self.neighbours)
             .await?
@@ -349,6 +368,7 @@ impl ClusterJoin<'_> {
                 anyhow::ensure!(joined, "no node has said where the cluster is");
             }
         }
+
         self.adopt_identity();
         if let Some(cluster) = self.groups().meta().state().cluster {
             bootstrap.record_joined(cluster).await;
@@ -356,12 +376,14 @@ impl ClusterJoin<'_> {
         self.local.publish_entry(&self.entry())
     }
 
+    /// Creates the cluster, with this node as its first storage node.
     async fn bootstrap(&self, cluster: ClusterId) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.local.config.role != Some(NodeRole::Gateway),
             "--role gateway: a gateway holds no data and joins a cluster that does; give --join, \
              or leave the role out"
         );
+
         let record = NodeRecord {
             role: StoredRole::Storage,
             ..self.record.clone()
@@ -371,6 +393,7 @@ impl ClusterJoin<'_> {
             self.groups()
                 .bootstrap_with_id(cluster, self.settings.clone(), record, clock::wall());
         created.await.context("make the cluster")?;
+
         // This comes before any node joins. After that, this node may need another vote to commit
         // its own log.
         self.groups().flush().await.context("make the cluster")?;
@@ -378,7 +401,7 @@ impl ClusterJoin<'_> {
         Ok(())
     }
 
-    /// Shows the node with its cluster to the others of this machine, and then releases the forming
+    /// Publishes the node's entry, with its cluster, on this machine, and then releases the forming
     /// lock.
     fn register_locally(&self, guard: Option<FormingGuard>) -> anyhow::Result<()> {
         self.adopt_identity();
@@ -387,7 +410,7 @@ impl ClusterJoin<'_> {
         Ok(())
     }
 
-    /// What the other nodes of this machine see of this one.
+    /// Builds the entry that the other nodes of this machine see.
     pub fn entry(&self) -> LocalEntry {
         let state = self.groups().meta().state();
         LocalEntry {
@@ -407,10 +430,11 @@ impl ClusterJoin<'_> {
         }
     }
 
-    /// Tells the links the cluster of the node.
+    /// Updates the identity and protocol of the links from the meta state.
     fn adopt_identity(&self) {
         let state = self.groups().meta().state();
         self.local.peers.require_protocol(state.protocol);
+
         let current = self.local.peers.identity();
         let generation = state.recovery_generation.max(current.recovery_generation);
         let identity = NodeIdentity {
@@ -423,8 +447,8 @@ impl ClusterJoin<'_> {
         }
     }
 
-    /// Asks the nodes at all addresses, again and again, until one accepts this node. False: there
-    /// is no address any more.
+    /// Sends join requests to all addresses until a node accepts this one. Returns `false` if no
+    /// address is left.
     async fn join_any(&self, addresses: impl Fn() -> Vec<String>) -> anyhow::Result<bool> {
         let request = wire::Join {
             node: self.local.store.node.0,
@@ -438,6 +462,7 @@ impl ClusterJoin<'_> {
             weight: self.record.weight,
             protocol: self.record.protocol,
         };
+
         let mut last_logged = None;
         loop {
             let (names, mut last) = (addresses(), String::new());
@@ -467,6 +492,7 @@ impl ClusterJoin<'_> {
                     Err(error) => last = format!("{address}: {error:#}"),
                 }
             }
+
             let now = clock::monotonic();
             if last_logged
                 .is_none_or(|last_logged| now.saturating_since(last_logged) >= LOG_INTERVAL)
@@ -478,6 +504,7 @@ impl ClusterJoin<'_> {
         }
     }
 
+    /// Installs the meta state from a join response, and returns the cluster's id.
     async fn adopt(&self, response: wire::Joined) -> anyhow::Result<ClusterId> {
         let update = MetaUpdate::decode(&response.update)?;
         self.groups().adopt(update).await?;
@@ -487,6 +514,7 @@ impl ClusterJoin<'_> {
             .state()
             .cluster
             .context("the node has no cluster itself")?;
+
         self.local
             .keyring
             .store_token(self.groups().meta().state().keys.as_ref())?;
@@ -495,8 +523,8 @@ impl ClusterJoin<'_> {
     }
 }
 
-/// The nodes that have data beside `dir` and do not run, where all data of a cluster is in one
-/// directory (`<user data>/callboard/<cluster>/<node>`).
+/// Lists the nodes that have data beside `dir` and do not run, where all data of a cluster is in
+/// one directory (`<user data>/callboard/<cluster>/<node>`).
 pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
     let Some(home) = dir
         .parent()
@@ -504,6 +532,7 @@ pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
     else {
         return Vec::new();
     };
+
     let siblings = std::fs::read_dir(home)
         .into_iter()
         .flatten()
@@ -517,7 +546,7 @@ pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
         .collect()
 }
 
-/// Answers a node that asks to join, with a copy of the meta state that has its row.
+/// Handles a join request, and responds with a copy of the meta state that includes the new node.
 pub(crate) async fn handle_join(
     meta: MetaClient,
     join: wire::Join,
@@ -539,6 +568,7 @@ pub(crate) async fn handle_join(
         // it for good.
         return Err(PeerFailure::busy("the cluster is being recovered"));
     }
+
     let node = NodeId(join.node);
     let existing = state.nodes.get(&node);
     // A node without a disk stores nothing for a cluster that keeps its data on disk.
@@ -562,11 +592,13 @@ pub(crate) async fn handle_join(
         operator_secret: None,
         wants_name_owners: existing.is_some_and(|existing| existing.wants_name_owners),
     };
+
     match meta.propose(MetaCommand::PutNode { node, record }).await {
         Ok(MetaResponse::Done) => {}
         Ok(MetaResponse::Rejected(rejection)) => return Err(refused(rejection.to_string())),
         Err(error) => return Err(PeerFailure::busy(error)),
     }
+
     // The leader has applied the command, but the response comes from the copy on this node.
     if wait_for_row(&meta, node, join.incarnation).await.is_err() {
         return Err(PeerFailure::busy(

@@ -37,15 +37,15 @@ pub struct JoinedNode {
     pub local: LocalNode,
     /// Reads the state of the meta group, and sends commands to its leader.
     pub meta: MetaClient,
-    /// Requests to other nodes.
+    /// The client for requests to other nodes.
     pub links: Arc<dyn NodeClient>,
-    /// Where others reach it.
+    /// The addresses at which other nodes reach this one.
     pub(crate) address: AdvertisedAddress,
-    /// Where it finds the other nodes of this machine. `None` with `--standalone`.
+    /// The directory of this machine's nodes, or `None` with `--standalone`.
     pub neighbours: Option<LocalNodes>,
     /// What the other nodes of this machine see of this one.
     pub(crate) entry: LocalEntry,
-    /// The handlers that answered other nodes while this one had no cluster.
+    /// The handlers that served other nodes while this one had no cluster.
     pub(crate) bootstrap_handlers: Option<PeerHandlers>,
 }
 
@@ -109,6 +109,7 @@ impl JoinedNode {
             bootstrap: None,
             former_members: join::former_members(&local.dir, &local.config.cluster),
         };
+
         let has_joined = bootstrap.is_some()
             && local
                 .keyring
@@ -125,6 +126,7 @@ impl JoinedNode {
                 .refresh_while(&local.peers, join.join_or_form())
                 .await?;
         }
+
         let entry = join.entry();
         let neighbours =
             neighbours.map(|neighbours| neighbours.with_filter(PeerFilter::for_member(&entry)));
@@ -149,12 +151,14 @@ impl JoinedNode {
                  --enable-mtls"
             );
         }
+
         let meta = MetaClient::new(local.store.groups.clone(), local.peers.clone(), node);
         if let Some(former) = &local.former_membership {
             let cluster = meta.state().cluster.context("the cluster has no id")?;
             corrupt_data::record_rejoined(&local.dir, former, cluster)
                 .context("note that this node has joined its cluster again")?;
         }
+
         let role = effective_role(&local.config, &meta.state())?;
         Arc::make_mut(&mut local.config).role = role;
         let ProcessContext { nodes, tasks, .. } = local.process.clone();
@@ -228,7 +232,7 @@ impl JoinedNode {
     }
 }
 
-/// Uses what the store knows of the cluster: its recovery generation and its keys.
+/// Restores the recovery generation and the keys of the cluster from the store.
 fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()> {
     let (node, peers) = (local.store.node, &local.peers);
     let state = local.store.groups.meta().state();
@@ -239,6 +243,7 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
         recovery_generation,
         ..peers.identity().as_ref().clone()
     });
+
     // Nodes beside the shared store join again at each start, and find there what they need for
     // that.
     let local_address = state
@@ -262,7 +267,7 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
     Ok(())
 }
 
-/// Answers other nodes that have no cluster either.
+/// Starts serving other nodes that have no cluster either.
 fn serve_bootstrap(
     local: &LocalNode,
     bootstrap: &ClusterBootstrap,
@@ -271,6 +276,7 @@ fn serve_bootstrap(
         .peers
         .secure(local.keyring.secure(None, KeySource::BootstrapsJointly)?);
     local.guard_links(None);
+
     let handlers = bootstrap.handlers();
     for listener in &local.listeners.links {
         local.peers.serve(listener.try_clone()?, handlers.clone())?;
@@ -278,7 +284,8 @@ fn serve_bootstrap(
     Ok(handlers)
 }
 
-/// A node that keeps nothing on disk is a gateway, unless its cluster keeps nothing on disk either.
+/// Determines the node's role. A node that keeps nothing on disk is a gateway, unless its cluster
+/// keeps nothing on disk either.
 fn effective_role(config: &Config, state: &MetaState) -> anyhow::Result<Option<NodeRole>> {
     let is_persistent = state
         .settings
@@ -287,6 +294,7 @@ fn effective_role(config: &Config, state: &MetaState) -> anyhow::Result<Option<N
     if !is_persistent || config.data != DataDir::Ephemeral {
         return Ok(config.role);
     }
+
     anyhow::ensure!(
         config.role != Some(NodeRole::Storage),
         "--role storage: the cluster keeps its data on disk, and this node has none \

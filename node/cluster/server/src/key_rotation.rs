@@ -28,6 +28,7 @@ pub async fn change_keys(joined: &JoinedNode, surveyor: &ClusterSurveyor) -> Res
     if !outdated.is_empty() {
         return Err(Error::OutdatedNodes(outdated.join(", ")));
     }
+
     let version = current.version + 1;
     joined.local.keyring.rotate(&joined.meta, version).await?;
     Ok(version)

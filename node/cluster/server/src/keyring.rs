@@ -56,15 +56,15 @@ use crate::address::{MemberScope, is_same_machine};
 pub const TOKEN: &str = "join-token";
 /// The trust domain, unless a Configuration names another one, as in Dapr.
 const TRUST_DOMAIN: &str = "public";
-/// A node replaces its certificate after this long: a third of the time for which it is valid.
+/// The age at which a node replaces its certificate: a third of the time for which it is valid.
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
-/// How often the node reads the certificate files, and looks at the wall clock.
+/// How often the node reads the certificate files, and checks the wall clock.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A certificate file that expires sooner is named in the log.
+/// The remaining validity below which a certificate file causes a warning.
 const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_secs(60 * 60);
-/// A running node answers within this time.
+/// How long to wait for another node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A change of keys reaches this node within this time.
+/// How long to wait for a key rotation to take effect on this node.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The certificates and keys of a node. Clones share it.
@@ -88,9 +88,9 @@ struct HeldKeys {
     /// used until the node has the cluster's latest keys, which name the token that is valid.
     tokens: Vec<ClusterSecret>,
     has_latest_keys: bool,
-    /// When the certificate in use was made.
+    /// When the certificate in use was issued.
     issued_at: Timestamp,
-    /// What was read last, where certificates come from files.
+    /// The last content that was read, if certificates come from files.
     content: Option<CertificateContent>,
     /// Whether the links began permissive.
     is_permissive: bool,
@@ -102,13 +102,14 @@ struct HeldKeys {
 /// How the node starts, which says where its first keys can come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySource {
-    /// It makes the cluster.
+    /// The node bootstraps the cluster alone.
     Bootstraps,
-    /// It has data of a cluster. `alone`: it is the only node there.
+    /// The node restarts with the data of a cluster. `alone` says whether it is the only member.
     Restarts { alone: bool },
     /// Others start at the same time, and have no cluster either.
     BootstrapsJointly,
-    /// It joins an existing cluster. `local_token`: the token that a node of this machine has in a file.
+    /// The node joins an existing cluster. `local_token` is from the token file of a node on this
+    /// machine.
     Joins { local_token: Option<ClusterSecret> },
 }
 
@@ -159,6 +160,7 @@ impl Keyring {
         let has_cluster = matches!(source, KeySource::Restarts { .. } | KeySource::Joins { .. });
         let is_permissive = self.inner.config.permissive && keys.is_none() && has_cluster;
         self.inner.held.lock().is_permissive = is_permissive;
+
         let secured = self.first_certificate(keys, source)?;
         Ok(secured.map(|secured| {
             if is_permissive {
@@ -169,6 +171,8 @@ impl Keyring {
         }))
     }
 
+    /// Creates the node's first certificate from files, stored keys or a join token. Returns `None`
+    /// if links are not encrypted.
     fn first_certificate(
         &self,
         keys: Option<&ClusterSecrets>,
@@ -184,6 +188,7 @@ impl Keyring {
             self.adopt_keys(keys)?;
             return Ok(Some(SecuredLinks::new(material)));
         }
+
         let found = match source {
             // The node's own file may be of another cluster, so it does not decide whether links
             // are encrypted.
@@ -199,6 +204,7 @@ impl Keyring {
                 None
             }
         };
+
         let mut tokens: Vec<ClusterSecret> = found.into_iter().chain(config.token).collect();
         tokens.dedup();
         if keys.is_none() && tokens.is_empty() && config.enabled {
@@ -225,6 +231,7 @@ impl Keyring {
             "the nodes of this cluster have certificates from files: give --tls-cert, --tls-key \
              and --tls-ca"
         );
+
         held.lock().tokens = tokens;
         if keys.is_none() && source == (KeySource::Restarts { alone: true }) {
             self.store_token(None)?;
@@ -247,17 +254,19 @@ impl Keyring {
         if keys.is_none() && self.inner.held.lock().is_permissive {
             return Ok(());
         }
+
         let first = self.inner.held.lock().tokens.first().copied();
         let token = keys.and_then(|keys| keys.token).or(first);
         let Some(token) = token.filter(|_| !self.has_files()) else {
             return Ok(());
         };
+
         let line = format!("{}\n", token::encode(&token));
         write_secret(&self.inner.file, line.as_bytes())
             .with_context(|| format!("write {}", self.inner.file.display()))
     }
 
-    /// The keys that sign gossip in this cluster. `keys` are those that it has now.
+    /// Returns the keys that sign gossip in this cluster. `keys` are those that it has now.
     pub fn gossip(&self, cluster: ClusterId, keys: Option<&ClusterSecrets>) -> ClusterKeys {
         let is_permissive = self.inner.held.lock().is_permissive;
         if is_permissive {
@@ -267,7 +276,7 @@ impl Keyring {
         self.inner.gossip.clone()
     }
 
-    /// The first one signs.
+    /// Returns the secrets for gossip. The first one signs outgoing messages.
     fn gossip_secrets(&self, keys: Option<&ClusterSecrets>) -> Vec<[u8; 32]> {
         let (ring, admitted) = self.ring(keys);
         let open = self
@@ -295,21 +304,21 @@ impl Keyring {
         self.inner.config.files.is_some()
     }
 
-    /// Notes that the node has the cluster's latest keys, so it does not need the tokens that it
-    /// had before any more.
+    /// Records that the node has the cluster's latest keys, and no longer needs its earlier tokens.
     pub fn mark_keys_current(&self) {
         self.inner.held.lock().has_latest_keys = true;
     }
 
-    /// The secrets that this node has, best first, and how many of them other nodes may use to
-    /// connect to it. Where the cluster has keys, a token that the node was given serves only its
-    /// own connections.
+    /// Returns the secrets that this node has, best first, and how many of them other nodes may use
+    /// to connect to it. Where the cluster has keys, a token that the node was given serves only
+    /// its own connections.
     fn ring(&self, keys: Option<&ClusterSecrets>) -> (Vec<ClusterSecret>, usize) {
         let cluster_secrets = keys
             .into_iter()
             .flat_map(|keys| [Some(keys.current), keys.previous, keys.token]);
         let mut ring: Vec<ClusterSecret> = cluster_secrets.flatten().collect();
         let admitted = ring.len();
+
         for token in &self.inner.held.lock().tokens {
             if !ring.contains(token) {
                 ring.push(*token);
@@ -324,6 +333,7 @@ impl Keyring {
     fn adopt_keys(&self, keys: Option<&ClusterSecrets>) -> anyhow::Result<Option<TlsMaterial>> {
         let (ring, admitted) = self.ring(keys);
         self.inner.gossip.replace(self.gossip_secrets(keys));
+
         let material = match self.has_files() || ring.is_empty() {
             true => None,
             false => {
@@ -340,6 +350,7 @@ impl Keyring {
                 )?)
             }
         };
+
         self.inner
             .version
             .send_replace(keys.map_or(0, |keys| keys.version));
@@ -362,6 +373,7 @@ impl Keyring {
             if keys.is_some() {
                 secured.end_permissive();
             }
+
             let blocker = if secured.is_permissive() {
                 check_all_encrypt(&meta, &peers, &secured).await.err()
             } else {
@@ -370,6 +382,7 @@ impl Keyring {
             let is_accepted = keys.is_some()
                 || secured.is_permissive()
                 || others_encrypt(&meta, &peers, scope).await;
+
             let result = match &keys {
                 Some(keys) if keys.token.is_some() || self.has_files() => {
                     let (own, secured, keys) = (self.clone(), secured.clone(), keys.clone());
@@ -432,6 +445,7 @@ impl Keyring {
                     }
                 }
             };
+
             let message = result
                 .err()
                 .map(|error| format!("{error:#}"))
@@ -440,6 +454,7 @@ impl Keyring {
                 tracing::warn!("{message}");
             }
             last_warning = message;
+
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
@@ -449,7 +464,7 @@ impl Keyring {
         }
     }
 
-    /// Does `joining`, which ends when the node is in its cluster, and keeps the certificate valid
+    /// Runs `joining`, which ends when the node is in its cluster, and keeps the certificate valid
     /// meanwhile. The node may wait for longer than a certificate lasts, and its clock may be set.
     pub async fn refresh_while<T>(&self, peers: &NodeLinks, joining: impl Future<Output = T>) -> T {
         tokio::pin!(joining);
@@ -467,7 +482,7 @@ impl Keyring {
     }
 
     /// Replaces the certificate if the keys or its file have changed, or if it expires soon.
-    /// `keys`: `None` before the node is in its cluster.
+    /// `keys` is `None` before the node is in its cluster.
     fn refresh_certificate(
         &self,
         secured: &SecuredLinks,
@@ -487,6 +502,7 @@ impl Keyring {
                 .max(held.issued_at.saturating_since(now));
             (dropped_tokens, age >= RENEW_AFTER && !self.has_files())
         };
+
         let valid = keys.and_then(|keys| keys.token);
         if dropped_tokens
             && self
@@ -501,6 +517,7 @@ impl Keyring {
                  `callboard token` prints"
             );
         }
+
         if has_new_keys || dropped_tokens || is_old {
             if let Some(material) = self.adopt_keys(keys)? {
                 secured.replace(material);
@@ -509,6 +526,7 @@ impl Keyring {
                 tracing::info!(version, "this node has the keys of the cluster");
             }
         }
+
         let Some(files) = &self.inner.config.files else {
             return Ok(KeyCheck {
                 renew_links: has_new_keys,
@@ -524,6 +542,7 @@ impl Keyring {
             self.inner.held.lock().content = Some(content);
             tracing::info!("the certificate of this node was read anew");
         }
+
         let warning = match until.map(|until| until.saturating_since(now)) {
             None => {
                 Some("others do not accept the certificate: it has ended, or is not of --tls-ca")
@@ -545,6 +564,7 @@ impl Keyring {
     pub async fn rotate(&self, meta: &MetaClient, version: u64) -> Result<(), Error> {
         self.propose_keys(meta, version, token::generate()).await?;
         tracing::info!(version, "the keys of the cluster are changed");
+
         let mut adopted = self.inner.version.subscribe();
         let adopted = tokio::time::timeout(
             ROTATION_TIMEOUT,
@@ -577,8 +597,8 @@ impl Keyring {
     }
 }
 
-/// Asks the other nodes over this node's encrypted links, and says whether enough of them answer
-/// for the first keys.
+/// Whether enough other nodes respond over this node's encrypted links for the first keys to be
+/// set.
 async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope) -> bool {
     let (state, local_node) = (meta.state(), peers.identity().node);
     let mut responsive = BTreeSet::from([local_node]);
@@ -588,8 +608,9 @@ async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope
     may_set_first_keys(&state, local_node, scope, &responsive)
 }
 
-/// Whether this permissive node may give the cluster its first keys. The error is for the log. Only
-/// the preferred leader of the meta group asks the others: there may be thousands.
+/// Checks that this permissive node may give the cluster its first keys. The error is for the log.
+///
+/// Only the preferred leader of the meta group queries the others: there may be thousands.
 async fn check_all_encrypt(
     meta: &MetaClient,
     peers: &NodeLinks,
@@ -606,12 +627,14 @@ async fn check_all_encrypt(
     {
         return Err(OPEN.to_owned());
     }
+
     let responsive = responsive_peers(&state, peers).await;
     let encrypting = responsive
         .into_iter()
         .filter(|node| secured.encrypts_to(*node))
         .chain([local_node])
         .collect();
+
     // A node may have joined meanwhile.
     match nodes_without_mtls(&meta.state(), &encrypting).join(", ") {
         names if names.is_empty() => Ok(()),
@@ -621,8 +644,8 @@ async fn check_all_encrypt(
     }
 }
 
-/// Name and address of each registered node that is not among those that `encrypting`. Keys would shut
-/// it out.
+/// Returns the name and address of each registered node that is not in `encrypting`. Keys would
+/// lock it out.
 fn nodes_without_mtls(state: &MetaState, encrypting: &BTreeSet<NodeId>) -> Vec<String> {
     let missing = state
         .nodes
@@ -633,6 +656,7 @@ fn nodes_without_mtls(state: &MetaState, encrypting: &BTreeSet<NodeId>) -> Vec<S
         .collect()
 }
 
+/// Calls all other registered nodes, and returns those that respond.
 async fn responsive_peers(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
     let local_node = peers.identity().node;
     let others: Vec<NodeId> = state
@@ -641,12 +665,14 @@ async fn responsive_peers(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
         .copied()
         .filter(|node| *node != local_node)
         .collect();
+
     let request = BootstrapMessage::default();
     let calls: Vec<_> = others
         .iter()
         .map(|node| peers.request(*node, &request, RESPONSE_TIMEOUT))
         .collect();
     let responses = join_all(calls).await;
+
     others
         .iter()
         .zip(responses)
@@ -655,9 +681,10 @@ async fn responsive_peers(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
         .collect()
 }
 
-/// Whether a cluster without keys gets some, which cannot be taken back. A commit is not enough,
-/// because one node may be the only voter. Most storage nodes must be among those that `encrypting`,
-/// and another member than this one, if there is any.
+/// Whether a cluster without keys may get its first ones, which cannot be undone.
+///
+/// A commit is not enough, because one node may be the only voter. `encrypting` must include a
+/// majority of the storage nodes, and a member other than this one, if there is any.
 fn may_set_first_keys(
     state: &MetaState,
     local_node: NodeId,
@@ -679,13 +706,14 @@ fn may_set_first_keys(
             others.push(encrypting.contains(node));
         }
     }
+
     storage.iter().filter(|encrypts| **encrypts).count() * 2 > storage.len()
         && (others.is_empty() || others.contains(&true))
 }
 
-/// The result of a look at keys and certificate.
+/// The result of checking the keys and the certificate.
 struct KeyCheck {
-    /// Links have to be opened again, with another certificate.
+    /// Whether links have to be opened again, with another certificate.
     renew_links: bool,
     /// What is wrong with the certificate files.
     warning: Option<String>,
@@ -703,7 +731,7 @@ pub enum Error {
          again in a moment"
     )]
     OutdatedNodes(String),
-    /// The meta group has not answered.
+    /// The meta group has not responded.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
     /// The meta group has refused the keys, for example because another node has changed them
@@ -715,7 +743,7 @@ pub enum Error {
     NotAdopted,
 }
 
-/// Reads the token in a file. `None`: there is no file.
+/// Reads the token in a file. Returns `None` if there is no file.
 ///
 /// # Errors
 ///

@@ -38,59 +38,61 @@ const LAST_APP_DIR: &str = "app-dir";
 pub struct ProcessContext {
     /// The nodes of the process, which call each other without a connection.
     pub nodes: SameProcess,
-    /// Tells the node to stop. The node uses it to ask for its own restart.
+    /// The signal that stops the node. The node also uses it to request its own restart.
     pub shutdown: ShutdownSignal,
     /// All tasks of the node. They end before its store closes.
     pub tasks: Tasks,
     /// The resources of the node's app. A node without an app needs none.
     pub resources: Arc<LiveResources>,
-    /// Where the node notes what it has given to its app. `None`: in its data directory.
+    /// The directory in which the node records what it has given to its app. `None` means the data
+    /// directory.
     pub app_dir: Option<PathBuf>,
 }
 
 /// What a node starts with.
 pub struct LocalSetup {
-    /// Its settings.
+    /// The node's settings.
     pub config: Config,
-    /// Its data directory. The process has the lock.
+    /// The node's data directory. The process has the lock.
     pub dir: PathBuf,
-    /// What commands need to know. `None`: they do not find the node.
+    /// What commands need to know about the node. With `None`, they do not find it.
     pub running: Option<RunningNode>,
-    /// Its port for other nodes.
+    /// The listeners on the port for other nodes.
     pub listeners: PeerListeners,
-    /// What it shares with the rest of its process.
+    /// What the node shares with the rest of its process.
     pub process: ProcessContext,
 }
 
 /// A node with everything that it has on this machine, and without its cluster.
 pub struct LocalNode {
-    /// The role is what the user said; the next phase replaces it where the cluster decides.
+    /// The node's settings. The role is as configured; the next phase replaces it where the cluster
+    /// decides.
     pub config: Arc<Config>,
-    /// Its data directory.
+    /// The node's data directory.
     pub dir: PathBuf,
-    /// Its place in the cluster before a reset. `None`: this start does not follow a reset.
+    /// The node's membership before a reset, if this start follows one.
     pub(crate) former_membership: Option<FormerMembership>,
     pub(crate) store: OpenedStore,
-    /// Its links to other nodes, and the identity that it shows on them.
+    /// The links to other nodes, and the identity that this node presents on them.
     pub peers: NodeLinks,
     pub(crate) keyring: Keyring,
     pub(crate) marks: RecoveryMarks,
-    /// Empty as soon as the node accepts connections of other nodes.
+    /// The listeners for other nodes. Empty once the node accepts their connections.
     pub(crate) listeners: PeerListeners,
-    /// What it shares with the rest of its process.
+    /// What the node shares with the rest of its process.
     pub process: ProcessContext,
-    /// What others on this machine see of it before it has a cluster.
+    /// The entry that others on this machine see before the node has a cluster.
     pub(crate) entry: LocalEntry,
-    /// Others see the node until this is dropped. `None`: a standalone node could not write its
-    /// entry.
+    /// Keeps the node's entry visible until it is dropped. `None` if a standalone node could not
+    /// write its entry.
     registration: Mutex<Option<LocalRegistration>>,
 }
 
 impl LocalNode {
     /// Registers the node on this machine, and opens its store and links.
     ///
-    /// `read_notes` gets the directory of the notes about the app. They may be large, so it runs on a
-    /// blocking thread while the store opens. Its result is returned beside the node.
+    /// `read_notes` gets the directory of the notes about the app. They may be large, so it runs on
+    /// a blocking thread while the store opens. Its result is returned beside the node.
     ///
     /// # Errors
     ///
@@ -111,6 +113,7 @@ impl LocalNode {
         let dir = dir.as_path();
         let app_dir = process.app_dir.clone().unwrap_or_else(|| dir.to_owned());
         let age = app_dir_age(&app_dir, dir);
+
         let former_membership = corrupt_data::set_aside(dir)?;
         let node = node_id(dir)?;
         let entry = LocalEntry {
@@ -144,10 +147,12 @@ impl LocalNode {
         );
         let keyring = Keyring::new(&config, dir)?;
         let marks = RecoveryMarks::read(dir)?;
+
         anyhow::ensure!(
             !corrupt_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?,
             "its data was damaged when it ended"
         );
+
         let reading = tokio::task::spawn_blocking(move || read_notes(app_dir, age));
         let opening = open_store(
             &config,
@@ -166,6 +171,7 @@ impl LocalNode {
         {
             tracing::warn!(%error, "cannot write down where the notes about the app are");
         }
+
         let store = match store {
             Err(error) if corrupt_data::is_corruption(&error) => {
                 let decided = corrupt_data::decide_reset_without_store(
@@ -184,6 +190,7 @@ impl LocalNode {
             }
             opened => opened?,
         };
+
         let local = Self {
             config: Arc::new(config),
             dir: dir.to_owned(),
@@ -200,11 +207,11 @@ impl LocalNode {
         Ok((local, notes?))
     }
 
-    /// Refuses links of other users of this machine if tokens are asked for. `secret`: that of the
-    /// operators' tokens.
+    /// Refuses links from other users of this machine if tokens are required. `secret` is that of
+    /// the operators' tokens.
     ///
     /// This keeps no user out if other machines can connect as well. Then only `DAPR_API_TOKEN`
-    /// switches it on.
+    /// enables it.
     pub(crate) fn guard_links(&self, secret: Option<&OperatorSecret>) {
         let config = &self.config;
         let requires_tokens = secret.is_some() || config.wants_operator_token();
@@ -214,8 +221,8 @@ impl LocalNode {
             .refuse_other_users(refuses.then_some(port_holder::is_from_other_user));
     }
 
-    /// Shows this entry to the other nodes of this machine, in place of the last one. They never
-    /// see a node with `--standalone`.
+    /// Publishes this entry to the other nodes of this machine, in place of the last one. They
+    /// never see a node with `--standalone`.
     pub(crate) fn publish_entry(&self, entry: &LocalEntry) -> anyhow::Result<()> {
         match &mut *self.registration.lock() {
             Some(registration) if !self.config.standalone => registration
@@ -245,7 +252,7 @@ impl LocalNode {
         }
     }
 
-    /// Makes the node's entry on this machine again if another program has deleted it.
+    /// Recreates the node's entry on this machine if another program has deleted it.
     pub(crate) fn restore_entry(&self) {
         if let Some(Err(error)) = self
             .registration
@@ -272,6 +279,7 @@ fn register(config: &Config, entry: &LocalEntry) -> anyhow::Result<Option<LocalR
             .map(Some)
             .context("look for other nodes on this machine (--standalone: never)");
     }
+
     match LocalNodes::standalone().and_then(|nodes| nodes.register(entry)) {
         Ok(registration) => Ok(Some(registration)),
         Err(error) => {

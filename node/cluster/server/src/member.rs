@@ -46,11 +46,11 @@ use crate::status::{
 };
 use crate::{clocks, disk_usage, handlers, key_rotation, keyring, second_cluster};
 
-/// What a node publishes by gossip has reached the others by then.
+/// The time that a gossip announcement needs to reach the other nodes.
 const GOSSIP_PROPAGATION_DELAY: Duration = Duration::from_millis(250);
-/// How often a node that stops looks whether a turn still runs in its partitions.
+/// How often a stopping node checks whether a turn still runs in its partitions.
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the node looks whether its entry on this machine is still there.
+/// How often the node checks whether its entry on this machine is still there.
 const ENTRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A node that is part of its cluster, until its tasks are stopped. Clones share it.
@@ -62,11 +62,11 @@ pub struct ClusterMember {
     pub gossip: GossipHandle,
     /// Whether this node's wall clock agrees with the others'.
     pub clock: OwnClock,
-    /// The groups that are on their way to other nodes.
+    /// The groups that are moving to other nodes.
     pub moves: GroupMoves,
-    /// The tokens that the cluster API asks for.
+    /// The tokens that the cluster API requires.
     pub operator_tokens: Arc<OperatorTokens>,
-    /// Asks all nodes what they have in memory.
+    /// The client that queries all nodes for their in-memory state.
     pub queries: NodeQueryClient,
     /// This node's row in the registry of the cluster, as of its start.
     record: NodeRecord,
@@ -77,7 +77,7 @@ pub struct ClusterMember {
     data_check: DataCheck,
 }
 
-/// A node that has its cluster, and does not answer other nodes yet.
+/// A node that has its cluster, and does not serve other nodes yet.
 pub struct StartingMember {
     /// What the earlier phases have opened: the store, the links and the meta group.
     pub joined: Arc<JoinedNode>,
@@ -100,6 +100,7 @@ impl StartingMember {
     ) -> anyhow::Result<T> {
         let store = joined.local.store.clone();
         let nodes = joined.local.process.nodes.clone();
+
         let unclaimed = second_cluster::refuse_if_still_claimed(&joined).await;
         let started = unclaimed.and_then(|()| start_parts(Self::new(joined)));
         if started.is_err() {
@@ -117,6 +118,7 @@ impl StartingMember {
         // cluster.
         joined.address = AdvertisedAddress::new(&joined.local.config, &listeners);
         let bootstrap_handlers = joined.bootstrap_handlers.take();
+
         Self {
             joined: Arc::new(joined),
             clock: OwnClock::default(),
@@ -125,8 +127,8 @@ impl StartingMember {
         }
     }
 
-    /// Begins to gossip, and to answer other nodes. `handlers` and `query_handlers` are those of the
-    /// node's other parts.
+    /// Starts gossip, and begins to serve other nodes. `handlers` and `query_handlers` are those of
+    /// the node's other parts.
     ///
     /// # Errors
     ///
@@ -142,6 +144,7 @@ impl StartingMember {
             listeners,
             bootstrap_handlers,
         } = self;
+
         let participant =
             RecoveryParticipant::new(&joined.local.dir, joined.local.process.shutdown.clone());
         let record = node_record(
@@ -152,6 +155,7 @@ impl StartingMember {
         );
         let operator_tokens = OperatorTokens::start(joined.clone(), &record)?;
         let gossip = start_gossip(&joined, &record, listeners.gossip)?;
+
         let reporter = LocalReporter {
             groups: joined.groups().clone(),
             owners: joined.owners().clone(),
@@ -187,6 +191,7 @@ impl StartingMember {
             moves.clone(),
             first_seen,
         );
+
         Ok(ClusterMember {
             departure: NodeDeparture::new(joined.clone(), surveyor.clone(), leadership.clone()),
             recovery: recovery_coordinator(&joined, &gossip, reports.clone(), participant),
@@ -320,30 +325,30 @@ impl ClusterMember {
         updates
     }
 
-    /// Asks all registered nodes for their reports. It waits up to 1.5 seconds for each response.
+    /// Fetches the reports of all registered nodes. It waits up to 1.5 seconds for each response.
     pub async fn survey(&self) -> ClusterSurvey {
         self.surveyor.survey().await
     }
 
-    /// All that is wrong in the cluster by this survey, the worst first. Each problem has its
-    /// beginning.
+    /// Returns the cluster's problems according to `survey`, worst first, each with the time when
+    /// it began.
     pub async fn problems(&self, survey: &ClusterSurvey) -> Vec<ClusterProblem> {
         ClusterSurveyor::problems(survey, &self.queries).await
     }
 
-    /// The problems of the survey of [`Self::recent_summary`].
+    /// Returns the problems found by the survey behind [`Self::recent_summary`].
     pub fn recent_problems(&self) -> Option<Vec<ClusterProblem>> {
         self.surveyor.recent_problems()
     }
 
-    /// The summary of a survey that is a few seconds old. `None`: the node holds no replicas, or
-    /// has just started.
+    /// Returns the summary of a survey that is a few seconds old, or `None` if the node holds no
+    /// replicas or has just started.
     pub fn recent_summary(&self) -> Option<ClusterSummary> {
         self.surveyor.recent_summary()
     }
 
-    /// Waits about `limit` until the copies on this node count. If they do not, this returns the
-    /// reason.
+    /// Waits about `limit` for the replicas on this node to be ready. Returns the reason if they
+    /// are not.
     pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
         self.surveyor.unready_reason(limit).await
     }
@@ -353,27 +358,28 @@ impl ClusterMember {
     ///
     /// # Errors
     ///
-    /// The links are not encrypted, a node lacks the current keys, or the meta group does not
+    /// The links are not encrypted, a node is missing the current keys, or the meta group does not
     /// commit the change. After [`keyring::Error::Late`] the keys are changed.
     pub async fn change_keys(&self) -> Result<u64, keyring::Error> {
         key_rotation::change_keys(&self.joined, &self.surveyor).await
     }
 
-    /// What a recovery would give up at this moment. This changes nothing.
+    /// Computes what a recovery would give up at this moment, without changing anything.
     ///
     /// # Errors
     ///
-    /// No recovery is needed or possible, or a node that is up does not answer.
+    /// No recovery is needed or possible, or a node that is up does not respond.
     pub async fn losses(&self) -> Result<RecoveryLosses, recovery::Error> {
         self.recovery.losses().await
     }
 
-    /// Has all nodes that are left continue without the lost ones. All of them start again, this
-    /// node included.
+    /// Makes the surviving nodes continue without the lost ones. All of them restart, this node
+    /// included.
     ///
     /// # Errors
     ///
-    /// As [`Self::losses`]. Or another recovery is under way, or a node cannot write this one down.
+    /// Fails like [`Self::losses`], or if another recovery is in progress, or a node cannot persist
+    /// this one.
     pub async fn recover(&self) -> Result<RecoveryLosses, recovery::Error> {
         self.recovery.recover().await
     }
@@ -397,8 +403,8 @@ impl ClusterMember {
         self.departure.begin_remote_drain(node).await
     }
 
-    /// Drains, removes the node from the registry, and cancels `stop`. This goes on when the caller
-    /// no longer waits.
+    /// Drains, removes the node from the registry, and cancels `stop`. This continues when the
+    /// caller no longer waits.
     ///
     /// # Errors
     ///
@@ -407,7 +413,7 @@ impl ClusterMember {
         self.departure.begin_leave(stop).await
     }
 
-    /// Has other nodes take the place of the dead `node`, and removes it from the registry. Returns
+    /// Moves the replicas of the dead `node` to others, and removes it from the registry. Returns
     /// what is left after `timeout` at most. Repeating it is harmless.
     ///
     /// # Errors
@@ -427,7 +433,7 @@ impl ClusterMember {
         self.departure.wait_until_drained(timeout).await
     }
 
-    /// What other nodes would have to take from this one at this moment.
+    /// Returns what other nodes would have to take from this one at this moment.
     pub fn remaining(&self) -> RemainingData {
         self.departure.remaining()
     }
@@ -438,9 +444,10 @@ impl ClusterMember {
         self.departure.unregister(limit).await;
     }
 
-    /// Tells the other nodes that this one stops, and hands over what it owns, within `limit`. Only
-    /// partitions with work that no other owner can take over may take longer: they move when that
-    /// has ended, or at `turn_deadline`.
+    /// Announces that this node is stopping, and hands over what it owns within `limit`.
+    ///
+    /// Only partitions with work that no other owner can take over may take longer: they move when
+    /// that work has ended, or at `turn_deadline`.
     pub async fn hand_over(&self, limit: Duration, turn_deadline: Instant) {
         self.gossip
             .publish(|local_node| local_node.phase = AnnouncedPhase::Draining);
@@ -449,6 +456,7 @@ impl ClusterMember {
             // activations here.
             tokio::time::sleep(GOSSIP_PROPAGATION_DELAY.min(limit / 4)).await;
         }
+
         tokio::select! {
             biased;
             () = self.leadership.stop(turn_deadline) => {}
@@ -504,6 +512,7 @@ impl ClusterMember {
     }
 }
 
+/// Periodically restores the node's entry on this machine, until the node stops.
 async fn keep_entry(joined: Arc<JoinedNode>) {
     loop {
         tokio::select! {
@@ -514,7 +523,7 @@ async fn keep_entry(joined: Arc<JoinedNode>) {
     }
 }
 
-/// Names the other node of this process, if this node is the shared store.
+/// Returns a function that finds the other node of this process, if this node is the shared store.
 fn store_holder_lookup(joined: &JoinedNode) -> impl Fn() -> Option<NodeId> + Send + Sync + use<> {
     let (nodes, node) = (joined.local.process.nodes.clone(), joined.node());
     let is_store = joined.local.config.node_name == SHARED_STORE;
@@ -557,7 +566,7 @@ fn data_check(joined: &JoinedNode, gossip: &GossipHandle, reports: ReportClient)
     }
 }
 
-/// Answers the requests of other nodes from here on, those of this process among them.
+/// Starts serving the requests of other nodes, including those in this process.
 fn accept_links(
     joined: &JoinedNode,
     listeners: Vec<BoundTcp>,
@@ -566,6 +575,7 @@ fn accept_links(
 ) -> anyhow::Result<()> {
     let (peers, process) = (&joined.local.peers, &joined.local.process);
     process.nodes.add(&peers.identity(), handlers.clone());
+
     match bootstrap {
         Some(served) => served.hand_over(handlers),
         None => {
@@ -577,6 +587,7 @@ fn accept_links(
     Ok(())
 }
 
+/// Starts gossip on a storage node. A gateway only follows the gossip of others.
 fn start_gossip(
     joined: &JoinedNode,
     record: &NodeRecord,
@@ -599,6 +610,7 @@ fn start_gossip(
         .chain(gossip_sync::seeds(&state, node, |_| !gossips))
         .take(MAX_SEEDS)
         .collect();
+
     let start = u64::try_from(clock::wall().as_micros()).unwrap_or(1);
     let keys = match joined.local.peers.secured() {
         Some(_) => joined
@@ -611,6 +623,7 @@ fn start_gossip(
         MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
     settings.foreign = joined.local.peers.foreign_contacts().clone();
     settings.links = Some(joined.local.peers.reach());
+
     let gossip = if gossips {
         GossipHandle::start(settings, sockets, announcement, seeds, joined.tasks())?
     } else {

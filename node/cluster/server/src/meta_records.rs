@@ -1,5 +1,5 @@
 //! What this node writes into the meta group: its own row, and the settings of a cluster that it
-//! makes.
+//! bootstraps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +21,11 @@ use tokio::time::error::Elapsed;
 pub const HOST_LEASE_MS: u64 = 600;
 /// How far a node's wall clock may be from the others' (milliseconds).
 pub const MAX_CLOCK_OFFSET_MS: u64 = 1_000;
-/// A row arrives within this time after its commit, or its node registers again.
+/// How long to wait for a committed row to arrive before its node registers again.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// This node's row. Its `node_start` rises at every start, even if the wall clock was set back. A
-/// role that the cluster has given to the node stays.
+/// Builds this node's row. Its `node_start` rises at every start, even if the wall clock was set
+/// back. A role that the cluster has given to the node stays.
 pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: String) -> NodeRecord {
     let state = groups.meta().state();
     let existing = state.nodes.get(&node);
@@ -34,6 +34,7 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         (Some(NodeRole::Gateway), _) => StoredRole::Gateway,
         (None, existing) => existing.map_or(StoredRole::Gateway, |existing| existing.role),
     };
+
     NodeRecord {
         name: config.node_name.clone(),
         role,
@@ -74,7 +75,7 @@ pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> R
         .map(drop)
 }
 
-/// A new secret for the tokens of operators. It replaces the one of this version.
+/// Generates the operator secret that replaces the one of `version`.
 pub fn secret_after(version: u64) -> OperatorSecret {
     let now = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
     OperatorSecret {
@@ -102,6 +103,7 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
         state.protocol,
         latest_protocol()
     );
+
     if settings.partitions != config.bootstrap.partitions {
         let (has, asked) = (settings.partitions, config.bootstrap.partitions);
         tracing::info!(
@@ -125,7 +127,7 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// The settings of a cluster that this node makes.
+/// Returns the settings of a cluster that this node bootstraps.
 pub fn cluster_settings(config: &Config) -> ClusterSettings {
     ClusterSettings {
         name: config.cluster.clone(),
@@ -142,11 +144,11 @@ pub fn cluster_settings(config: &Config) -> ClusterSettings {
 }
 
 /// Whether a node that started later runs with the role, name and address of this one. That node
-/// began with an empty data directory, because the data was lost or damaged. So this one does not
+/// began with an empty data directory, because the data was lost or corrupt. So this one does not
 /// come back, and no group waits for it. Gossip may not have noticed yet that its process has
 /// ended.
 ///
-/// If both have copies of one group, both have their data. Then they were restarted in another
+/// If both have replicas of one group, both have their data. Then they were restarted in another
 /// order, and one of them got the port or address that the other one had before.
 pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> bool) -> bool {
     let Some(record) = state
@@ -156,11 +158,13 @@ pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> 
     else {
         return false;
     };
+
     // No group waits for a gateway. This also saves a search through all nodes for each of a
     // thousand gateways.
     if record.role == StoredRole::Gateway && is_live(node) {
         return false;
     }
+
     let is_successor = |other: &NodeRecord| {
         (&other.name, &other.address, other.role) == (&record.name, &record.address, record.role)
             && other.node_start > record.node_start

@@ -1,7 +1,7 @@
 //! The tokens of operators: one that may do everything, and one that may only read.
 //!
 //! A node that wants them (`Config::wants_operator_token`) registers with the cluster's secret, or
-//! with a new one if the cluster has none. As long as such a node is registered, all nodes ask for
+//! with a new one if the cluster has none. As long as such a node is registered, all nodes require
 //! the tokens: an app could otherwise use the node that does not. Each node derives both tokens
 //! from the secret. A storage node keeps them in files that only its user can read. Commands find
 //! them there, also while the cluster has no majority. A gateway has no such files, because it runs
@@ -27,10 +27,9 @@ use tokio::sync::watch;
 use crate::joined_node::JoinedNode;
 use crate::meta_records::secret_after;
 
-/// A committed change reaches this node within this time.
+/// How long to wait for a committed change to reach this node.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the start of a gateway waits for the files of a storage node, and how often it looks
-/// for them.
+/// How long a starting gateway waits for the token files of a storage node.
 const TOKEN_FILE_TIMEOUT: Duration = Duration::from_secs(5);
 const TOKEN_FILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -47,7 +46,7 @@ impl OperatorRole {
     /// Every role.
     pub const ALL: [Self; 2] = [Self::Reader, Self::Operator];
 
-    /// `reader` or `operator`.
+    /// The role's name: `reader` or `operator`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Reader => "reader",
@@ -56,12 +55,13 @@ impl OperatorRole {
     }
 
     /// The file with its token in the data directory of a storage node. It exists only while the
-    /// cluster asks for tokens.
+    /// cluster requires tokens.
     pub fn file(self, dir: &Path) -> PathBuf {
         dir.join(format!("{}-token", self.name()))
     }
 
-    /// `callboard-operator-` or `callboard-reader-`, and 256 bits.
+    /// Derives the role's token: `callboard-operator-` or `callboard-reader-`, followed by 256
+    /// bits.
     pub fn token(self, secret: &OperatorSecret) -> String {
         let prefix = format!("callboard-{}-", self.name());
         format!(
@@ -71,14 +71,14 @@ impl OperatorRole {
     }
 }
 
-/// Keeps the tokens of a node in line with its cluster.
+/// Keeps the tokens of a node in sync with its cluster.
 pub struct OperatorTokens {
     joined: Arc<JoinedNode>,
     /// The secret in the node's own record. It counts before the cluster has committed that record.
     own_secret: Option<OperatorSecret>,
     /// The role in that record. It counts while the cluster has no record of the node.
     own_role: StoredRole,
-    /// The cluster did not ask for tokens before this node started, and does so because of it.
+    /// Whether the cluster requires tokens only since this node started, and because of it.
     is_first_to_require: bool,
     current: watch::Sender<Option<OperatorSecret>>,
     /// Held while the files are written.
@@ -88,7 +88,7 @@ pub struct OperatorTokens {
 /// Why the tokens are not replaced.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// No node asks for tokens.
+    /// No node requires tokens.
     #[error(
         "this cluster asks for no tokens: all its ports are on loopback, and neither a token nor \
          mTLS is set"
@@ -100,7 +100,7 @@ pub enum Error {
 }
 
 impl OperatorTokens {
-    /// `record`: what the node registers.
+    /// Adopts the current secret and updates the token files. `record` is what the node registers.
     pub(crate) fn start(joined: Arc<JoinedNode>, record: &NodeRecord) -> anyhow::Result<Arc<Self>> {
         let is_first_to_require =
             record.operator_secret.is_some() && !joined.meta.state().wants_operator_token();
@@ -112,22 +112,24 @@ impl OperatorTokens {
             current: watch::Sender::new(None),
             adopting: Mutex::new(()),
         };
+
         tokens.adopt()?;
         Ok(Arc::new(tokens))
     }
 
-    /// The secret of the tokens that are valid. `None`: operators need none.
+    /// Watches the secret of the valid tokens, which is `None` if operators need no token.
     pub fn watch(&self) -> watch::Receiver<Option<OperatorSecret>> {
         self.current.subscribe()
     }
 
-    /// Waits until commands of this machine find the tokens. A gateway that is the first to ask for
-    /// them demands them at once, but the storage nodes write their files only after its record is
+    /// Waits until commands of this machine find the tokens. A gateway that is the first to require
+    /// them does so immediately, but the storage nodes write their files only after its record is
     /// committed.
     pub async fn wait_for_files(&self) {
         if !self.is_first_to_require || self.node_role() == StoredRole::Storage {
             return;
         }
+
         let state = self.joined.meta.state();
         let mut storage = NodeRegistry::for_current_user().other_members(&self.joined.local.dir);
         storage.retain(|entry| {
@@ -136,6 +138,7 @@ impl OperatorTokens {
                 .get(&entry.node)
                 .is_some_and(|record| record.role == StoredRole::Storage)
         });
+
         let written = async {
             while !storage
                 .iter()
@@ -163,6 +166,7 @@ impl OperatorTokens {
     pub async fn rotate(self: &Arc<Self>) -> Result<(), Error> {
         let (meta, node) = (&self.joined.meta, self.joined.node());
         let secret = secret_after(self.required_secret().ok_or(Error::NotWanted)?.version);
+
         let rotation = async {
             let current = meta
                 .state()
@@ -180,12 +184,14 @@ impl OperatorTokens {
             {
                 return Err(why.into());
             }
+
             let mut state = meta.watch();
             let is_new_secret = |current: OperatorSecret| current.version >= secret.version;
             let arrived = state.wait_for(|state| state.operator_secret.is_some_and(is_new_secret));
             tokio::time::timeout(APPLY_TIMEOUT, arrived).await??;
             self.adopt_off_thread().await
         };
+
         rotation
             .await
             .map_err(|error: anyhow::Error| Error::Unconfirmed(format!("{error:#}")))
@@ -205,6 +211,7 @@ impl OperatorTokens {
             {
                 tracing::error!("commands do not find the operator's token: {error:#}");
             }
+
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
@@ -213,6 +220,7 @@ impl OperatorTokens {
         }
     }
 
+    /// Returns the secret whose tokens this node must require, if any.
     fn required_secret(&self) -> Option<OperatorSecret> {
         let state = self.joined.meta.state();
         state
@@ -235,12 +243,14 @@ impl OperatorTokens {
         tokio::task::spawn_blocking(move || tokens.adopt()).await?
     }
 
-    /// Uses the secret that is wanted now. The node asks for its tokens even if it cannot write
-    /// their files.
+    /// Adopts the required secret, and writes or removes the token files.
+    ///
+    /// The node requires the tokens even if it cannot write their files.
     fn adopt(&self) -> anyhow::Result<()> {
         let _adopting = self.adopting.lock();
         let (secret, local) = (self.required_secret(), &self.joined.local);
         local.guard_links(secret.as_ref());
+
         let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);
         let written = OperatorRole::ALL.into_iter().try_for_each(|role| {
             let file = role.file(&local.dir);
@@ -253,6 +263,7 @@ impl OperatorTokens {
             };
             written.with_context(|| format!("write {}", file.display()))
         });
+
         self.current.send_replace(secret);
         written
     }

@@ -1,7 +1,7 @@
 //! Lists the buckets, shards and actors that are larger than `--split-size`.
 //!
-//! Each of them lies in one partition, and no split divides it. So more nodes give it no room, and
-//! its partition takes longer and longer to move. Only the app can spread it.
+//! Each of them lies in one partition, and no split divides it. So more nodes add no capacity for
+//! it, and its partition takes longer and longer to move. Only the app can spread it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,13 @@ use callboard_util::human;
 use crate::joined_node::JoinedNode;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause after a search is this many times as long as the search. It is slow where many rows
-/// were just deleted.
+/// The cooldown after a scan, as a multiple of its duration. A scan is slow where many rows were
+/// just deleted.
 const SCAN_COOLDOWN_FACTOR: u32 = 20;
 
-/// Keeps the list up to date. Each place is listed by the owner of its partition, so that it is
-/// listed once.
+/// Periodically reports oversized buckets, shards and actors as problems.
+///
+/// Only the owner of a partition reports them, so that each is listed once.
 pub async fn monitor(joined: Arc<JoinedNode>) {
     loop {
         clock::next_beat(SCAN_INTERVAL).await;
@@ -33,6 +34,7 @@ pub async fn monitor(joined: Arc<JoinedNode>) {
             continue;
         };
         let elapsed = clock::monotonic().saturating_since(started);
+
         let map = joined.meta.state().partition_map();
         let owned = large
             .iter()
@@ -41,6 +43,7 @@ pub async fn monitor(joined: Arc<JoinedNode>) {
             ProblemKind::PartitionOutgrown,
             owned.map(|(key, bytes)| problem(key, *bytes)),
         );
+
         tokio::time::sleep(elapsed * SCAN_COOLDOWN_FACTOR).await;
     }
 }
@@ -90,6 +93,7 @@ fn problem(key: &ActorKey, bytes: u64) -> Problem {
             )
         }
     };
+
     let description = format!(
         "{subject} takes {} of one partition, and no split divides it",
         human::size(bytes)

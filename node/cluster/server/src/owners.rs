@@ -16,10 +16,10 @@ use futures_util::future::BoxFuture;
 /// The owners of the partitions that have a replica on this node.
 #[async_trait]
 pub trait LocalOwners: Send + Sync {
-    /// Gets the effects that the logs of the partitions apply.
+    /// Returns the observer for the effects that the partitions' logs apply.
     fn observer(&self) -> Arc<dyn ApplyObserver>;
 
-    /// The epoch in which this node serves the partition. `None`: it does not serve it.
+    /// The epoch in which this node serves the partition, or `None` if it does not serve it.
     fn epoch(&self, partition: PartitionId) -> Option<Epoch>;
 
     /// The number of due reminders that wait for a permit, by type.
@@ -31,7 +31,8 @@ pub trait LocalOwners: Send + Sync {
     /// How many turns that other owners have inherited still need this node for their responses.
     fn handed_turns(&self) -> usize;
 
-    /// Tells the owner of a damaged copy whether a sound copy can take the partition.
+    /// Notifies the owner of a corrupt replica whether an intact replica can take the partition
+    /// over.
     fn set_intact_replica(&self, partition: PartitionId, has_sound_copy: bool);
 
     /// Fires no more reminders in the running epochs, because this node's clock is wrong.

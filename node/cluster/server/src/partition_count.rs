@@ -1,23 +1,23 @@
 //! Doubles the partitions on the request of an operator, while the cluster serves.
 //!
 //! One command raises the target. The planner then splits one partition after the other
-//! (`placement/splits.rs`), and every later leader of the meta group goes on with that.
+//! (`placement/splits.rs`), and every later leader of the meta group continues that work.
 
 use std::time::Duration;
 
 use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse};
 use callboard_network::meta::{self, MetaClient};
 
-/// This node's copy of the meta state shows a committed command within this time.
+/// How long to wait for a committed command to appear in the local meta state.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the number of partitions does not change.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The cluster has this many already, or is on its way there.
+    /// The request is below the cluster's current target, which is this number.
     #[error("the number of partitions is set to {0} already, and they never merge")]
     Fewer(u32),
-    /// The meta group has not answered, or this node has not seen the change yet.
+    /// The meta group has not responded, or this node has not seen the change yet.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
     /// The cluster cannot reach the number by doubling.
@@ -50,6 +50,7 @@ pub async fn set(client: &MetaClient, partitions: u32) -> Result<(), Error> {
         partitions,
         "an operator has raised the number of partitions"
     );
+
     let mut states = client.watch();
     let seen = tokio::time::timeout(
         APPLY_TIMEOUT,

@@ -2,7 +2,7 @@
 //! that it leads move.
 //!
 //! Five loops do this. The table and the groups are all their state, so the next leader reads the
-//! same table and goes on.
+//! same table and continues.
 //!
 //! - `replicas`: every node takes and drops replicas, as the rows say.
 //! - `driver`: the leader of a group takes the next step towards its row.
@@ -65,6 +65,7 @@ pub fn start(
         leadership,
         limits,
     };
+
     let tasks = joined.tasks();
     tasks.spawn(
         TaskKind::Service,

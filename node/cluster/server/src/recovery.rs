@@ -1,17 +1,17 @@
-//! Continues a cluster after nodes were lost for good, and with them the majority of some groups.
+//! Recovers a cluster after nodes were permanently lost, and with them the majority of some groups.
 //!
-//! An operator asks one node for it. That node asks all others what they have (`coordinator`,
-//! `losses`), and sends the same recovery to every node that is left. Each writes it to its data
-//! directory (`proposal`) and starts again. At that start each group without a majority continues
-//! with its latest copy. Then one node removes the lost nodes from the placement table and the
-//! registry (`settle`), and the planner gives the groups new replicas as usual.
+//! An operator requests the recovery on one node. That node fetches the reports of all others
+//! (`coordinator`, `losses`), and sends the same recovery to every surviving node. Each writes it
+//! to its data directory (`proposal`) and restarts. At that start each group without a majority
+//! continues with its most recent replica. Then one node removes the lost nodes from the placement
+//! table and the registry (`settle`), and the planner gives the groups new replicas as usual.
 //!
 //! # Why there are never two histories
 //!
 //! The lost nodes may be alive behind a broken network. They have the old recovery generation: a
-//! node that has taken part in the recovery refuses them, and a node that meets a higher generation
+//! node that has taken part in the recovery refuses them, and a node that sees a higher generation
 //! than its own stops (`generation`) and does not start again. Two independent recoveries have
-//! different generations, because each takes the time at which it begins.
+//! different generations, because each uses the time at which it begins.
 
 mod coordinator;
 mod error;

@@ -1,6 +1,6 @@
 //! This node's row in the registry of the cluster.
 //!
-//! A node that holds data stays registered while it is down, because its copies may come back. A
+//! A node that holds data stays registered while it is down, because its replicas may come back. A
 //! gateway holds none: it removes itself from the registry when it stops (`departure`), and the
 //! planner removes one that has been down for long (`placement`). A node that comes back registers
 //! again.
@@ -15,7 +15,7 @@ use crate::departure::NodeDeparture;
 use crate::joined_node::JoinedNode;
 use crate::meta_records::wait_for_row;
 
-/// Between two attempts to register with the cluster.
+/// The delay between two attempts to register with the cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Registers this start of the node, with its address. Registers again whenever the cluster has
@@ -32,6 +32,7 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
             record: record.clone(),
         },
     };
+
     let keep_registered = async {
         loop {
             let response = meta.propose(command.clone()).await;
@@ -43,8 +44,11 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
             if wait_for_row(meta, node, record.node_start).await.is_err() {
                 continue;
             }
+
             joined.local.keyring.mark_keys_current();
             log_two_node_notice(&meta.state(), node);
+
+            // Track the role and the drain mark, so that a new registration keeps them.
             let mut last_record = record.clone();
             let is_gone = |state: &Arc<MetaState>| match state.nodes.get(&node) {
                 Some(current) => {
@@ -57,6 +61,7 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
             if !gone || departure.is_unregistering() {
                 return;
             }
+
             tracing::info!("the cluster had removed this node as lost: it registers again");
             command = MetaCommand::PutNode {
                 node,
@@ -64,6 +69,7 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
             };
         }
     };
+
     tokio::select! {
         biased;
         () = joined.tasks().stopping() => {}

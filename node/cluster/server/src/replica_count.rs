@@ -1,7 +1,7 @@
-//! Changes how many copies each partition has, while the cluster serves.
+//! Changes the number of replicas of each partition while the cluster serves requests.
 //!
 //! One command changes the setting. The planner then changes the rows a few at a time, as it does
-//! when a node joins, and every later leader of the meta group goes on with that. The meta group
+//! when a node joins, and every later leader of the meta group continues that work. The meta group
 //! and the registry do not follow the setting: they have five voters as soon as there are five
 //! storage nodes.
 
@@ -16,18 +16,18 @@ use callboard_network::meta;
 use crate::member::ClusterMember;
 use crate::status::NodeState;
 
-/// This node's copy of the meta state shows a committed command within this time.
+/// How long to wait for a committed command to appear in the local meta state.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why the number of copies has not changed.
+/// Why the number of replicas has not changed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The copies that stay might be on the nodes with these names, which are down.
+    /// The replicas that stay might be on the nodes with these names, which are down.
     #[error(
         "copies are given up only while all nodes with copies run. Start or remove these first: {0}"
     )]
     NodesDown(String),
-    /// The meta group has not answered, or this node has not seen the change yet.
+    /// The meta group has not responded, or this node has not seen the change yet.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
     /// The number is even, or too large.
@@ -35,22 +35,22 @@ pub enum Error {
     Rejected(MetaRejection),
 }
 
-/// How far the partitions are on their way to the wanted number of copies.
+/// The progress of the partitions towards the target number of replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaProgress {
-    /// The setting of the cluster.
+    /// The number of replicas that the cluster's settings ask for.
     pub target: u32,
-    /// The copies that each partition gets: `target`, but at most one on each storage node that
-    /// does not leave.
+    /// The number of replicas that each partition gets: `target`, but at most one on each storage
+    /// node that is not leaving.
     pub possible: usize,
-    /// Partitions with actors.
+    /// The number of partitions with actors.
     pub partitions: usize,
-    /// Those of them that have another number of copies, or are moving.
+    /// The number of partitions that have a different number of replicas, or are moving.
     pub changing: usize,
 }
 
 impl ReplicaProgress {
-    /// The progress by this copy of the meta state.
+    /// Computes the progress from `state`.
     pub fn from_state(state: &MetaState) -> Self {
         let target = state
             .settings
@@ -65,6 +65,7 @@ impl ReplicaProgress {
             .count()
             .min(target as usize)
             .max(1);
+
         let rows = || {
             state
                 .partitions
@@ -75,6 +76,7 @@ impl ReplicaProgress {
         let changing = rows()
             .filter(|row| !row.is_settled() || row.replicas.len() != possible)
             .count();
+
         Self {
             target,
             possible,
@@ -84,8 +86,8 @@ impl ReplicaProgress {
     }
 }
 
-/// Sets the number of copies, and returns when this node's copy of the meta state has it. The moves
-/// have only begun then. Repeating it is harmless.
+/// Sets the number of replicas, and returns when this node's copy of the meta state has it. The
+/// moves have only begun then. Repeating it is harmless.
 ///
 /// # Errors
 ///
@@ -109,6 +111,7 @@ pub async fn set(member: &ClusterMember, replicas: u32) -> Result<(), Error> {
         return Err(Error::Rejected(why));
     }
     tracing::info!(replicas, "an operator has set the number of copies");
+
     let mut states = client.watch();
     let has_target = |state: &Arc<MetaState>| ReplicaProgress::from_state(state).target == replicas;
     let is_seen = tokio::time::timeout(APPLY_TIMEOUT, states.wait_for(has_target))

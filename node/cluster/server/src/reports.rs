@@ -1,7 +1,7 @@
 //! Reports of nodes: which replicas a node has, and how far their logs are.
 //!
-//! The status for operators, a recovery and the reset of a damaged node all begin with these
-//! reports.
+//! The status for operators, a recovery and the reset of a node with corrupt data all begin with
+//! these reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,24 +22,26 @@ use crate::owners::LocalOwners;
 use crate::status_report::{self, GroupReport, StatusReport};
 use crate::transport::SameProcess;
 
-/// A node sends its report within this time. It may first wait [`SLOW_SYNC`] for its disk.
+/// How long to wait for a report. The node may first wait [`SLOW_SYNC`] for its disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Gossip may be wrong, so a node that it calls down is asked, too. But a dead node should not
-/// delay each status much.
+/// The timeout for a node that gossip reports as down.
+///
+/// Gossip may be wrong, so the node is still queried. But a dead node should not delay each status
+/// much.
 const DOWN_NODE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The limit of one of several requests. By the second one, the node knows that its disk hangs, and
-/// does not wait for it.
+/// The timeout of each attempt of a retried request. By the second one, the node knows that its
+/// disk hangs, and does not wait for it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that has not answered after this many requests counts as lost. If gossip says that it is
-/// up, it gets more.
+/// The number of failed attempts after which a node counts as lost. If gossip says that it is up,
+/// it gets more.
 const MAX_ATTEMPTS: usize = 3;
 const MAX_ATTEMPTS_WHILE_UP: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A finished sync shows the state of the disk for this long. So many requests for reports cause
+/// How long a finished sync stands for the state of the disk, so that many report requests cause
 /// few syncs.
 const SYNC_RESULT_TTL: Duration = Duration::from_secs(1);
 
-/// Asks other nodes for their reports.
+/// Fetches the reports of other nodes.
 #[derive(Clone)]
 pub struct ReportClient {
     links: Arc<dyn NodeClient>,
@@ -51,7 +53,8 @@ impl ReportClient {
         Self { links, view }
     }
 
-    /// Asks once. `None`: the node has not answered in time, or its response cannot be read.
+    /// Requests a report once. Returns `None` if the node does not respond in time, or its response
+    /// cannot be decoded.
     pub async fn fetch(&self, node: NodeId) -> Option<StatusReport> {
         let timeout = if self.view.borrow().is_up(node) {
             RESPONSE_TIMEOUT
@@ -61,7 +64,7 @@ impl ReportClient {
         status_report::decode(self.request(node, timeout).await?).ok()
     }
 
-    /// Asks several times, for a caller that takes a silent node for lost.
+    /// Requests a report with retries, for a caller that treats an unresponsive node as lost.
     pub async fn fetch_with_retries(&self, node: NodeId) -> Option<StatusReport> {
         for attempt in 0..MAX_ATTEMPTS_WHILE_UP {
             if attempt >= MAX_ATTEMPTS && !self.view.borrow().is_up(node) {
@@ -83,7 +86,7 @@ impl ReportClient {
     }
 }
 
-/// Makes the whole report of this node: its replicas, its disk and its links. Clones share it.
+/// Builds the full report of this node: its replicas, its disk and its links. Clones share it.
 #[derive(Clone)]
 pub struct LocalReporter {
     pub groups: Groups,
@@ -95,8 +98,8 @@ pub struct LocalReporter {
 }
 
 impl LocalReporter {
-    /// Tries the disk, if other nodes rely on it. Returns how long this has waited in vain, or
-    /// zero.
+    /// Probes the disk with a sync, if other nodes rely on it. Returns the time waited if the sync
+    /// timed out, and zero otherwise.
     pub async fn probe_disk(&self) -> Duration {
         let is_alone = || {
             self.groups
@@ -107,6 +110,7 @@ impl LocalReporter {
         if self.groups.has_synced_within(SYNC_RESULT_TTL) || is_alone() {
             return Duration::ZERO;
         }
+
         // A disk that is known to be slow is not waited for. The sync is still queued, so the
         // knowledge stays fresh.
         let timeout = if self.groups.current_sync() >= SLOW_SYNC {
@@ -119,7 +123,7 @@ impl LocalReporter {
             .map_or(timeout, |()| Duration::ZERO)
     }
 
-    /// `sync_wait`: what [`Self::probe_disk`] has just returned.
+    /// Builds the report. `sync_wait` is what [`Self::probe_disk`] has just returned.
     pub fn report(&self, sync_wait: Duration) -> StatusReport {
         let base = local_report(&self.groups, &*self.owners);
         let mut report = StatusReport {
@@ -138,7 +142,8 @@ impl LocalReporter {
             problems: self.problems.list(),
             ..base
         };
-        // Once the check of the data has listed the damage, its advice is more exact.
+
+        // Once the check of the data has listed the corruption, its advice is more exact.
         if !report.is_corrupt() {
             report.problems.extend(base.problems);
         }
@@ -146,7 +151,7 @@ impl LocalReporter {
     }
 }
 
-/// The report of this node on its replicas.
+/// Builds this node's report on its replicas.
 pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
     let epoch = |group| match group {
         GroupId::Meta => None,
@@ -158,11 +163,13 @@ pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
         .keys
         .as_ref()
         .map_or(0, |keys| keys.version);
+
     let advice = "stop no other node while this one checks its data";
     let corruption = groups
         .is_corrupt()
         .then(|| corruption_problem(&groups.witnesses(), advice));
     let problems = Vec::from_iter(corruption);
+
     let alarms = groups.data_alarms();
     let groups = groups
         .statuses()
@@ -182,7 +189,8 @@ pub fn local_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
     }
 }
 
-/// The problem of a node that has found damage. Its copies of `witnesses` apply no writes.
+/// Builds the problem of a node that has found corruption. Its replicas of `witnesses` apply no
+/// writes.
 pub fn corruption_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
     const SUMMARY: &str = "data on disk is damaged, so its copies do not count";
     let stopped = match (witnesses.first(), witnesses.len()) {
@@ -190,6 +198,7 @@ pub fn corruption_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Proble
         (Some(only), 1) => format!("partition {only}"),
         (Some(_), count) => format!("{count} partitions"),
     };
+
     let description = format!(
         "{SUMMARY}; for {stopped} it applies no writes, and serves no reminders and events"
     );

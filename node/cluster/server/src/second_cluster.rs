@@ -1,7 +1,7 @@
 //! Stops the only member of a cluster when it meets an older cluster that has a member at its
 //! address.
 //!
-//! A node that stops deletes nothing. It writes down the address of the other cluster, and asks
+//! A node that stops deletes nothing. It records the address of the other cluster, and checks
 //! there before it serves again. So a restart does not split the data further, and a false claim
 //! ends when its sender has gone.
 
@@ -20,10 +20,10 @@ use crate::joined_node::JoinedNode;
 
 /// The file with the address of the cluster for which this node has stopped.
 const CLAIMED_BY_FILE: &str = "claimed-by";
-/// A running node asks one sender at most in this time.
+/// The interval at which a running node checks contacts, one at a time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Asks again, if the node has stopped for another cluster in an earlier run.
+/// Checks the claim again, if the node has stopped for another cluster in an earlier run.
 ///
 /// # Errors
 ///
@@ -33,6 +33,7 @@ pub(crate) async fn refuse_if_still_claimed(joined: &JoinedNode) -> anyhow::Resu
     if !is_watched(joined) || !file.exists() {
         return Ok(());
     }
+
     if stage(joined) == MembershipStage::Alone {
         // Without the address, the node still hears the other cluster.
         let claimant = read_line(&file)
@@ -54,6 +55,7 @@ pub(crate) async fn refuse_if_still_claimed(joined: &JoinedNode) -> anyhow::Resu
              again"
         );
     }
+
     std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
 }
 
@@ -65,8 +67,8 @@ pub(crate) fn is_watched(joined: &JoinedNode) -> bool {
         && (config.is_reachable(PortPurpose::Peer) || config.advertise.is_some())
 }
 
-/// Returns, which stops the node, when it is the only member of its cluster and another cluster has
-/// a member at its address.
+/// Watches for claims to this node's address. Returns, which stops the node, when it is the only
+/// member of its cluster and another cluster has a member at its address.
 pub(crate) async fn watch(joined: Arc<JoinedNode>) {
     let mut verifier = claim_verifier(&joined, joined.tasks().clone());
     let claimed = async {
@@ -75,7 +77,7 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
             let Some(contact) = joined.local.peers.foreign_contacts().take() else {
                 continue;
             };
-            // The stage is read again after the question, because a node may join meanwhile.
+            // The stage is read again after the check, because a node may join meanwhile.
             if stage(&joined) == MembershipStage::Alone
                 && let Some(claim) = verifier.check_contact(contact, || stage(&joined)).await
             {
@@ -83,11 +85,13 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
             }
         }
     };
+
     let at = tokio::select! {
         biased;
         () = joined.tasks().stopping() => return,
         at = claimed => at,
     };
+
     tracing::error!("{}", second_cluster_text(&at));
     let file = joined.local.dir.join(CLAIMED_BY_FILE);
     let written = tokio::task::spawn_blocking(move || write_line(&file, &at)).await;

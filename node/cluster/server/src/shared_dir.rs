@@ -17,14 +17,13 @@ use callboard_types::{ClusterId, NodeId};
 /// The name of the node of the store that a machine's nodes share.
 pub const SHARED_STORE: &str = "shared-store";
 
-/// The holder must be out of reach for this long before the user is told: a stopped process may
-/// continue.
+/// How long the holder must be unreachable before that is reported: a stopped process may continue.
 const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// A process opens or closes the store within this time, unless turns or the disk are slow.
+/// How long a process normally needs to open or close the store, unless turns or the disk are slow.
 const OPEN_CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// The directory `@shared` of a cluster on this machine. Processes find each other by their entries in
-/// it.
+/// The directory `@shared` of a cluster on this machine. Processes find each other by their entries
+/// in it.
 #[derive(Debug, Clone)]
 pub struct SharedStoreDirectory {
     path: PathBuf,
@@ -39,7 +38,7 @@ pub struct SharedStoreDirectory {
     machine: LocalNodes,
 }
 
-/// Only this process uses the store until this is dropped.
+/// The lock on the shared store. Only this process uses the store until it is dropped.
 pub(crate) struct SharedStoreLock {
     data: HeldDataDir,
     _directory: HeldDataDir,
@@ -69,13 +68,13 @@ impl SharedStoreDirectory {
         self.path.join(DATA)
     }
 
-    /// Whether the store has been made.
+    /// Whether the store has been created.
     pub(crate) fn has_store(&self) -> bool {
         data_dir::has_shared_store(&self.path)
     }
 
-    /// Marks the store as made, and shows the node that serves it to the other processes until the
-    /// result is dropped.
+    /// Marks the store as created, and publishes the node that serves it to the other processes
+    /// until the result is dropped.
     pub(crate) fn register_holder(&self, node: &LocalEntry) -> anyhow::Result<LocalRegistration> {
         let id = node.cluster.context("the cluster has no id")?;
         std::fs::write(self.data().join(BOOTSTRAPPED), id.to_string())
@@ -83,14 +82,15 @@ impl SharedStoreDirectory {
         Ok(self.holder.register(node)?)
     }
 
-    /// The nodes through which this one can join the cluster: the store's node, or a single node
-    /// that uses the store as its own data directory. If the store has never been made: the nodes
-    /// of a cluster that has its data in other directories.
+    /// Returns the nodes through which this one can join the cluster: the store's node, or a single
+    /// node that uses the store as its own data directory. If the store has never been made: the
+    /// nodes of a cluster that has its data in other directories.
     pub(crate) fn join_targets(&self) -> Vec<LocalEntry> {
         let holder = self.holder.peers();
         if !holder.is_empty() {
             return holder;
         }
+
         let cluster_id =
             std::fs::read_to_string(self.data().join(BOOTSTRAPPED)).unwrap_or_default();
         let is_ours =
@@ -101,7 +101,7 @@ impl SharedStoreDirectory {
             .collect()
     }
 
-    /// Nodes of clusters that do not use the shared store.
+    /// Returns the nodes of clusters that do not use the shared store.
     pub(crate) fn other_clusters(&self) -> Vec<LocalEntry> {
         // A node that wants to use the store may route for another cluster, but has no data of it.
         let users: Vec<u32> = self.users.peers().iter().map(|user| user.pid).collect();
@@ -111,7 +111,7 @@ impl SharedStoreDirectory {
         self.machine.peers().into_iter().filter(is_other).collect()
     }
 
-    /// Takes the store if it is free, and if this machine's nodes have no cluster without it.
+    /// Locks the store if it is free, and if this machine's nodes have no cluster without it.
     /// Blocks.
     pub(crate) fn try_lock(&self) -> anyhow::Result<Option<SharedStoreLock>> {
         let directory = match data_dir::try_hold(&self.path, &self.cluster) {
@@ -119,6 +119,7 @@ impl SharedStoreDirectory {
             Err(data_dir::Error::InUse { .. }) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
+
         if !self.has_store() {
             if !self.other_clusters().is_empty() {
                 return Ok(None);
@@ -126,13 +127,14 @@ impl SharedStoreDirectory {
             unshared_data::record_stopped_nodes(&self.path)
                 .context("look for data outside the shared store")?;
         }
+
         Ok(Some(SharedStoreLock {
             data: data_dir::try_hold(&self.data(), &self.cluster)?,
             _directory: directory,
         }))
     }
 
-    /// Writes down where other clusters keep their data: apps of this machine may have saved state
+    /// Records where other clusters keep their data: apps of this machine may have saved state
     /// there. The log names these directories as soon as the shared store is in use.
     pub(crate) fn record_unshared_data(&self) {
         let data = self
@@ -151,17 +153,18 @@ impl SharedStoreDirectory {
         unshared_data::log(&self.path);
     }
 
-    /// Notes that the store will soon be free, for a node that wants it as its own.
+    /// Records that the store will soon be free, for a node that wants it as its own.
     pub(crate) fn mark_draining(&self) {
         data_dir::mark_draining(&self.path);
     }
 
-    /// Why this process cannot reach the store, if a process has its lock and does not serve it.
-    /// The duration says for how long that is normal.
+    /// Explains why this process cannot reach the store, if a process has its lock and does not
+    /// serve it. The duration says for how long that is normal.
     pub(crate) fn unreachable_reason(&self) -> Option<(String, Duration)> {
         let lock_holder = data_dir::find_holder(&self.path)?;
         let (text, path) = (lock_holder.text, self.path.display());
         let (served, place) = (self.holder.peers(), current_location());
+
         if let Some(entry) = served.iter().find(|entry| {
             entry.location != place && entry.peer.iter().all(|address| is_loopback(address))
         }) {
@@ -173,6 +176,7 @@ impl SharedStoreDirectory {
             );
             return Some((reason, UNREACHABLE_GRACE_PERIOD));
         }
+
         let visible_pid = lock_holder
             .pid
             .filter(|pid| port_holder::start_ticks(*pid).is_some());
@@ -212,9 +216,9 @@ pub fn is_remotely_reachable(entry: &LocalEntry) -> bool {
     entry.peer.iter().any(|address| !is_loopback(address))
 }
 
-/// The process that is to hold the store instead of `local`, because other machines can reach it only
-/// there. Each process is offered the store once. Otherwise one that cannot open it would get it
-/// again and again.
+/// Finds the process that should hold the store instead of `local`, because other machines can
+/// reach it only there. Each process is offered the store once. Otherwise one that cannot open it
+/// would get it again and again.
 pub fn better_holder(
     local: &LocalEntry,
     successors: &[LocalEntry],

@@ -56,18 +56,17 @@ use crate::transport::SameProcess;
 use other_machines::OtherMachines;
 pub use store_node::{StoreNode, StoreParts, StoreWiring};
 
-/// How often a process looks whether the store is free.
+/// How often a process checks whether the store is free.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a process looks whether another cluster has ended, and tries again to open the store
+/// How often a process checks whether another cluster has ended, and tries again to open the store
 /// after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Processes that are told to stop at the same moment have all withdrawn as takers within this
-/// time.
+/// The time within which processes that are stopped together have all withdrawn as takers.
 const SIMULTANEOUS_STOP_WINDOW: Duration = Duration::from_millis(150);
-/// Running turns have this long if the store changes its holder, or is opened again, and this
-/// process goes on.
+/// How long running turns may take when the store changes its holder or is reopened, while this
+/// process keeps running.
 const TURN_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Another process takes over the store within this time, or this one opens it again.
+/// How long to wait for another process to take the store over before this one reopens it.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This process's part in the shared store. Clones share it.
@@ -78,7 +77,7 @@ pub struct SharedStore {
 
 struct SharedStoreInner {
     directory: SharedStoreDirectory,
-    /// Of the store's node.
+    /// The configuration of the store's node.
     config: Config,
     /// The nodes of this process: the one beside the app calls the store's node directly.
     process: SameProcess,
@@ -90,7 +89,7 @@ struct SharedStoreInner {
     goal: watch::Sender<StoreGoal>,
     /// Why this process can neither hold the store nor reach its holder.
     trouble: watch::Sender<Option<String>>,
-    /// What the other processes see of this one.
+    /// The entry that the other processes see for this one.
     entry: LocalEntry,
     /// While these exist, the other processes know that this one can take the store, and that it
     /// uses the store.
@@ -145,6 +144,7 @@ impl SharedStore {
             location: current_location(),
             running: None,
         };
+
         let user = directory.users.register(&local_entry)?;
         let may_hold = config.role != Some(NodeRole::Gateway);
         let taker = if may_hold {
@@ -152,6 +152,7 @@ impl SharedStore {
         } else {
             None
         };
+
         let store = Self {
             inner: Arc::new(SharedStoreInner {
                 directory,
@@ -168,6 +169,7 @@ impl SharedStore {
                 tasks: Tasks::new(),
             }),
         };
+
         let tasks = &store.inner.tasks;
         if may_hold {
             tasks.spawn(TaskKind::Work, "shared-store", store.clone().run());
@@ -190,8 +192,8 @@ impl SharedStore {
         self.inner.node.lock().clone()
     }
 
-    /// Waits about `limit` until the copies of the store count, if this process has it. Else this
-    /// returns the reason.
+    /// Waits about `limit` for the store's replicas to be ready, if this process serves the store.
+    /// Returns the reason if they are not.
     pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
         let node = self.node()?;
         // The store cannot close while its node is in use here, and calls wait until it has closed.
@@ -211,7 +213,7 @@ impl SharedStore {
         *self.inner.holds.borrow()
     }
 
-    /// Why this process cannot reach the store. `None`: it can.
+    /// Watches the reason why this process cannot reach the store, which is `None` while it can.
     pub fn trouble(&self) -> watch::Receiver<Option<String>> {
         self.inner.trouble.subscribe()
     }
@@ -242,14 +244,16 @@ impl SharedStore {
         let _ = tokio::time::timeout(limit, served).await;
     }
 
-    /// For a process that is told to stop: it does not try to take the store any more. If it holds
-    /// the store and another process can take it, this waits until that one serves it, `limit` at
-    /// most. Running turns have until `turn_deadline`.
+    /// Withdraws a stopping process as a taker, and hands the store over if it holds it.
+    ///
+    /// If another process can take the store, this waits at most `limit` until that one serves it.
+    /// Running turns have until `turn_deadline`.
     pub async fn hand_over(&self, limit: Duration, turn_deadline: Instant) {
         *self.inner.taker.lock() = None;
         if !self.is_holder() {
             return;
         }
+
         tokio::time::sleep(SIMULTANEOUS_STOP_WINDOW).await;
         if self.has_successor() {
             self.leave_to_successor(turn_deadline, limit).await;
@@ -270,6 +274,7 @@ impl SharedStore {
         if !self.has_successor() {
             return Err(departure::Error::NoSuccessor);
         }
+
         *self.inner.taker.lock() = None;
         self.leave_to_successor(clock::monotonic().saturating_add(TURN_DRAIN_TIMEOUT), limit)
             .await;
@@ -285,12 +290,15 @@ impl SharedStore {
         self.wait_until_served_elsewhere(limit).await;
     }
 
-    /// For a process whose app has ended. Keeps the store open until another process can take it,
-    /// or the apps of all other processes have ended, too, `limit` at most.
+    /// Closes the store after this process's app has ended.
+    ///
+    /// It first keeps the store open for at most `limit`, until another process can take it or the
+    /// apps of all other processes have ended too.
     pub async fn close(&self, limit: Duration) {
         let end = clock::monotonic().saturating_add(limit);
         *self.inner.taker.lock() = None;
         *self.inner.user.lock() = None;
+
         let others_end = async {
             while self.is_holder()
                 && !self.has_successor()
@@ -328,6 +336,7 @@ impl SharedStore {
                 lock = self.acquire_lock(&mut offered) => lock,
             };
             let Some(lock) = lock else { return };
+
             self.inner.holds.send_replace(true);
             let served = self.serve(&lock, &offered).await;
             drop(lock);
@@ -336,6 +345,7 @@ impl SharedStore {
                 // The store is free meanwhile, because another process may be able to open it.
                 self.report_and_wait(format!("{error:#}")).await;
             }
+
             if matches!(*goal.borrow_and_update(), StoreGoal::HandOver { .. }) {
                 self.wait_until_served_elsewhere(TAKEOVER_TIMEOUT).await;
                 self.inner.goal.send_if_modified(|goal| {
@@ -349,14 +359,15 @@ impl SharedStore {
         }
     }
 
-    /// Waits until the store is free, and takes it. `None`: the nodes of this machine have a
-    /// cluster that does not use it.
+    /// Waits until the store is free, and locks it. Returns `None` if the nodes of this machine
+    /// have a cluster that does not use it.
     async fn acquire_lock(&self, offered: &mut BTreeSet<NodeId>) -> Option<SharedStoreLock> {
         loop {
             if self.inner.taker.lock().is_none() && self.has_successor() {
                 // This process is stopping, so others take the store first.
                 self.wait_until_served_elsewhere(TAKEOVER_TIMEOUT).await;
             }
+
             let directory = self.inner.directory.clone();
             match tokio::task::spawn_blocking(move || directory.try_lock()).await {
                 Ok(Ok(Some(lock))) => {
@@ -410,17 +421,20 @@ impl SharedStore {
             ..
         } = &*self.inner;
         let mut goal = goal.subscribe();
-        // Not cancelled when this process is told to stop: a store that is half open could not be
+
+        // Not cancelled when this process is stopping: a store that is half open could not be
         // closed.
         let mut node = match StoreNode::open(config, process, &**wiring, lock, directory).await {
             Ok(node) => Arc::new(node),
             Err(error) if error.is::<OtherCluster>() => return Ok(()),
             Err(error) => return Err(error),
         };
+
         trouble.send_replace(None);
         tracing::info!(data = %lock.path().display(), "serves the store that the nodes of this machine share");
         directory.log_unshared_data();
         *self.inner.node.lock() = Some(node.clone());
+
         tokio::select! {
             biased;
             _ = goal.wait_for(|goal| *goal != StoreGoal::Hold) => {}
@@ -429,6 +443,7 @@ impl SharedStore {
                 tracing::info!("hands the shared store over to a process that other machines can reach");
             }
         }
+
         let turn_deadline = match *goal.borrow() {
             StoreGoal::HandOver { turn_deadline } | StoreGoal::Close { turn_deadline } => {
                 turn_deadline
@@ -437,6 +452,7 @@ impl SharedStore {
         };
         node.quiesce(turn_deadline).await;
         *self.inner.node.lock() = None;
+
         // Metrics and the API may still use the node for a moment.
         let node = loop {
             match Arc::try_unwrap(node) {
@@ -480,7 +496,7 @@ impl SharedStore {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 
-    /// Logs a problem once, and tells callers that wait for the start.
+    /// Logs a problem once, and notifies callers that wait for the start.
     fn report_trouble(&self, reason: String) {
         self.inner.trouble.send_if_modified(|current| {
             let changed = current.as_ref() != Some(&reason);
@@ -502,6 +518,7 @@ impl SharedStore {
                 () = self.inner.tasks.stopping() => return,
                 () = tokio::time::sleep(RETRY_INTERVAL / 2) => {}
             }
+
             let reason = if self.is_holder() {
                 None
             } else {
@@ -528,8 +545,10 @@ impl SharedStore {
     }
 }
 
-/// Shows a node that uses the shared store as its own data directory to the nodes that want to
-/// share it. `None`: the node has another directory, or is `--standalone`.
+/// Registers a node that uses the shared store as its own data directory as the store's holder, so
+/// that other nodes can share it.
+///
+/// Returns `None` if the node has another directory, or is `--standalone`.
 ///
 /// # Errors
 ///
@@ -546,8 +565,8 @@ pub fn register_single_holder(joined: &JoinedNode) -> anyhow::Result<Option<Loca
     }
 }
 
-/// The configuration of the store's node. It has no app, and always syncs its log: the store has
-/// the writes of all apps, and one app's flags must not weaken the others' guarantees.
+/// Builds the configuration of the store's node. It has no app, and always syncs its log: the store
+/// has the writes of all apps, and one app's flags must not weaken the others' guarantees.
 fn store_config(config: &Config) -> Config {
     Config {
         app_id: SHARED_STORE.to_owned(),

@@ -1,16 +1,18 @@
-//! What follows from disks that are nearly full or that hang, on this node or on others.
+//! Reacts to disks that are nearly full (*short*) or that hang, on this node or on others.
 //!
-//! - A node whose disk is short tells the others, and hands over the groups that it leads. A write
-//!   only needs room on most of the copies, so the next owners can store more.
+//! - A node whose disk is short announces that, and hands over the groups that it leads. A write
+//!   only needs space on a majority of the replicas, so the next owners can store more.
 //! - A node whose disk hangs or is slow does the same. The transfer needs no write here: the other
 //!   voters elect the next leader. If most disks are slow, nothing moves, because an election needs
 //!   their syncs and would only stop the calls.
-//! - Where most copies have no room, the owner refuses to store more ([`DiskMonitor::is_short_for`]).
-//! - On a full disk, the copies take no more data from other nodes, and get the rest later
-//!   (`Groups::set_full`). This is only so for groups that can store without this copy. In the
-//!   others, a copy catches up only as far as its disk has room ([`DiskMonitor::space_for_backlog`]).
-//! - Where the topics are over their budget on the node of one copy, the owner refuses events for
-//!   shards with a backlog. At the hard limit there, it refuses all events.
+//! - Where most replicas have no space, the owner refuses to store more
+//!   ([`DiskMonitor::is_short_for`]).
+//! - On a full disk, the replicas accept no more data from other nodes, and get the rest later
+//!   (`Groups::set_full`). This applies only to groups that can store without this replica. In the
+//!   others, a replica catches up only as far as its disk has space
+//!   ([`DiskMonitor::space_for_backlog`]).
+//! - Where the topics are over their budget on the node of one replica, the owner refuses events
+//!   for shards with a backlog. At the hard limit there, it refuses all events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +32,14 @@ use crate::joined_node::JoinedNode;
 use crate::placement::{GroupLeadership, has_recent_contact};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// The pause after a snapshot has not fitted. Its leader would otherwise fill the disk again at
-/// once.
+/// How long snapshots are refused after one did not fit. Its leader would otherwise fill the disk
+/// again at once.
 const SNAPSHOT_BACKOFF: Duration = Duration::from_secs(10);
-/// A node leads for this long with a short or slow disk. By then, nodes on the same disk have told
-/// the same of theirs.
+/// How long a node keeps leading with a short or slow disk. By then, nodes on the same disk have
+/// reported it too.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
-/// Acts on the free room and the speed of this node's disk, and on what gossip says of the others.
+/// Acts on the free space and the speed of this node's disk, and on what gossip says of the others.
 #[derive(Clone)]
 pub struct ShortDiskWatch {
     pub joined: Arc<JoinedNode>,
@@ -61,9 +63,11 @@ impl ShortDiskWatch {
         );
     }
 
+    /// Publishes the state of the disk by gossip, and limits what this node's replicas accept.
     async fn publish_and_limit_writes(self) {
         let (disk, mut was_slow) = (&self.disk, false);
         let mut exhausted_at: Option<Instant> = None;
+
         loop {
             // The warning lasts longer than a slow sync, so that a disk with some of them does not
             // fill the log.
@@ -80,6 +84,7 @@ impl ShortDiskWatch {
                 (true, false) => tracing::info!("the disk of this node syncs in time again"),
                 (false, false) | (true, true) => {}
             }
+
             let is_slow = self.is_slow();
             self.gossip.publish(|announcement| {
                 announcement.topics_over_budget =
@@ -89,6 +94,7 @@ impl ShortDiskWatch {
                 announcement.disk_short = disk.is_short();
                 announcement.disk_slow = is_slow;
             });
+
             let view = self.gossip.view().borrow().clone();
             let statuses = if disk.is_full() {
                 self.joined.groups().statuses()
@@ -99,6 +105,7 @@ impl ShortDiskWatch {
                 .iter()
                 .filter(|status| can_store(status, &view))
                 .map(|status| status.group);
+
             let now = clock::monotonic();
             exhausted_at = match exhausted_at {
                 Some(at) => (now.saturating_since(at) < SNAPSHOT_BACKOFF).then_some(at),
@@ -108,12 +115,14 @@ impl ShortDiskWatch {
                 || disk.space_for_snapshots(&self.joined.local.dir),
                 |_| Some(0),
             );
+
             self.joined.groups().set_full(RefusedData {
                 entries: spared.collect(),
                 snapshot_budget: snapshot_capacity.map(Into::into),
                 backlog_budget: disk.space_for_backlog().map(Into::into),
             });
             disk.set_limited(self.limited_groups(&view));
+
             let interval = disk.check_interval().min(POLL_INTERVAL);
             tokio::select! {
                 biased;
@@ -129,6 +138,7 @@ impl ShortDiskWatch {
             if !can_store(&status, view) {
                 limited.out_of_space.insert(status.group);
             }
+
             let running = status.members.values().filter(|node| view.is_up(**node));
             if running
                 .filter_map(|node| view.node(*node))
@@ -136,6 +146,7 @@ impl ShortDiskWatch {
             {
                 limited.evicting.insert(status.group);
             }
+
             limited
                 .topic_pressure
                 .insert(status.group, topic_pressure(&status, view));
@@ -147,6 +158,7 @@ impl ShortDiskWatch {
         self.joined.groups().current_sync() >= SLOW_SYNC
     }
 
+    /// Hands groups over whenever two consecutive checks find the disk short or slow.
     async fn hand_over_while_unfit(self) {
         let mut was_unfit = false;
         loop {
@@ -155,9 +167,10 @@ impl ShortDiskWatch {
                 () = self.joined.tasks().stopping() => return,
                 () = tokio::time::sleep(HANDOVER_DELAY) => {}
             }
+
             let is_unfit = self.disk.is_short() || self.is_slow();
             if !was_unfit && self.is_slow() {
-                // Queue one more sync. On a node without writes, the next look would otherwise see
+                // Queue one more sync. On a node without writes, the next check would otherwise see
                 // the same slow one.
                 let _ = tokio::time::timeout(
                     Duration::ZERO,
@@ -165,6 +178,7 @@ impl ShortDiskWatch {
                 )
                 .await;
             }
+
             if was_unfit && is_unfit {
                 let view = self.gossip.view().borrow().clone();
                 let moves: Vec<_> = self
@@ -188,7 +202,8 @@ impl ShortDiskWatch {
         }
     }
 
-    /// The groups that this node leads. None as long as every disk has room and is fast.
+    /// Returns the groups that this node leads, or none as long as every disk has free space and is
+    /// fast.
     fn groups_to_check(&self, view: &ClusterView) -> Vec<GroupStatus> {
         if !view
             .nodes()
@@ -196,6 +211,7 @@ impl ShortDiskWatch {
         {
             return Vec::new();
         }
+
         self.joined
             .groups()
             .statuses()
@@ -213,8 +229,8 @@ fn has_healthy_disk(view: &ClusterView, node: NodeId) -> bool {
     has_free_space(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
 }
 
-/// The highest pressure of topics on the disk of a copy. A short disk does not count: its copy may
-/// not get the purge that would end this.
+/// Returns the highest topic pressure among the group's replicas. A short disk does not count: its
+/// replica may not get the purge that would relieve it.
 fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
     let reports = status
         .members
@@ -232,12 +248,13 @@ fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
     pressures.max().unwrap_or(TopicPressure::WithinBudget)
 }
 
-/// Whether most copies have room.
+/// Whether a majority of the voters have free disk space.
 fn can_store(status: &GroupStatus, view: &ClusterView) -> bool {
     has_fit_majority(status, |node| has_free_space(view, node))
 }
 
-/// While the voters change, this must be so for the former and for the next ones.
+/// Whether a majority of the voters pass `is_fit`. While the voters change, this must hold for both
+/// the old and the new set.
 fn has_fit_majority(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) -> bool {
     let fits = |replica: &&ReplicaId| {
         status
@@ -251,14 +268,15 @@ fn has_fit_majority(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) -> bo
         .all(|voters| voters.iter().filter(fits).count() * 2 > voters.len())
 }
 
-/// The voter with a healthy disk that lacks the fewest entries. `None`: the group gains nothing by
-/// another leader.
+/// Chooses the voter with a healthy disk that is missing the fewest entries. Returns `None` if the
+/// group gains nothing from another leader.
 fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, NodeId, ReplicaId)> {
     if status.group == GroupId::Meta
         || !has_fit_majority(status, |node| has_healthy_disk(view, node))
     {
         return None;
     }
+
     let voters = status
         .voters
         .iter()
@@ -272,6 +290,7 @@ fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, Nod
             status.lag(replica)?,
         ))
     });
+
     let eligible = placed.filter(|(node, replica, _)| {
         has_healthy_disk(view, *node) && is_keeping_up(status, *replica)
     });

@@ -1,8 +1,8 @@
-//! The status of the cluster for operators: the registry, gossip, and the report of each node, put
-//! together by the node that the operator asks.
+//! The status of the cluster for operators, assembled from the registry, gossip and each node's
+//! report by the node that receives the request.
 //!
-//! The node waits a short time for the others: a node that does not answer is named, and what only
-//! that node knows stays unknown. What is healthy is decided in `health`.
+//! That node waits only briefly for the others: an unresponsive node is named, and what only it
+//! knows stays unknown. `health` decides what is healthy.
 
 mod first_seen;
 mod lines;

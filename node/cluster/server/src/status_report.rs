@@ -1,5 +1,4 @@
-//! The status report of a node: its version and its replicas, for operators who look at the
-//! cluster.
+//! The status report of a node, which shows its version and its replicas to operators.
 //!
 //! The reports of several nodes are not from the same moment. So they decide what is healthy, but
 //! never what is committed.
@@ -20,7 +19,7 @@ use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp}
 #[error("the role of a replica is missing")]
 pub struct MissingRole;
 
-/// What one node says about itself, at the moment when it is asked.
+/// The status that a node reports about itself on request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StatusReport {
     /// The version of the node's program.
@@ -29,7 +28,8 @@ pub struct StatusReport {
     pub groups: Vec<GroupReport>,
     /// The version of the cluster's keys that the node has. 0 if it has none.
     pub keys: u64,
-    /// By actor type: due reminders that wait because as many turns run as the node allows.
+    /// The number of due reminders that wait because the node has reached its limit of turns, by
+    /// actor type.
     pub waiting_reminders: BTreeMap<String, u64>,
     /// The age of the running sync of its log, or the slowest recent sync if that took longer.
     pub slowest_sync: Duration,
@@ -37,11 +37,11 @@ pub struct StatusReport {
     pub routes: BTreeMap<NodeId, LinkRoute>,
     /// The nodes whose gossip does not reach it over UDP.
     pub unheard_by_udp: BTreeSet<NodeId>,
-    /// What it has lost, and what it has that the cluster has lost.
+    /// Alarms about writes that this node has lost, or that it has and the cluster has lost.
     pub alarms: DataAlarms,
     /// The other node in its process: that of the shared store, or the one beside the app.
     pub neighbour: Option<NodeId>,
-    /// What its parts have reported.
+    /// The problems that the node's subsystems have reported.
     pub problems: Vec<Problem>,
 }
 
@@ -54,7 +54,7 @@ pub struct GroupReport {
     pub replica: ReplicaId,
     /// Its role in Raft, as it sees it.
     pub role: ReplicaRole,
-    /// If two replicas report that they lead, the one with the higher term does.
+    /// The Raft term. If two replicas report that they lead, the one with the higher term does.
     pub term: u64,
     /// The index of the last entry in its log.
     pub last_log: u64,
@@ -64,13 +64,13 @@ pub struct GroupReport {
     pub applied: u64,
     /// The epoch, if the node owns the partition.
     pub epoch: Option<Epoch>,
-    /// How long ago a quorum last answered, if this replica leads.
+    /// How long ago a quorum last responded, if this replica leads.
     pub quorum_ack: Option<Duration>,
     /// The group's members, as this replica knows them.
     pub members: Vec<ReplicaReport>,
     /// Whether the group is changing its voters.
     pub is_joint: bool,
-    /// A replica that has this entry is nearly current. `None`: this one does not lead.
+    /// The log index from which a replica counts as nearly caught up. Only a leader reports it.
     pub expected: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,
@@ -86,21 +86,22 @@ pub struct ReplicaReport {
     pub replica: ReplicaId,
     /// The node that holds it.
     pub node: NodeId,
-    /// False for a learner. During a change of voters: whether it votes before the change.
+    /// Whether it is a voter, and not a learner. During a change of voters, this is its role before
+    /// the change.
     pub votes: bool,
     /// Whether it votes after the current change of voters. Meaningless while there is no change.
     pub incoming: bool,
-    /// In the report of a leader: how long ago the member last answered it.
+    /// How long ago the member last responded. Only a leader reports it.
     pub last_contact: Option<Duration>,
-    /// In the report of a leader: the last entry that the member has acknowledged.
+    /// The last entry that the member has acknowledged. Only a leader reports it.
     pub matched: u64,
-    /// In the report of a leader: how far the member has come, if it is far behind.
+    /// The progress of a member that lags far behind. Only a leader reports it.
     pub transfer: Option<TransferProgress>,
 }
 
 impl StatusReport {
-    /// Whether the node knows of damage in its data. All its replicas share their files, so none of
-    /// them is sound.
+    /// Whether the node has detected corruption in its data. All its replicas share their files, so
+    /// none of them is sound.
     pub fn is_corrupt(&self) -> bool {
         self.problems
             .iter()
@@ -114,7 +115,8 @@ impl StatusReport {
 }
 
 impl GroupReport {
-    /// The report of a replica on this node. `epoch` is given if the node owns the partition.
+    /// Builds the report of a replica on this node. `epoch` is given if the node owns the
+    /// partition.
     pub fn from_status(status: &GroupStatus, epoch: Option<Epoch>) -> Self {
         let votes = |set: usize, replica: &ReplicaId| {
             status
@@ -131,6 +133,7 @@ impl GroupReport {
             matched: status.matched.get(replica).copied().unwrap_or(0),
             transfer: status.transfers.get(replica).copied(),
         };
+
         Self {
             group: status.group,
             replica: status.replica,
@@ -149,7 +152,7 @@ impl GroupReport {
         }
     }
 
-    /// Whether the replica takes itself for the leader. It may not have heard of a higher term yet.
+    /// Whether the replica considers itself the leader. It may not have heard of a higher term yet.
     pub fn is_leader(&self) -> bool {
         self.role == ReplicaRole::Leader
     }
@@ -163,6 +166,7 @@ impl GroupReport {
                 .map(|member| member.node)
                 .collect()
         };
+
         let mut sets = vec![set(|member| member.votes)];
         if self.is_joint {
             sets.push(set(|member| member.incoming));
@@ -171,7 +175,7 @@ impl GroupReport {
     }
 }
 
-/// The response to an operator's request for the node's status.
+/// Encodes the response to an operator's request for the node's status.
 pub fn encode(report: &StatusReport) -> wire::Report {
     let groups = report.groups.iter().map(encode_group).collect();
     let waiting_reminders = report.waiting_reminders.clone().into_iter().collect();
@@ -309,6 +313,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
         matched: member.matched,
         transfer: member.transfer.map(encode_transfer),
     };
+
     wire::GroupReport {
         partition: match report.group {
             GroupId::Meta => None,
@@ -336,7 +341,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
     }
 }
 
-/// The report of another node.
+/// Decodes the report of another node.
 ///
 /// # Errors
 ///
@@ -374,6 +379,7 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         wire::GroupRole::Learner => ReplicaRole::Learner,
         wire::GroupRole::Unspecified => return Err(MissingRole),
     };
+
     let member = |member: wire::GroupMember| ReplicaReport {
         replica: ReplicaId(member.replica),
         node: NodeId(member.node),
@@ -383,6 +389,7 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         matched: member.matched,
         transfer: member.transfer.map(decode_transfer),
     };
+
     Ok(GroupReport {
         group: message.partition.map_or(GroupId::Meta, |partition| {
             GroupId::Partition(PartitionId(partition))

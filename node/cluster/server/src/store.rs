@@ -26,10 +26,10 @@ use crate::transport::GroupTransport;
 const LOST_END_MARKER: &str = "LOST_END";
 /// Memory of the store of a gateway, which keeps only copies of small rows.
 const GATEWAY_MEMORY: u64 = 8 << 20;
-/// Other stores take up to this part of the memory, and no less than the smallest size.
+/// Other stores use the process's memory divided by this, but at least `MIN_MEMORY`.
 const MEMORY_DIVISOR: u64 = 8;
 const MIN_MEMORY: u64 = 64 << 20;
-/// More jobs than these hardly make compactions faster.
+/// The maximum number of background jobs. More would hardly speed up compactions.
 const MAX_JOBS: usize = 16;
 /// The store is flushed when the log has grown by a quarter of the store's memory, but at the
 /// latest by this much, or after this time. Only then can the log be purged. A start after a crash
@@ -38,7 +38,7 @@ const FLUSH_BYTES: u64 = 64 << 20;
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// Proposals in flight per group.
 const MAX_PROPOSALS: usize = 4_096;
-/// How often the store gets the time, by which it drops what has expired.
+/// How often the store's clock is updated. The store uses it to drop expired rows.
 const CLOCK_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The store and the groups in it.
@@ -47,23 +47,23 @@ pub struct OpenedStore {
     pub groups: Groups,
     pub owners: Arc<dyn LocalOwners>,
     pub node: NodeId,
-    /// The disk had little room, so the store was opened without compactions. `DiskUpkeep` resumes
-    /// them.
+    /// Whether the store was opened without compactions because disk space was low. `DiskUpkeep`
+    /// resumes them.
     pub pauses_compactions: bool,
-    /// Dead as soon as no part of the process uses the store any more.
+    /// A weak reference that shows whether any part of the process still uses the store.
     pub state: Weak<dyn StateDb>,
 }
 
-/// What the store takes of its machine.
+/// The share of the machine's resources that the store uses.
 #[derive(Debug, PartialEq, Eq)]
 struct StoreShare {
-    /// In bytes, for its cache and its write buffers.
+    /// The bytes for its cache and its write buffers.
     memory: u64,
     background_jobs: u8,
 }
 
 impl StoreShare {
-    /// `memory` and `cores` are what the process may use.
+    /// Computes the share from the `memory` and `cores` that the process may use.
     fn new(config: &Config, memory: u64, cores: usize) -> Self {
         let defaults = match config.role {
             Some(NodeRole::Gateway) => Self {
@@ -75,6 +75,7 @@ impl StoreShare {
                 background_jobs: (cores / 2).clamp(2, MAX_JOBS) as u8,
             },
         };
+
         Self {
             memory: config.store_memory.unwrap_or(defaults.memory),
             background_jobs: config.store_jobs.unwrap_or(defaults.background_jobs),
@@ -82,8 +83,8 @@ impl StoreShare {
     }
 }
 
-/// Opens the store in the data directory. `sole_replica_groups` are the groups that continue with nothing but
-/// their replica here.
+/// Opens the store in the data directory. The groups in `sole_replica_groups` continue with only
+/// their local replica.
 pub async fn open_store(
     config: &Config,
     dir: &Path,
@@ -94,6 +95,7 @@ pub async fn open_store(
 ) -> anyhow::Result<OpenedStore> {
     let node = peers.identity().node;
     let wall_clock = Arc::new(AtomicI64::new(clock::wall().as_micros()));
+
     let space = disk_space::free_bytes(dir);
     let disk = space
         .map(|(_, size)| DiskPlan::new(size))
@@ -119,11 +121,13 @@ pub async fn open_store(
         open_files: descriptors::budget().store,
         sync: config.sync_log,
     };
+
     let path = dir.join(STORE);
     let error_context = || format!("the store in {} cannot be opened", dir.display());
     private_dir::create(&path).with_context(error_context)?;
     let is_loss_accepted =
         path.join(LOST_END_MARKER).exists() && !path.join(callboard_storage::MARK_FILE).exists();
+
     let open = || {
         let (path, options) = (path.clone(), options.clone());
         tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options))
@@ -134,6 +138,7 @@ pub async fn open_store(
         "store-clock",
         update_store_clock(wall_clock, tasks.clone()),
     );
+
     let transport = Arc::new(GroupTransport(peers.clone()));
     let flush_bytes = (share.memory / 4).min(FLUSH_BYTES).min(disk.flush_bytes());
     let raft_config = GroupsConfig {
@@ -151,12 +156,14 @@ pub async fn open_store(
             transport.clone(),
         )
     };
+
     let first_state = stores.state.clone();
     let mut state = Arc::downgrade(&first_state);
     let mut groups = recover(stores).await;
-    // RocksDB compacts as soon as it is open. If that meets damage, it refuses all writes, also
-    // those of the start. A marked store compacts nothing, so an only copy then serves all that it
-    // can read.
+
+    // RocksDB compacts as soon as it is open. If that hits corruption, it refuses all writes, even
+    // those of the start. A store that is marked as corrupt compacts nothing, so a sole replica can
+    // still serve all that it can read.
     if matches!(&groups, Err(StartError::Storage(error)) if error.is_corruption()) {
         tokio::task::spawn_blocking(move || first_state.mark_corrupt(true)).await?;
         match open().await? {
@@ -181,7 +188,8 @@ pub async fn open_store(
             1,
         );
     }
-    // The file is absent after all but a refused start.
+
+    // The marker exists only after a refused start.
     let _ = std::fs::remove_file(path.join(LOST_END_MARKER));
     Ok(OpenedStore {
         groups,
@@ -192,8 +200,8 @@ pub async fn open_store(
     })
 }
 
-/// Adds what an operator can do about a log that has lost its end, and notes the loss for the next
-/// start.
+/// Adds what an operator can do about a log that has lost its end, and records the loss for the
+/// next start.
 fn with_recovery_hint(error: StartError, dir: &Path) -> anyhow::Error {
     if !matches!(error, StartError::LostEnd { .. }) {
         return error.into();

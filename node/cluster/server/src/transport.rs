@@ -30,10 +30,12 @@ impl RaftTransport for GroupTransport {
             GroupLane::Raft => PeerLane::Raft,
             GroupLane::Bulk => PeerLane::Bulk,
         };
+
         Box::pin(async move {
             if self.0.directory().addresses(to.node).is_empty() && !to.address.is_empty() {
                 self.0.directory().learn(to.node, to.address.to_owned());
             }
+
             self.0
                 .call(to.node, lane, Kind::Raft, body, timeout)
                 .await
@@ -96,6 +98,7 @@ impl SameProcess {
             recovery_generation: *generation,
             app: None,
         };
+
         self.nodes.write().insert(
             *node,
             ProcessNeighbour {
@@ -105,7 +108,7 @@ impl SameProcess {
         );
     }
 
-    /// Removes a node that ends. It still answers the requests that it has.
+    /// Removes a node that is stopping. It still responds to requests in flight.
     pub(crate) fn remove(&self, node: NodeId) {
         self.nodes.write().remove(&node);
     }
@@ -125,7 +128,8 @@ impl SameProcess {
             .cloned()
     }
 
-    /// The id of the sender and the handlers of the receiver, if both nodes are in this process.
+    /// Returns the id of the sender and the handlers of the receiver, if both nodes are in this
+    /// process.
     fn local_route(&self, from: NodeId, to: NodeId) -> Option<(Arc<PeerId>, Arc<PeerHandlers>)> {
         let nodes = self.nodes.read();
         Some((
@@ -160,7 +164,7 @@ impl NodeClient for PeerLinks {
                         Err(_) => Err(PeerError::TimedOut),
                     }
                 }
-                // Not repeated: when the node is back, another one may own the actor.
+                // Not retried: when the node is back, another one may own the actor.
                 (None, Kind::ActorRequest) => {
                     self.peers.try_call(to, lane, kind, body, limit).await
                 }

@@ -1,9 +1,9 @@
-//! Switches the protocol of a later version on, when all nodes have that version.
+//! Enables the protocol of a newer version once all nodes run that version.
 //!
-//! Until then the nodes write nothing that the earlier version cannot read, so the operator can go
-//! back. A request that needs more asks [`MetaState::uses_protocol`] first. Only the node that takes the
-//! request checks this: its copy of the meta state may be ahead of the copies of other nodes, but
-//! all of them have the program.
+//! Until then the nodes write nothing that the older version cannot read, so the operator can roll
+//! back. A request that needs the newer protocol checks [`MetaState::uses_protocol`] first. Only
+//! the node that receives the request checks this: its copy of the meta state may be ahead of those
+//! of other nodes, but all of them run the newer version.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use callboard_types::NodeId;
 
 use crate::joined_node::JoinedNode;
 
-/// A committed change reaches this node within this time.
+/// How long to wait for a committed change to reach this node.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many nodes a message names.
 const MAX_LISTED_NODES: usize = 10;
@@ -31,10 +31,10 @@ pub enum Error {
          from the cluster"
     )]
     Older(String),
-    /// These nodes have not answered. They may come back with the earlier version.
+    /// These nodes have not responded. They may come back with the earlier version.
     #[error("these nodes do not answer: {0}. Start them, or remove them from the cluster")]
     Unresponsive(String),
-    /// The meta group has not answered. The upgrade may still be finished.
+    /// The meta group has not responded. The upgrade may still be finished.
     #[error(transparent)]
     NoLeader(#[from] meta::Error),
     /// An older node has registered at the same moment.
@@ -45,9 +45,11 @@ pub enum Error {
     Late,
 }
 
-/// Has the cluster use the latest protocol of its nodes, and waits until this node knows it. This
-/// cannot be taken back. Repeating it is harmless. `responsive`: the nodes that have just answered a
-/// question.
+/// Switches the cluster to the latest protocol of its nodes, and waits until this node sees the
+/// change.
+///
+/// This is irreversible and idempotent. `responsive` has the nodes that have just responded to a
+/// query.
 ///
 /// # Errors
 ///
@@ -59,6 +61,7 @@ pub async fn finish(meta: &MetaClient, responsive: &BTreeSet<NodeId>) -> Result<
         return Ok(());
     }
     check_can_finish(&state, responsive)?;
+
     match meta
         .propose(MetaCommand::FinishUpgrade { protocol })
         .await?
@@ -66,6 +69,7 @@ pub async fn finish(meta: &MetaClient, responsive: &BTreeSet<NodeId>) -> Result<
         MetaResponse::Done => {}
         MetaResponse::Rejected(rejection) => return Err(Error::Rejected(rejection)),
     }
+
     let mut states = meta.watch();
     let arrived = async {
         states
@@ -80,7 +84,7 @@ pub async fn finish(meta: &MetaClient, responsive: &BTreeSet<NodeId>) -> Result<
     }
 }
 
-/// The latest protocol that any node speaks. This node may lack it.
+/// Returns the latest protocol that any node speaks. This node may not support it.
 fn target_protocol(state: &MetaState) -> u32 {
     state
         .nodes
@@ -89,12 +93,15 @@ fn target_protocol(state: &MetaState) -> u32 {
         .fold(latest_protocol(), u32::max)
 }
 
+/// Checks that all nodes run the newer version and respond.
+///
 /// The meta group checks the versions, too. But it names only one node, and does not know which
-/// nodes answer.
+/// nodes respond.
 fn check_can_finish(state: &MetaState, responsive: &BTreeSet<NodeId>) -> Result<(), Error> {
     if let Some(older) = format_nodes(state, state.nodes_without_protocol(target_protocol(state))) {
         return Err(Error::Older(older));
     }
+
     let unresponsive = state
         .nodes
         .keys()
@@ -105,7 +112,7 @@ fn check_can_finish(state: &MetaState, responsive: &BTreeSet<NodeId>) -> Result<
     })
 }
 
-/// What the status says about an upgrade that has begun.
+/// Returns the problem that the status shows while an upgrade is unfinished.
 pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
     let latest = state
         .nodes
@@ -113,6 +120,7 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
         .map(|record| record.protocol)
         .max()
         .filter(|latest| !state.uses_protocol(*latest))?;
+
     match format_nodes(state, state.nodes_without_protocol(latest)) {
         Some(older) => {
             let description =
@@ -131,7 +139,7 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
     }
 }
 
-/// `None` if there are no nodes.
+/// Lists the names and addresses of `nodes` for a message. Returns `None` if there are none.
 fn format_nodes(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
     let mut records = nodes.filter_map(|node| state.nodes.get(&node));
     let listed = records
@@ -139,14 +147,15 @@ fn format_nodes(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Optio
         .take(MAX_LISTED_NODES)
         .map(|record| format!("{} at {}", record.name, record.address));
     let listed = listed.collect::<Vec<_>>().join(", ");
+
     match records.count() {
         0 => (!listed.is_empty()).then_some(listed),
         more => Some(format!("{listed} and {more} more")),
     }
 }
 
-/// Has the links refuse older nodes as soon as an upgrade is finished. Runs until the node's tasks
-/// stop.
+/// Makes the links refuse older nodes as soon as an upgrade is finished. Runs until the node's
+/// tasks stop.
 pub(crate) async fn enforce_protocol(joined: Arc<JoinedNode>) {
     let (mut states, peers) = (joined.meta.watch(), &joined.local.peers);
     loop {
@@ -163,6 +172,7 @@ pub(crate) async fn enforce_protocol(joined: Arc<JoinedNode>) {
                 tracing::debug!(%error, "the protocol of the cluster is only in the log so far");
             }
         }
+
         tokio::select! {
             biased;
             () = joined.tasks().stopping() => return,

@@ -31,16 +31,18 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Admits requests of the API. HTTP and gRPC share it.
 pub struct RequestAdmission {
     pub(crate) tokens: AcceptedTokens,
-    /// The flag for the log of API calls. It counts more than the Configuration.
+    /// The flag for the log of API calls. It overrides the Configuration.
     logs_calls: Option<bool>,
     pub(crate) metrics: Arc<ApiMetrics>,
     calls: Arc<OpenCounter>,
     others: Arc<OpenCounter>,
-    /// Requests to the registry may wait for minutes until a configuration value changes.
+    /// Counts requests to the registry, which may wait for minutes until a configuration value
+    /// changes.
     registry: Arc<OpenCounter>,
     workflows: Arc<OpenCounter>,
     workflow_workers: Arc<OpenCounter>,
-    /// These may last for days, so a node that stops does not wait for them.
+    /// Counts requests that wait for a workflow. They may last for days, so a node that stops does
+    /// not wait for them.
     workflow_waits: Arc<OpenCounter>,
     pub(crate) resources: Arc<LiveResources>,
 }
@@ -61,6 +63,7 @@ impl RequestAdmission {
             workflow_workers,
             workflow_waits,
         ] = counters.clone();
+
         metrics.compute(move || {
             let count = counters
                 .iter()
@@ -100,7 +103,7 @@ impl RequestAdmission {
         self.offers_group(protocol, endpoint_group(label))
     }
 
-    /// The same for the release of a lock, which is a group of its own in Dapr.
+    /// Whether the configuration allows releasing a lock, which is a separate group in Dapr.
     pub(crate) fn offers_unlock(&self, protocol: ApiProtocol) -> bool {
         self.offers_group(
             protocol,
@@ -119,8 +122,8 @@ impl RequestAdmission {
         rules.is_none_or(|(rules, group)| rules.offers(protocol, group))
     }
 
-    /// Counts a request against its limit until the returned value is dropped. `None` if the limit
-    /// is reached.
+    /// Counts a request against its limit until the returned value is dropped. Returns `None` if
+    /// the limit is reached.
     pub(crate) fn admit(&self, label: Label) -> Option<OpenCount> {
         self.counter(label).try_acquire()
     }
@@ -152,13 +155,13 @@ impl RequestAdmission {
         }
     }
 
-    /// Requests of apps that have been answered since the start. Failures of the node or of a
+    /// Returns the number of app requests served since the start. Failures of the node or of a
     /// callee do not count.
     pub fn served(&self) -> u64 {
         self.metrics.served()
     }
 
-    /// Requests in progress, without those that wait for a workflow.
+    /// Returns the number of requests in progress, without those that wait for a workflow.
     pub fn in_progress(&self) -> usize {
         let counters = [
             &self.calls,
@@ -170,8 +173,9 @@ impl RequestAdmission {
         counters.iter().map(|counter| counter.count()).sum()
     }
 
-    /// The entry for the log of API calls. `None`: the call is not logged. `method` gets whether
-    /// paths are hidden.
+    /// Begins an entry for the log of API calls, or returns `None` if the call is not logged.
+    ///
+    /// The argument of `method` says whether paths must be obfuscated.
     pub(crate) fn begin_log(
         &self,
         label: Label,
@@ -186,6 +190,7 @@ impl RequestAdmission {
         } = logging
             .map(|resources| resources.configuration.telemetry.api_logging)
             .unwrap_or_default();
+
         let is_logged = self.logs_calls.or(enabled).unwrap_or(false)
             && !(omit_health_checks && label == Label::Health);
         let user_agent = || {
@@ -200,7 +205,8 @@ impl RequestAdmission {
     }
 }
 
-/// The name of a part of the API in a Configuration. `None` for parts that cannot be switched off.
+/// Returns the name that a Configuration uses for a part of the API, or `None` if the part cannot
+/// be switched off.
 fn endpoint_group(label: Label) -> Option<EndpointGroup> {
     let (name, version) = match label {
         Label::Invoke => ("invoke", "v1"),
@@ -242,8 +248,10 @@ pub struct ApiLog {
 }
 
 impl ApiLog {
+    /// Writes the entry to the log.
+    ///
     /// `protocol` is HTTP or gRPC, `code` a status of that protocol, and `size` the length of the
-    /// answer.
+    /// response.
     pub fn write(self, protocol: &str, code: u16, size: Option<u64>, elapsed: Duration) {
         let duration = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let Self { method, user_agent } = self;

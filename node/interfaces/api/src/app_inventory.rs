@@ -1,4 +1,5 @@
-//! Which Components and subscriptions an app has. Only the nodes beside its instances know that.
+//! Queries for the Components and subscriptions of an app, which only the nodes beside its
+//! instances know.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,13 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::operations::metadata;
 
-/// How many Components one node names, how many paths of a subscription, and how many characters of
-/// a text.
+/// The maximum number of Components that one node reports.
 const MAX_COMPONENTS: usize = 1_000;
+/// The maximum number of paths reported for a subscription.
 const MAX_TARGETS: usize = 8;
+/// The maximum number of characters in a reported text.
 const MAX_TEXT_CHARS: usize = 400;
 
-/// Asks a node for the id and the namespace of its app. Gossip names only the apps that have a
+/// A query for the id and the namespace of a node's app. Gossip names only the apps that have a
 /// port.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppNameQuery;
@@ -29,7 +31,7 @@ impl NodeQuery for AppNameQuery {
     type Response = Option<[String; 2]>;
 }
 
-/// Asks the nodes of the app with this id. The others answer `None`.
+/// A query for the inventory of the app with this id. Nodes of other apps respond with `None`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppInventoryQuery(pub String);
 
@@ -38,7 +40,7 @@ impl NodeQuery for AppInventoryQuery {
     type Response = Option<AppInventory>;
 }
 
-/// What one instance has. Its lines name no nodes.
+/// The Components and subscriptions of one app instance. Its lines name no nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppInventory {
     pub namespace: String,
@@ -46,7 +48,8 @@ pub(crate) struct AppInventory {
     pub subscriptions: Vec<AppSubscriptionLine>,
 }
 
-/// Adds the responses of this node. It answers already before its `subscriber` has started.
+/// Registers this node's handlers for both queries. They respond even before `subscriber` has
+/// started.
 pub fn register_handlers(
     handlers: NodeQueryHandlers,
     config: Arc<Config>,
@@ -56,6 +59,7 @@ pub fn register_handlers(
     let names =
         (config.app_id != WITHOUT_APP).then(|| [config.app_id.clone(), config.namespace.clone()]);
     let handlers = handlers.on(move |_: AppNameQuery| names.clone());
+
     handlers.on(
         move |AppInventoryQuery(app_id): AppInventoryQuery| -> Option<AppInventory> {
             let resources = resources.current();
@@ -81,6 +85,7 @@ fn component_lines(resources: &Resources) -> Vec<AppComponentLine> {
         kind: ellipsize(kind, MAX_TEXT_CHARS),
         ..AppComponentLine::default()
     };
+
     let unused = resources.unused.iter().map(|component| AppComponentLine {
         ignored: Some(ellipsize(&component.reason, MAX_TEXT_CHARS)),
         ..line(&component.name, &component.kind)
@@ -100,6 +105,7 @@ fn component_lines(resources: &Resources) -> Vec<AppComponentLine> {
             .pubsub(component.name)
             .is_none_or(|bus| bus.kind != component.kind)
     });
+
     unused
         .chain(stores)
         .chain(pubsubs)
@@ -124,6 +130,7 @@ fn subscription_line(
             .map(|rule| ellipsize(&rule.path, MAX_TEXT_CHARS))
             .collect(),
     };
+
     AppSubscriptionLine {
         pubsub: subscription.pubsub.clone(),
         topic: subscription.topic.clone(),

@@ -1,5 +1,5 @@
-//! Which configuration stores the apps of the cluster have. Each node knows only those of its own
-//! resource files.
+//! A query for the configuration stores of the cluster's apps. Each node knows only those of its
+//! own resource files.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use callboard_network::queries::{NodeQuery, NodeQueryHandlers};
 use callboard_resources::LiveResources;
 use serde::{Deserialize, Serialize};
 
-/// How many stores one node names.
+/// The maximum number of stores that one node reports.
 const MAX_STORES: usize = 100;
 
-/// Asks a node for its configuration stores.
+/// A query for the configuration stores of a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DefinedStoresQuery;
 
@@ -26,11 +26,12 @@ pub struct DefinedStore {
     pub namespace: String,
     /// The name of its Component.
     pub name: String,
-    /// Only nodes with this Component can read and write its items.
+    /// Whether the store is encrypted, so that only nodes with this Component can read and write
+    /// its items.
     pub is_encrypted: bool,
 }
 
-/// Adds the response of this node. `namespace` is that of its app.
+/// Registers this node's handler for the query. `namespace` is the namespace of its app.
 pub fn register_handlers(
     handlers: NodeQueryHandlers,
     resources: Arc<LiveResources>,

@@ -29,7 +29,7 @@ use crate::metrics::publishes::PublishCounts;
 use crate::metrics::workflows::WorkflowOperationCounts;
 use crate::store_layouts::StoreLayouts;
 
-/// The building blocks that run on every node, also on that of the shared store.
+/// The building blocks that run on every node, including the node of the shared store.
 pub struct BuildingBlocks {
     /// The connection to the node's app. A node without an app has one, too.
     pub app: AppChannel,
@@ -43,7 +43,7 @@ pub struct BuildingBlocks {
     pub workflows: Workflows,
     /// This node's part of the service registry.
     pub registry: Arc<ServiceRegistry>,
-    /// `None`: the node has no `--backup-to`.
+    /// The continuous backup, if the node has `--backup-to`.
     pub backup: Option<ContinuousBackup>,
     /// Reads the whole cluster for a backup.
     pub backup_source: ClusterSource,
@@ -64,7 +64,7 @@ pub struct NodeContext {
     pub workflows: Workflows,
     /// This node's part of the service registry.
     pub registry: Arc<ServiceRegistry>,
-    /// `None`: the node has no `--backup-to`.
+    /// The continuous backup, if the node has `--backup-to`.
     pub backup: Option<ContinuousBackup>,
     /// Reads the whole cluster for a backup.
     pub backup_source: ClusterSource,
@@ -72,7 +72,8 @@ pub struct NodeContext {
     pub cluster: ClusterMember,
     /// The ports that the node has bound. They may differ from the preferred ones in `config`.
     pub ports: BoundPorts,
-    /// The store that the node shares with others on this machine. `None`: it has its own store.
+    /// The store that the node shares with others on this machine, or `None` if it has its own
+    /// store.
     pub shared: Option<SharedStore>,
     /// The building blocks of the shared store's node. They live while this process holds the
     /// store.
@@ -81,7 +82,8 @@ pub struct NodeContext {
     pub resources: Arc<LiveResources>,
     /// The pairs that callers have added to the node's metadata.
     pub(crate) extended_metadata: RwLock<BTreeMap<String, String>>,
-    /// Set by the code that starts and stops the node. Health checks and handlers read it.
+    /// The lifecycle phase, set by the code that starts and stops the node. Health checks and
+    /// handlers read it.
     pub phase: watch::Sender<NodePhase>,
     /// The open subscriptions of apps to configuration items.
     pub subscriptions: ConfigurationSubscriptions,
@@ -102,7 +104,7 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    /// Begins in [`NodePhase::Starting`], without an ingress.
+    /// Creates a context in [`NodePhase::Starting`], without an ingress.
     pub fn new(
         cluster: ClusterMember,
         blocks: BuildingBlocks,
@@ -121,10 +123,12 @@ impl NodeContext {
             backup,
             backup_source,
         } = blocks;
+
         let config = cluster.joined.local.config.clone();
         let components = ComponentCalls::new(&config.metrics, &config.namespace);
         let publishes = PublishCounts::new(&config.metrics, &config.namespace);
         let workflow_operations = WorkflowOperationCounts::new(&config.metrics, &config.namespace);
+
         Self {
             config,
             app,
@@ -158,12 +162,13 @@ impl NodeContext {
         &self.app
     }
 
-    /// Spawns tasks that the node waits for when it stops.
+    /// Returns the spawner of the tasks that the node waits for when it stops.
     pub fn tasks(&self) -> &Tasks {
         self.cluster.joined.tasks()
     }
 
-    /// Cancelled when the process must stop: by a signal, by the API, or by the end of its app.
+    /// Returns the signal that is cancelled when the process must stop: by a signal, by the API, or
+    /// by the end of its app.
     pub fn shutdown(&self) -> &ShutdownSignal {
         &self.cluster.joined.local.process.shutdown
     }
@@ -174,10 +179,10 @@ impl NodeContext {
 pub enum NodePhase {
     /// The listeners are open, and the node opens its partitions.
     Starting,
-    /// Apps can use the API: `healthz/outbound` answers 204. This does not depend on this node's
+    /// Apps can use the API: `healthz/outbound` returns 204. This does not depend on this node's
     /// app.
     Outbound,
-    /// The app, if there is one, has answered and its types are hosted: `healthz` answers 204.
+    /// The app, if there is one, has responded and its types are hosted: `healthz` returns 204.
     Ready,
     /// The node is stopping. It finishes running requests and accepts no new ones.
     Draining,

@@ -1,8 +1,8 @@
-//! Lists with a filter over the rows of all partitions.
+//! Filtered scans over the rows of all partitions.
 //!
-//! Rows are sorted by namespace, type, id and key. So a list starts at the first row that its
-//! filter may match, skips types and ids without a match, and ends behind the last match. If an
-//! answer has read too many rows, or has large ones, it ends early and says where the next request
+//! Rows are sorted by namespace, type, id and key. So a scan starts at the first row that its
+//! filter may match, skips types and ids without a match, and ends after the last match. If a scan
+//! has read too many rows, or large ones, it ends early and reports where the next request
 //! continues, so that no match is lost.
 //!
 //! The filters are pure code. The caller of [`walk`] passes the function that reads the rows.
@@ -15,19 +15,19 @@ use callboard_actors::protocol::scan::ListedRow;
 use callboard_types::bucket::{self, StateBucket};
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, is_topic_namespace};
 
-/// What a filter decides about a row.
+/// The decision of a filter about one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FilterVerdict {
     Match,
     /// The row does not match, and neither does any row up to this position.
     SkipTo(ScanPosition),
-    /// The row does not match, and neither does any row behind it.
+    /// The row does not match, and neither does any row after it.
     Stop,
 }
 
 /// A filter for sorted rows.
 pub trait RowFilter {
-    /// No row up to this position matches. `None` if no row at all can match.
+    /// Returns a position up to which no row matches, or `None` if no row can match at all.
     fn start(&self) -> Option<ScanPosition>;
     fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict;
 
@@ -40,13 +40,13 @@ pub trait RowFilter {
 /// The limits of one response.
 #[derive(Debug, Clone, Copy)]
 pub struct ResponseBounds {
-    /// The most rows in the response.
+    /// The maximum number of rows in the response.
     pub limit: usize,
-    /// The row with which the response reaches this size is its last one.
+    /// The size limit. The row that reaches it is the last one of the response.
     pub max_bytes: usize,
     /// How many rows are read at a time.
     pub page_size: usize,
-    /// After this many rows have been read, the response ends with the current page.
+    /// The number of rows read after which the response ends with the current page.
     pub max_visited: usize,
 }
 
@@ -58,8 +58,10 @@ pub struct FilteredRows<R> {
     pub more: Option<ScanPosition>,
 }
 
-/// Finds the rows behind `after` that match `filter`. `read` returns the next rows behind a
-/// position, in order. `position` returns the position of a row.
+/// Finds the rows after the position `after` that match `filter`.
+///
+/// `read` returns the rows that follow a position, in order. `position` returns the position of a
+/// row.
 pub async fn walk<R, E, F>(
     filter: &impl RowFilter,
     after: Option<ScanPosition>,
@@ -75,12 +77,14 @@ where
     let Some(start) = filter.start() else {
         return Ok(FilteredRows { rows, more: None });
     };
+
     let mut after = after.map_or_else(|| start.clone(), |after| after.max(start.clone()));
     let (mut visited, mut bytes) = (0, 0);
     loop {
         let GatheredRows { rows: page, more } = read(after.clone(), bounds.page_size).await?;
         // A page that is shorter because its rows are large counts as a whole one.
         visited += bounds.page_size;
+
         for row in page {
             let row_position = position(&row);
             // The filter has skipped this row.
@@ -94,6 +98,7 @@ where
             {
                 verdict = FilterVerdict::SkipTo(after_type(&row_position.0));
             }
+
             after = row_position;
             match verdict {
                 FilterVerdict::Match => {
@@ -110,6 +115,7 @@ where
                 FilterVerdict::Stop => return Ok(FilteredRows { rows, more: None }),
             }
         }
+
         if !more {
             return Ok(FilteredRows { rows, more: None });
         }
@@ -124,9 +130,9 @@ where
 
 /// The rows of all namespaces, or of one.
 pub struct NamespaceRows<'a, J> {
-    /// `None`: all namespaces.
+    /// The namespace to scan, or `None` for all.
     pub only: Option<&'a str>,
-    /// Judges a row by the filter for its namespace, which is the first argument. See
+    /// Evaluates a row with the filter for its namespace, which is the first argument. See
     /// [`evaluate_from_start`].
     pub evaluate_in: J,
 }
@@ -141,6 +147,7 @@ impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<
         if self.only.is_some_and(|only| only != namespace) {
             return FilterVerdict::Stop;
         }
+
         // Lists of state do not show the rows of pub/sub. They follow all other rows of their
         // namespace.
         let is_hidden = is_topic_namespace(&actor.namespace);
@@ -149,6 +156,7 @@ impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<
         } else {
             (self.evaluate_in)(namespace, actor, key)
         };
+
         match verdict {
             FilterVerdict::Stop if self.only.is_none() => {
                 FilterVerdict::SkipTo(after_namespace(namespace))
@@ -163,7 +171,8 @@ impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<
 /// The rows of an export: those of a filter, with workflow instances and their companions.
 pub struct ExportedRows<F, W> {
     pub filter: F,
-    /// Whether the export has the instance of this key or companion. `None`: it has no workflows.
+    /// Whether the export includes the instance of this key or companion. `None` if it includes no
+    /// workflows.
     pub has_instance: Option<W>,
 }
 
@@ -177,6 +186,7 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
         let Some(has_instance) = &self.has_instance else {
             return verdict;
         };
+
         if actor.is_companion() || (actor.is_workflow_instance() && verdict == FilterVerdict::Match)
         {
             if has_instance(actor) {
@@ -196,8 +206,8 @@ impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
     }
 }
 
-/// The verdict of a filter for a list that has not begun at the start of that filter: a jump goes
-/// at least there.
+/// Evaluates a row for a scan that did not begin at the start of `filter`. Any skip goes at least
+/// to that start.
 pub fn evaluate_from_start(filter: &impl RowFilter, actor: &ActorKey, key: &str) -> FilterVerdict {
     match filter.evaluate(actor, key) {
         FilterVerdict::SkipTo(to) => filter.start().map_or(FilterVerdict::Stop, |start| {
@@ -240,6 +250,7 @@ impl RowFilter for ActorRows<'_> {
         if *actor.namespace != *self.namespace || self.actor_type.is_some_and(|only| kind > only) {
             return FilterVerdict::Stop;
         }
+
         match (self.actor_type, self.id) {
             (Some(only), _) if kind < only => FilterVerdict::SkipTo(before_actor(
                 self.namespace,
@@ -258,7 +269,7 @@ impl RowFilter for ActorRows<'_> {
 }
 
 /// The rows of one namespace whose Dapr key `app||type||id||key` begins with a prefix. The parts
-/// may themselves contain `||`, so the joined text counts.
+/// may themselves contain `||`, so the joined text is compared.
 pub struct PrefixRows<'a, A> {
     pub namespace: &'a str,
     pub prefix: &'a str,
@@ -288,6 +299,7 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
         if *actor.namespace != *self.namespace {
             return FilterVerdict::Stop;
         }
+
         let type_prefix = match strip_part(self.prefix, (self.app_for_type)(kind)) {
             PrefixRest::All => return FilterVerdict::Match,
             PrefixRest::Remainder(rest) => rest,
@@ -298,6 +310,7 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
             PrefixRest::Remainder(rest) => rest,
             PrefixRest::None => return self.skip_type(actor),
         };
+
         match strip_part(id_prefix, id) {
             PrefixRest::All => FilterVerdict::Match,
             PrefixRest::Remainder(rest) => match_key_prefix(actor, key, rest),
@@ -312,7 +325,7 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
     }
 }
 
-/// Selects the rows of one actor or bucket whose key begins with a text.
+/// Selects the rows of one actor or bucket whose key begins with `key_prefix`.
 fn match_key_prefix(actor: &ActorKey, key: &str, key_prefix: &str) -> FilterVerdict {
     if key.starts_with(key_prefix) {
         FilterVerdict::Match
@@ -360,14 +373,15 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for StateRowsByPrefix<'a, A> {
 }
 
 impl<A> StateRowsByPrefix<'_, A> {
-    /// Buckets sort right behind the actors of their namespace.
+    /// Returns the position before the first bucket. Buckets sort right after the actors of their
+    /// namespace.
     fn first_bucket(&self) -> ScanPosition {
         before_actor(&bucket::bucket_namespace(self.0.namespace), "", "")
     }
 }
 
 impl<A> PrefixRows<'_, A> {
-    /// The verdict for a row whose type does not match.
+    /// Returns the verdict for a row whose type does not match.
     fn skip_type(&self, actor: &ActorKey) -> FilterVerdict {
         let kind = &*actor.actor_type;
         // A type that matches begins with the remaining prefix, or is shorter and sorts before it.
@@ -379,6 +393,7 @@ impl<A> PrefixRows<'_, A> {
                 PrefixRest::Remainder(rest) => kind > rest && !kind.starts_with(rest),
                 PrefixRest::None => true,
             });
+
         if is_beyond {
             FilterVerdict::Stop
         } else {
@@ -406,6 +421,7 @@ impl RowFilter for StoreValueRows {
         let is_same_store = |found: &StateBucket| {
             found.namespace == *namespace && found.store == *store && found.prefix == *prefix
         };
+
         match StateBucket::from_storage_key(actor).filter(is_same_store) {
             Some(found) if bucket::is_reserved(&found.partition_key) => {
                 FilterVerdict::SkipTo(after_actor(actor))
@@ -416,15 +432,16 @@ impl RowFilter for StoreValueRows {
     }
 }
 
-/// What remains of a prefix behind `part||`.
+/// The remainder of a prefix after `part||`.
 enum PrefixRest<'a> {
-    /// Nothing remains, so everything behind the part matches.
+    /// Nothing remains, so everything after the part matches.
     All,
     Remainder(&'a str),
     /// The prefix does not match the part.
     None,
 }
 
+/// Strips `part` and the following separator from `prefix`.
 fn strip_part<'a>(prefix: &'a str, part: &str) -> PrefixRest<'a> {
     match prefix.strip_prefix(part) {
         Some(rest) => match rest.strip_prefix("||") {
@@ -448,18 +465,18 @@ fn first_part(prefix: &str) -> &str {
     }
 }
 
-/// The position before all rows of an actor. No row has an empty key.
+/// Returns the position before all rows of an actor. No row has an empty key.
 pub fn before_actor(namespace: &str, actor_type: &str, id: &str) -> ScanPosition {
     (ActorKey::new(namespace, actor_type, id), String::new())
 }
 
-/// The position behind all actors, buckets and marks of a namespace. The keys of the last two
-/// continue it with a NUL.
+/// Returns the position after all actors, buckets and marks of a namespace. The keys of the last
+/// two continue it with a NUL.
 pub fn after_namespace(namespace: &str) -> ScanPosition {
     before_actor(&format!("{namespace}\x01"), "", "")
 }
 
-/// The position behind all rows of the actor's type: before the next possible name.
+/// Returns the position after all rows of the actor's type: before the next possible name.
 fn after_type(actor: &ActorKey) -> ScanPosition {
     before_actor(&actor.namespace, &format!("{}\0", actor.actor_type), "")
 }

@@ -130,6 +130,7 @@ impl RequestHandler for GrpcApi {
             )
             .map(ServedResponse::from);
         };
+
         let started = clock::monotonic();
         let admission = &self.inner.admission;
         let mut called_method = CalledMethod::from_path(request.uri().path());
@@ -151,6 +152,7 @@ impl RequestHandler for GrpcApi {
                 .extensions_mut()
                 .insert(taskhub::ResultUpload::begin(&self.inner.node, self.client));
         }
+
         let slot = admission.admit(label);
         let log = admission.begin_log(label, request.headers(), |_| {
             request.uri().path().to_owned()
@@ -168,6 +170,7 @@ impl RequestHandler for GrpcApi {
             code,
             lengths,
         };
+
         // Only a message that is read as a whole counts.
         let mut request_bytes = 0;
         let response = match &slot {
@@ -189,6 +192,7 @@ impl RequestHandler for GrpcApi {
             }
             None => unary::error_response(overloaded()),
         };
+
         let response_bytes = response.body().length_in_memory();
         rpc.status =
             status::code_from_headers(response.headers()).or(response_bytes.map(|_| Code::Ok));
@@ -196,6 +200,7 @@ impl RequestHandler for GrpcApi {
         rpc.lengths = response_bytes
             .filter(|_| request_bytes > 0)
             .map(|response_bytes| [request_bytes, response_bytes]);
+
         // A subscription lasts until the node closes its servers. As a request in progress, it
         // would delay that. There is another limit for the number of subscriptions.
         let slot = slot.filter(|_| !is_subscription);
@@ -214,7 +219,8 @@ impl RequestHandler for GrpcApi {
 }
 
 impl GrpcApiInner {
-    /// Answers an admitted call: trace, token, then the method itself. Begins its `span`.
+    /// Handles an admitted call: reads its trace context, begins its `span`, checks its token, and
+    /// runs the method.
     async fn handle_admitted(
         self: &Arc<Self>,
         called_method: CalledMethod,
@@ -229,8 +235,8 @@ impl GrpcApiInner {
         {
             Ok(trace) => trace,
             Err(invalid) => {
-                // The token is not checked yet, and behind a proxy a stranger may share the
-                // connection of a worker.
+                // The token is not checked yet, and behind a proxy an unauthenticated client may
+                // share the connection of a worker.
                 taskhub::settle_upload(request.extensions());
                 return unary::status_response(GrpcStatus::new(
                     Code::InvalidArgument,
@@ -238,6 +244,7 @@ impl GrpcApiInner {
                 ));
             }
         };
+
         *span = Span::request(&trace, || request.uri().path().to_owned());
         if span.is_recorded() {
             span.set_attribute("dapr.protocol", "grpc");
@@ -252,6 +259,7 @@ impl GrpcApiInner {
             taskhub::settle_upload(request.extensions());
             return unary::status_response(unauthenticated(denied));
         }
+
         let mut response = match called_method {
             CalledMethod::Dapr(rpc) => {
                 if rpc.label() == Label::Publish || trace.parent.is_some() {
@@ -299,6 +307,8 @@ impl GrpcApiInner {
         response
     }
 
+    /// Handles a call of the Dapr API: opens its stream, or reads and dispatches its single
+    /// message.
     async fn handle_dapr_call(
         self: &Arc<Self>,
         rpc: DaprMethod,
@@ -307,6 +317,7 @@ impl GrpcApiInner {
     ) -> Response<Body> {
         let node = &self.node;
         let (head, body) = request.into_parts();
+
         if rpc == DaprMethod::SubscribeTopicEvents {
             return Box::pin(topic_streams::subscribe(
                 node,
@@ -325,6 +336,7 @@ impl GrpcApiInner {
             }
             return Box::pin(events::subscribe(node, body)).await;
         }
+
         let limit = node.config.http.max_body;
         let message = if rpc.is_subscription() {
             Box::pin(streams::first_message(node, frame::read_unary(body, limit))).await
@@ -335,6 +347,7 @@ impl GrpcApiInner {
             }
             message.map_err(GrpcStatus::from)
         };
+
         match message {
             Ok(body) if body.len() > LARGE_BODY => {
                 Box::pin(self.dispatch_large(rpc, head, body, span)).await
@@ -344,6 +357,7 @@ impl GrpcApiInner {
         }
     }
 
+    /// Dispatches a call with a large message, starting in the compute pool.
     async fn dispatch_large(
         self: &Arc<Self>,
         rpc: DaprMethod,
@@ -357,6 +371,7 @@ impl GrpcApiInner {
             let response = api.dispatch(rpc, head, body, &mut owned_span).await;
             Ok((response, owned_span))
         });
+
         handling
             .await
             .map_or_else(unary::error_response, |(response, owned_span)| {
@@ -365,7 +380,7 @@ impl GrpcApiInner {
             })
     }
 
-    /// Answers a call whose request is the one message in `body`.
+    /// Calls the handler of a method whose request is the single message in `body`.
     async fn dispatch(
         &self,
         rpc: DaprMethod,
@@ -377,6 +392,7 @@ impl GrpcApiInner {
         let limit = node.config.http.max_body;
         let span = (span, head.uri.path());
         let source = || crate::operations::actors::write_source(&head.headers, &head.extensions);
+
         match rpc {
             DaprMethod::InvokeActor => {
                 let calls = self.invoker.calls();
@@ -575,7 +591,7 @@ async fn shut_down(
     Ok(())
 }
 
-/// The error for a missing or wrong API token.
+/// Returns the status for a missing or wrong API token.
 fn unauthenticated(denied: AccessDenied) -> GrpcStatus {
     let message = match denied {
         AccessDenied::MissingToken => "missing api token in request metadata",

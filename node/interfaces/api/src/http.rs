@@ -73,8 +73,8 @@ struct HttpApiInner {
 }
 
 impl HttpApi {
-    /// Makes the API of `node`. `sites` says which web pages may call it, and `metrics` counts its
-    /// requests.
+    /// Creates the API of `node`. `sites` says which web pages may call it, and `metrics` counts
+    /// its requests.
     pub fn new(
         node: Arc<NodeContext>,
         invoker: ServiceInvoker,
@@ -86,6 +86,7 @@ impl HttpApi {
             RequestAdmission::new(&node.config, metrics, node.resources.clone(), operators);
         let mut middleware = ApiMiddleware::new(&node.config, sites, admission);
         middleware.console_port = node.ports.console;
+
         Self {
             inner: Arc::new(HttpApiInner {
                 node,
@@ -112,7 +113,7 @@ impl HttpApi {
         self.inner.middleware.admission.clone()
     }
 
-    /// The registry for its own ports.
+    /// Returns the handler for the registry's own ports.
     pub fn registry(&self) -> RegistryApi {
         let node = &self.inner.node;
         RegistryApi::new(node.registry.clone(), &self.inner.middleware, &node.config)
@@ -218,6 +219,7 @@ impl RequestHandler for PublicApi {
 }
 
 impl HttpApiInner {
+    /// Dispatches a request whose body may be large enough to be parsed in the compute pool.
     fn dispatch_large(
         self: &Arc<Self>,
         parsed: ParsedPart,
@@ -234,8 +236,10 @@ impl HttpApiInner {
         ))
     }
 
-    /// All but actors are boxed: this future is copied for each request, and has room for the
-    /// largest handler.
+    /// Calls the handler of a route.
+    ///
+    /// All handlers but that of actors are boxed, because this future is copied for each request
+    /// and is as large as its largest handler.
     async fn dispatch(
         &self,
         routed: Result<ApiRoute, RouteError>,
@@ -322,7 +326,9 @@ impl HttpApiInner {
     }
 }
 
-/// `None`: the handler parses no body of an app, or has a budget of its own.
+/// Returns how much of the body the route's handler parses.
+///
+/// Returns `None` if the handler parses no body of an app, or has its own budget.
 fn parsed_part(route: &ApiRoute) -> Option<ParsedPart> {
     match route {
         ApiRoute::Actor(ActorRoute::Method { .. }) => None,
@@ -352,7 +358,7 @@ fn not_found() -> Response<Body> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// `POST shutdown`: answers 204, then the node stops.
+/// Handles `POST shutdown`: responds with 204, and then the node stops.
 fn shutdown(node: &Arc<NodeContext>, headers: &HeaderMap) -> Response<Body> {
     let forced = headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes);
     operations::shut_down(node, operations::ShutdownKind::from_header(forced));

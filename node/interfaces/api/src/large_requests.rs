@@ -1,7 +1,7 @@
-//! Requests whose bodies take long to read, or grow much in memory.
+//! Handling of requests whose bodies are slow to parse, or grow a lot in memory.
 //!
 //! The handler of such a request begins in the compute pool, and returns to the workers when it
-//! first waits. By then it has parsed and checked the body. What it makes of the body counts as
+//! first waits. By then it has parsed and checked the body. The parsed data counts as
 //! body memory until the request has its response.
 //!
 //! Values of state and data of events stay text. So no limit applies to what is inside them.
@@ -17,16 +17,18 @@ use http::{Request, Response};
 
 use crate::context::NodeContext;
 
-/// Whose share of the compute pool the requests of this node's app take.
+/// The share of the compute pool that the requests of this node's app use.
 pub const API_USER: &str = "api";
 
 /// The members whose values the node passes on without parsing them.
 const PAYLOADS: [&[u8]; 3] = [b"value", b"data", b"event"];
-/// The most JSON values of a body outside of [`PAYLOADS`], and the memory of each in bytes.
+/// The maximum number of JSON values in a body outside of [`PAYLOADS`].
 const MAX_VALUES: u64 = 500_000;
+/// The memory that is charged for each parsed value.
 const VALUE_BYTES: u64 = 192;
-/// The most copies of entries of a request's metadata, and their most bytes.
+/// The maximum number of metadata entries that are copied to the items of one request.
 const MAX_COPIES: u64 = 100_000;
+/// The maximum total size of the copied metadata entries.
 const MAX_COPIED_BYTES: u64 = 16 << 20;
 
 /// How much of a JSON body its handler parses.
@@ -40,6 +42,7 @@ pub enum ParsedPart {
 }
 
 impl ParsedPart {
+    /// Reserves the memory that parsing this part of `body` needs.
     fn hold(self, body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
         match self {
             Self::Few => budget.hold(0),
@@ -69,13 +72,15 @@ pub async fn handle(
     let (head, body) = request.into_parts();
     let body = match body.collect(node.config.http.max_body).await {
         Ok(body) => body,
-        // Each handler has its own answer to this.
+        // Each handler has its own response to this error.
         Err(error) => return handler(Request::from_parts(head, Body::failed(error))).await,
     };
+
     let handling = handler(Request::from_parts(head, Body::full(body.clone())));
     if body.len() <= LARGE_BODY {
         return handling.await;
     }
+
     let response = begin_in_pool(node, move |budget| async move {
         let _memory = parsed.hold(&body, &budget)?;
         Ok(handling.await)
@@ -104,7 +109,7 @@ where
     driven.await
 }
 
-/// Counts the memory for giving each of so many `items` a copy of the request's metadata. The limit
+/// Reserves the memory for giving each of `items` items a copy of the request's metadata. The limit
 /// of the body does not limit this product.
 pub fn hold_copies<'a>(
     metadata: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
@@ -113,12 +118,14 @@ pub fn hold_copies<'a>(
     if items <= 1 || metadata.len() == 0 {
         return Ok(None);
     }
+
     let copies = metadata.len().saturating_mul(items) as u64;
     OverBudget::check_limit(
         copies,
         MAX_COPIES,
         "entries of metadata, counted once for each item",
     )?;
+
     let bytes = metadata
         .map(|(name, value)| name.len() + value.len())
         .sum::<usize>()
@@ -128,15 +135,18 @@ pub fn hold_copies<'a>(
         MAX_COPIED_BYTES,
         "bytes of metadata, counted once for each item",
     )?;
+
     HeldMemory::for_tree(bytes + copies * VALUE_BYTES).map(Some)
 }
 
-/// The values of a JSON text, without those inside of [`PAYLOADS`]. It does not check the syntax.
+/// Counts the values of a JSON text, without those inside of [`PAYLOADS`]. It does not check the
+/// syntax.
 fn count_outline_values(text: &[u8]) -> u64 {
     let mut values = 1;
     // How many arrays and objects of a payload are open.
     let mut depth = 0_usize;
     let mut follows_payload_name = false;
+
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {
         match byte {

@@ -1,21 +1,20 @@
 //! The APIs of the node: the Dapr API over HTTP and gRPC, and the cluster API.
 //!
-//! This crate decides what a request means, whether it is admitted, and how its response or error is
-//! written. The crates below it do the work. It opens no port: the binary binds the listeners and
-//! serves the handlers on them.
+//! This crate decides what a request means, whether it is admitted, and how its response or error
+//! is written. The crates below it do the work. It opens no port: the binary binds the listeners
+//! and serves the handlers on them.
 //!
-//! ```text
-//! http, grpc   find the route or the method, decode the request, encode the response
-//! admission    limits and the log of calls, the same for both
-//! rights       who may use a route, by its token
-//! operations   checks, calls and Dapr's errors, the same for both
-//! large_requests  handlers of large bodies begin in the compute pool
-//! statistics, configuration_stores, app_inventory  what the cluster API asks all nodes, and their responses
-//! context      the parts of the node that the operations use
-//! metrics      counts answers, operations on stores, and publishes
-//! ```
+//! - `http`, `grpc`: find the route or the method, decode the request, and encode the response.
+//! - `admission`: limits and the log of calls, for both protocols.
+//! - `rights`: which token may use a route.
+//! - `operations`: checks, calls and Dapr's errors, for both protocols.
+//! - `large_requests`: starts the handlers of large bodies in the compute pool.
+//! - `statistics`, `configuration_stores`, `app_inventory`: the queries that the cluster API sends
+//!   to all nodes, and their responses.
+//! - `context`: the parts of the node that the operations use.
+//! - `metrics`: counts responses, operations on stores, and publishes.
 //!
-//! While the node joins its cluster, [`startup_responder`] answers. Then the binary makes a
+//! While the node joins its cluster, [`startup_responder`] responds. Then the binary creates a
 //! [`NodeContext`], and from it an [`HttpApi`], which hands out the handlers of the other ports:
 //! [`GrpcApi`], [`RegistryApi`] and [`PublicApi`]. [`node_metrics`] adds the metrics of the whole
 //! node, and [`actor_caller`] lets the ingress call actors.
@@ -27,7 +26,7 @@
 //!   `node/blocks/workflow/server/src/{access,workers/intake}.rs`).
 //! - `partitionBy` does not change on a store with values (`operations/state/layout.rs`; for
 //!   imports and restores `node/interfaces/commands/src/store_layout.rs`).
-//! - A route is used only with its right, by the console too; all nodes ask for the operator's
+//! - A route is used only with its right, by the console too; all nodes require the operator's
 //!   token if one does (`rights.rs`, `ApiRoute::right`; `node/cluster/server/src/operators.rs`;
 //!   `node/interfaces/console/src/guard.rs`).
 //! - A lock that has expired is not granted (`operations/locks.rs`, `may_grant`).

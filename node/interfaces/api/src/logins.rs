@@ -1,7 +1,7 @@
 //! The logins of the console.
 //!
 //! A login link has a *ticket*, which works once, at the node that has made it. The console
-//! exchanges a ticket or a token for a *session*. So the lasting token is never in a URL, and a
+//! exchanges a ticket or a token for a *session*. So the long-lived token is never in a URL, and a
 //! browser does not store it. A session works only at the port of a console. It is signed with the
 //! secret of the tokens: it outlives a restart of the node, and ends when the tokens are replaced.
 
@@ -22,7 +22,7 @@ pub(crate) const SESSION_SECONDS: i64 = 12 * 60 * 60;
 const MAX_TICKETS: usize = 64;
 pub(crate) const SESSION_PREFIX: &str = "callboard-session-";
 
-/// `expires_at`: seconds since 1970.
+/// Creates a signed session for `role`. `expires_at` is in seconds since the Unix epoch.
 pub(crate) fn sign_session(secret: &OperatorSecret, role: OperatorRole, expires_at: i64) -> String {
     let signature = derive_key(
         &secret.secret,
@@ -34,6 +34,7 @@ pub(crate) fn sign_session(secret: &OperatorSecret, role: OperatorRole, expires_
     )
 }
 
+/// Returns the role of a session if its signature is valid and it has not expired.
 pub(crate) fn verify_session(
     secret: &OperatorSecret,
     candidate: &str,
@@ -45,6 +46,7 @@ pub(crate) fn verify_session(
         .0
         .parse()
         .ok()?;
+
     let is_signed = |role: &OperatorRole| {
         constant_time_eq(
             candidate.as_bytes(),
@@ -64,7 +66,7 @@ pub struct LoginTickets(Mutex<VecDeque<LoginTicket>>);
 struct LoginTicket {
     text: String,
     role: OperatorRole,
-    /// The ticket ends when the tokens are replaced.
+    /// The secret at the time of issue. The ticket becomes invalid when the tokens are replaced.
     secret: OperatorSecret,
     expires_at: i64,
 }
@@ -78,6 +80,7 @@ impl LoginTickets {
         {
             tickets.remove(oldest);
         }
+
         tickets.push_back(LoginTicket {
             text: text.clone(),
             role,
@@ -87,6 +90,7 @@ impl LoginTickets {
         text
     }
 
+    /// Consumes a ticket, and returns its role if it is still valid.
     pub(crate) fn redeem(
         &self,
         candidate: &str,

@@ -1,4 +1,4 @@
-//! What the API counts: its responses, operations on stores and workflows, and publishes.
+//! The metrics of the API: its responses, operations on stores and workflows, and publishes.
 
 pub mod components;
 pub mod publishes;
@@ -15,7 +15,7 @@ use callboard_telemetry::metrics::calls::{GrpcCalls, HttpCall, HttpCalls};
 use callboard_telemetry::metrics::{Metrics, PortResponses};
 use prometheus::{IntCounterVec, Opts};
 
-/// Which part of the API answered, over HTTP or gRPC.
+/// The part of the API that handles a request, over HTTP or gRPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Label {
     /// A call of another app, or of an external endpoint.
@@ -52,7 +52,7 @@ pub enum Label {
     Workflows,
     /// A client waits for an instance to start or to end.
     WorkflowWait,
-    /// A worker asks for work items, or answers one.
+    /// A worker fetches work items, or completes one.
     WorkflowWorker,
     /// The description of the node: `/v1.0/metadata`.
     Metadata,
@@ -100,11 +100,11 @@ impl Label {
     }
 }
 
-/// The responses of the API.
+/// The metrics for the responses of the API.
 pub struct ApiMetrics {
     /// The metrics of the whole node.
     pub all: Arc<Metrics>,
-    /// Answers of the registry's own ports.
+    /// The responses of the registry's own ports.
     pub registry: PortResponses,
     http: HttpCalls,
     grpc: GrpcCalls,
@@ -114,18 +114,20 @@ pub struct ApiMetrics {
 }
 
 impl ApiMetrics {
-    /// Adds empty metrics to the page.
+    /// Creates the metrics, and registers them in `all`.
     pub fn register(spec: &MetricsSpec, all: Arc<Metrics>) -> Self {
         let http = HttpCalls::for_server(spec);
         let grpc = GrpcCalls::for_server(spec);
         http.register(&all);
         grpc.register(&all);
+
         let errors = Opts::new(
             "dapr_error_code_total",
             "Error answers of the API, by code.",
         );
         let errors = all.register(IntCounterVec::new(errors, &["category", "error_code"]));
         let registry = PortResponses::register(&all, "registry");
+
         Self {
             all,
             registry,
@@ -164,8 +166,10 @@ impl ApiMetrics {
         );
     }
 
-    /// The number of answered requests of apps to this node. Answers that report a failure of the
-    /// node or of a callee do not count, because callers may keep asking a node that stops.
+    /// Returns the number of app requests that this node has served.
+    ///
+    /// Responses that report a failure of the node or of a callee do not count, because callers may
+    /// keep sending requests to a node that is stopping.
     pub fn served(&self) -> u64 {
         self.served.load(Ordering::Relaxed)
     }

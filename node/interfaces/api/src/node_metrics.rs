@@ -38,6 +38,7 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
     node.workflow_operations.register(metrics);
     node.workflows.register_metrics(metrics);
     node.subscriber.counts().register(metrics);
+
     let node = node.clone();
     metrics.compute(move || {
         let current = node.resources.current();
@@ -73,8 +74,8 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
     });
 }
 
-/// Metrics of the shared store and its actors while this process has it open, else of the node's
-/// own store.
+/// Returns the metrics of the shared store and its actors while this process has it open, else of
+/// the node's own store.
 fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
     let store = node.shared.as_ref().and_then(SharedStore::node);
     let store_blocks = node.store_blocks.borrow().upgrade();
@@ -215,8 +216,8 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
     .concat()
 }
 
-/// The shards that this node owns. The figure of a whole topic is the sum, or for an age the
-/// maximum, over all nodes.
+/// Returns the metrics of the topic shards that this node owns. The figure of a whole topic is the
+/// sum, or for an age the maximum, over all nodes.
 fn topic_metrics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
     let (TopicList { topics, .. }, counts, now) = (
         broker.owned_topics(),
@@ -338,7 +339,7 @@ fn topic_metrics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
     ]
 }
 
-/// A node without `--backup-to` has no sample.
+/// Returns the age of the last backup. A node without `--backup-to` has no sample.
 fn backup_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     let help = "Age of the last good backup. Until the node knows one, the time since its start.";
     let age = node
@@ -353,8 +354,8 @@ fn backup_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     )]
 }
 
-/// What the alarms in `deploy/grafana/alarms.yaml` watch: the disk, and the cluster by this node's
-/// last survey.
+/// Returns the metrics that the alarms in `deploy/grafana/alarms.yaml` watch: the disk, and the
+/// cluster by this node's last survey.
 fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
     let gauge = |name: &str, help: &str, value: Option<f64>| {
         computed_by(GAUGE, name, help, value.map(|sample| ([], sample)))
@@ -366,6 +367,7 @@ fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
     let alarms = member.joined.groups().data_alarms();
     let has_lost_writes =
         alarms.lacks_writes || alarms.has_dropped_writes || !alarms.kept_stores.is_empty();
+
     vec![
         problem_metrics(member),
         gauge(
@@ -427,8 +429,10 @@ fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
     ]
 }
 
+/// Returns the number of problems of each kind.
+///
 /// Each kind has a sample, so that an alarm sees the end of a problem. A node without replicas has
-/// none.
+/// no samples.
 fn problem_metrics(member: &ClusterMember) -> MetricFamily {
     let mut samples = Vec::new();
     if let Some(problems) = member.recent_problems() {
@@ -446,6 +450,7 @@ fn problem_metrics(member: &ClusterMember) -> MetricFamily {
             ));
         }
     }
+
     computed_by(
         GAUGE,
         "callboard_problems",
@@ -454,7 +459,7 @@ fn problem_metrics(member: &ClusterMember) -> MetricFamily {
     )
 }
 
-/// Metrics of the resource files that the node has read.
+/// Returns the metrics of the resource files that the node has read.
 fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     let resources = node.resources.current();
     let labels = |metadata: &ResourceMetadata| {
@@ -467,6 +472,7 @@ fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
         .resiliencies
         .iter()
         .map(|metadata| (labels(metadata), 1.0));
+
     let stores = resources
         .stores
         .iter()
@@ -499,6 +505,7 @@ fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     let by_type = components
         .iter()
         .map(|(kind, count)| ([("component", (*kind).to_owned())], *count as f64));
+
     vec![
         computed(COUNTER, "dapr_runtime_component_loaded", loaded, all),
         computed_by(COUNTER, "dapr_runtime_component_init_total", ready, by_type),
@@ -517,7 +524,8 @@ fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     ]
 }
 
-/// Sizes of the whole service registry. The metrics have the names of ServiceComb's service center.
+/// Returns the sizes of the whole service registry. The metrics have the names of ServiceComb's
+/// service center.
 fn registry_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     let rows = node.registry.rows();
     let table_gauge = |name: &str, help: &str, table| {
@@ -529,6 +537,7 @@ fn registry_metrics(node: &NodeContext) -> Vec<MetricFamily> {
             counts.map(|(domain, count)| ([("domain", domain)], count as f64)),
         )
     };
+
     vec![
         table_gauge(
             "service_center_db_service_total",
@@ -548,7 +557,7 @@ fn registry_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     ]
 }
 
-/// One value for each replica on this node.
+/// Returns the gauges that have one sample for each replica on this node.
 fn replica_metrics(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<MetricFamily> {
     let owner = |status: &GroupStatus| match status.group {
         GroupId::Meta => None,
@@ -574,6 +583,7 @@ fn replica_metrics(statuses: &[GroupStatus], owners: &PartitionOwners) -> Vec<Me
             1.0,
         )
     });
+
     vec![
         computed_by(
             GAUGE,
@@ -725,6 +735,7 @@ fn link_metrics(count: LinkCounts) -> Vec<MetricFamily> {
             count.violations,
         ),
     ];
+
     let counter = |(name, help, value)| {
         computed(
             COUNTER,
@@ -736,7 +747,7 @@ fn link_metrics(count: LinkCounts) -> Vec<MetricFamily> {
     counters.map(counter).into()
 }
 
-/// The node's own certificate. Without encrypted links there is none.
+/// Returns the metrics of the node's own certificate. Without encrypted links there is none.
 fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
     let counter = |name: &str, help: &str, count: fn(&RenewalCounters) -> u64| {
         let count = secured.map(|secured| ([], count(secured.renewals()) as f64));
@@ -747,6 +758,7 @@ fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
             count,
         )
     };
+
     // A certificate that is not valid now counts as one that has expired.
     let expires_at = |secured: &SecuredLinks| {
         secured
@@ -757,6 +769,7 @@ fn certificate_metrics(secured: Option<&SecuredLinks>) -> Vec<MetricFamily> {
     let expires_at = secured.map(|secured| ([], expires_at(secured) as f64 / 1e6));
     let expiry_help =
         "When the certificate of this node's links expires, in Unix time; 0 if it is not valid.";
+
     vec![
         computed_by(
             GAUGE,
@@ -841,6 +854,7 @@ fn gossip_metrics(gossip: &GossipHandle) -> Vec<MetricFamily> {
             value.load(Ordering::Relaxed) as f64,
         )
     });
+
     let view = gossip.view().borrow().clone();
     let up = view
         .nodes()

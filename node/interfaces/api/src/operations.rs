@@ -1,7 +1,7 @@
 //! The operations of the Dapr API, shared by HTTP and gRPC.
 //!
-//! The HTTP and the gRPC API decode requests and encode answers. Checks, calls and errors are here,
-//! so that one cause gives the same error over both: an
+//! The HTTP and the gRPC API decode requests and encode responses. Checks, calls and errors are
+//! here, so that one cause gives the same error over both: an
 //! [`ApiError`](callboard_http::error::ApiError) has the codes of both.
 
 pub mod actors;
@@ -36,7 +36,8 @@ pub enum ShutdownKind {
 }
 
 impl ShutdownKind {
-    /// `forced` is the value of the header `dapr-force-shutdown`.
+    /// Returns the kind that a request selects. `forced` is the value of its header
+    /// `dapr-force-shutdown`.
     pub fn from_header(forced: Option<&[u8]>) -> Self {
         if forced.is_some_and(|value| value.eq_ignore_ascii_case(b"true")) {
             ShutdownKind::Forced

@@ -1,13 +1,13 @@
-//! Who may do what at the APIs of a node.
+//! Authorization for the APIs of a node.
 //!
-//! | caller | shows | may use |
+//! | caller | presents | may use |
 //! |---|---|---|
-//! | a stranger | nothing | health |
+//! | unauthenticated | nothing | health |
 //! | an app | `DAPR_API_TOKEN`, if the node has one | the Dapr API, the registry, `ready` |
 //! | a reader | the reader's token | `GET` of the cluster API and of the management of proxies |
 //! | an operator | the operator's token | everything |
 //!
-//! If the cluster asks for no tokens ([`callboard_cluster::operators`]), every caller may do
+//! If the cluster requires no tokens ([`callboard_cluster::operators`]), every caller may do
 //! everything. A token is sent as `dapr-api-token`. Those of operators may also be sent as
 //! `Authorization: Bearer`, or as the password of `Authorization: Basic` with any user name.
 
@@ -37,7 +37,7 @@ pub enum RouteRight {
 pub enum AccessDenied {
     MissingToken,
     WrongToken,
-    /// The token is valid, and gives other rights.
+    /// The token is valid, but does not grant the required right.
     OtherRights,
 }
 
@@ -45,7 +45,8 @@ pub enum AccessDenied {
 pub struct AcceptedTokens {
     /// `DAPR_API_TOKEN`.
     pub app_token: Option<String>,
-    /// `None`: the cluster asks for no tokens.
+    /// The secret from which operators' tokens are derived, or `None` if the cluster requires no
+    /// tokens.
     pub operator_secret: watch::Receiver<Option<OperatorSecret>>,
 }
 
@@ -62,11 +63,13 @@ impl AcceptedTokens {
         let is_app = presented
             .zip(self.app_token.as_ref())
             .is_some_and(|(presented, token)| constant_time_eq(presented, token.as_bytes()));
+
         let authorization_role = password(headers).and_then(|password| self.role_for(&password));
         if authorization_role.is_some() {
             headers.remove(AUTHORIZATION);
         }
         let role = authorization_role.or_else(|| self.role_for(presented.filter(|_| !is_app)?));
+
         let may_use_dapr = is_app || self.app_token.is_none();
         let is_open = || self.app_token.is_none() && self.operator_secret.borrow().is_none();
         let is_allowed = match right {
@@ -77,6 +80,7 @@ impl AcceptedTokens {
             RouteRight::Read => role.is_some() || is_open(),
             RouteRight::Change => is_open(),
         };
+
         match presented {
             _ if is_allowed => Ok(role),
             _ if is_app || role.is_some() => Err(AccessDenied::OtherRights),
@@ -96,7 +100,7 @@ impl AcceptedTokens {
     }
 }
 
-/// The user name of `Authorization: Basic`. Nothing proves it.
+/// Returns the user name of `Authorization: Basic`, which is not verified.
 pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
     let pair = BASE64_STANDARD
         .decode(credentials(headers, "Basic")?)
@@ -104,6 +108,7 @@ pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
     Some(String::from_utf8_lossy(&pair).split_once(':')?.0.to_owned())
 }
 
+/// Returns the bearer token, or else the password of `Authorization: Basic`.
 fn password(headers: &HeaderMap) -> Option<Vec<u8>> {
     if let Some(token) = credentials(headers, "Bearer") {
         return Some(token.into());
@@ -116,7 +121,7 @@ fn password(headers: &HeaderMap) -> Option<Vec<u8>> {
         .map(<[u8]>::to_vec)
 }
 
-/// What `Authorization` has behind this scheme.
+/// Returns the credentials in `Authorization`, if it uses this scheme.
 pub fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> {
     let (actual_scheme, credentials) =
         headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;

@@ -5,9 +5,9 @@ use std::fmt::Display;
 use callboard_telemetry::traces::span::Span;
 use http::HeaderMap;
 
-/// Traces show the headers with this prefix, except those with these endings, which are binary or
-/// secret.
+/// The prefix of the headers that appear in traces.
 const TRACED_HEADER_PREFIX: &str = "dapr-";
+/// The suffixes of binary or secret headers, which are left out.
 const HIDDEN_SUFFIXES: [&str; 2] = ["-bin", "-token"];
 
 /// Adds the headers that users want to see.
@@ -22,7 +22,8 @@ pub fn tag_headers(span: &mut Span, headers: &HeaderMap) {
     }
 }
 
-/// Adds the store of a request. `system`: what the store has. `statement`: what the request does.
+/// Adds the store of a request. `system` is the kind of store, and `statement` describes the
+/// operation.
 pub fn tag_store(span: &mut Span, system: &str, store: &str, statement: impl Display) {
     span.set_attribute("db.system", system);
     span.set_attribute("db.connection_string", system);

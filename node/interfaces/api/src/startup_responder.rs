@@ -1,7 +1,7 @@
-//! Answers requests while the node is still starting.
+//! Responds to requests while the node is still starting.
 //!
 //! Most starts are short. Connections then wait in the kernel's queue until the node accepts them,
-//! as the SDKs expect. But a node may wait long for other nodes of its cluster. It then answers
+//! as the SDKs expect. But a node may wait long for other nodes of its cluster. It then responds to
 //! each request with the reason.
 
 use std::time::Duration;
@@ -19,7 +19,7 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use tokio::sync::watch;
 
-/// How long running answers may take when the node itself takes the ports over.
+/// How long in-flight responses may take when the node itself takes the ports over.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
@@ -38,6 +38,7 @@ impl RequestHandler for StartupResponder {
         };
         let error = ApiError::new(ApiCode::HealthNotReady, message)
             .with_status(StatusCode::SERVICE_UNAVAILABLE);
+
         let mut response = error.into_response().map(ServedResponse::from);
         response
             .headers_mut()
@@ -49,8 +50,8 @@ impl RequestHandler for StartupResponder {
     }
 }
 
-/// Waits until the node has started. Begins to answer requests when that has taken `delay`, or as
-/// soon as there is trouble.
+/// Awaits `startup`. Begins to respond to requests once that has taken `delay`, or as soon as
+/// `blocker` holds a reason.
 pub async fn respond_until<T>(
     startup: impl Future<Output = T>,
     delay: Duration,
@@ -70,6 +71,7 @@ pub async fn respond_until<T>(
         startup = &mut startup => return startup,
         _ = tokio::time::timeout(delay, blocked) => {}
     }
+
     let limits = ServerLimits {
         connections: descriptors::budget().api,
         ..ServerLimits::default()
@@ -78,6 +80,7 @@ pub async fn respond_until<T>(
     let responder = || StartupResponder {
         blocker: blocker.clone(),
     };
+
     let ports = listeners.http.iter().chain(&listeners.public);
     let on_ports = ports.map(|listener| {
         server.serve_optional_tls("startup", listener.try_clone()?, tls, responder())
@@ -90,6 +93,7 @@ pub async fn respond_until<T>(
             tracing::debug!(%error, "cannot answer requests while the node is starting");
         }
     }
+
     let startup = startup.await;
     server.close(CLOSE_TIMEOUT).await;
     startup

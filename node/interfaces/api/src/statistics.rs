@@ -1,8 +1,8 @@
-//! What nodes ask each other about recent calls. Each node answers from its [`CallStats`].
+//! Queries between nodes about recent calls. Each node responds from its [`CallStats`].
 //!
-//! Only the node where a call came in knows that it was slow or has failed. The others would soon
-//! forget their steps of it, so that node tells them which traces to keep. It sends nothing while
-//! all calls are fast and succeed.
+//! Only the node that received a call knows that it was slow or has failed. The others would soon
+//! discard their steps of it, so that node notifies them which traces to keep. It sends nothing
+//! while all calls are fast and succeed.
 
 use std::time::Duration;
 
@@ -16,21 +16,22 @@ use callboard_telemetry::stats::{
 use callboard_types::ActorKey;
 use serde::{Deserialize, Serialize};
 
-/// The pause between two notices, for each node that gets them. So a node sends 50 messages a
+/// The delay between two notices, per receiving node. So a node sends 50 messages a
 /// second at most.
 const NOTICE_DELAY_PER_NODE: Duration = Duration::from_millis(20);
-/// In a larger cluster, notices would open links between all nodes. There a node keeps only the
-/// steps of the calls that came in at it, and has the others for a short time.
+/// The size of the largest cluster that gets notices. In a larger one, notices would open links
+/// between all nodes. There a node keeps only the steps of the calls that came in at it, and has
+/// the others for a short time.
 const MAX_NOTIFIED_NODES: usize = 64;
-/// How many traces or namespaces one question may name.
+/// The maximum number of traces or namespaces in one query.
 pub const MAX_QUERY_ITEMS: usize = 32;
 
 /// Selects calls by their callee.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CalleeFilter {
-    /// `None`: all namespaces.
+    /// The namespace to match, or `None` for all.
     pub namespace: Option<String>,
-    /// `None`: all actor types, invocations and deliveries.
+    /// The actor type to match, or `None` for all actor types, invocations and deliveries.
     pub actor_type: Option<String>,
 }
 
@@ -46,10 +47,10 @@ impl CalleeFilter {
     }
 }
 
-/// Asks for the counts of the calls that came in at a node.
+/// Requests the counts of the calls that came in at a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CallCountsQuery {
-    /// Which calls.
+    /// The calls to count.
     pub filter: CalleeFilter,
     /// The period, which ends now.
     pub seconds: u64,
@@ -60,7 +61,7 @@ impl NodeQuery for CallCountsQuery {
     type Response = ReportedCounts;
 }
 
-/// Asks for the last turns of an actor. Its owner may have changed, so any node may have some.
+/// Requests the last turns of an actor. Its owner may have changed, so any node may have some.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LastTurnsQuery {
     /// The namespaces in which the actor may be.
@@ -76,10 +77,10 @@ impl NodeQuery for LastTurnsQuery {
     type Response = Vec<ReportedTurn>;
 }
 
-/// Asks for the slow and failed calls that came in at a node.
+/// Requests the slow and failed calls that came in at a node.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NotableCallsQuery {
-    /// Which calls.
+    /// The calls to list.
     pub filter: CalleeFilter,
 }
 
@@ -88,10 +89,10 @@ impl NodeQuery for NotableCallsQuery {
     type Response = Vec<ReportedCall>;
 }
 
-/// Asks for the deliveries that the app of a node has not answered yet.
+/// Requests the deliveries to which a node's app has not responded yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RunningDeliveriesQuery {
-    /// How many a node lists.
+    /// The maximum number of deliveries that a node lists.
     pub limit: usize,
 }
 
@@ -100,10 +101,10 @@ impl NodeQuery for RunningDeliveriesQuery {
     type Response = ReportedDeliveries;
 }
 
-/// Asks for the steps of traces.
+/// Requests the steps of traces.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TraceStepsQuery {
-    /// Their ids.
+    /// The ids of the traces.
     pub traces: Vec<u128>,
 }
 
@@ -123,9 +124,11 @@ impl NodeQuery for KeepTracesQuery {
     type Response = ();
 }
 
-/// Adds the responses of this node.
+/// Registers this node's handlers for the statistics queries.
 pub fn register_handlers(handlers: NodeQueryHandlers, stats: &CallStats) -> NodeQueryHandlers {
+    // Each handler owns a clone.
     let [counts, turns, notable, steps, retention, running] = [(); 6].map(|()| stats.clone());
+
     handlers
         .on(
             move |CallCountsQuery { filter, seconds }: CallCountsQuery| {
@@ -161,7 +164,7 @@ pub fn register_handlers(handlers: NodeQueryHandlers, stats: &CallStats) -> Node
         .on(move |KeepTracesQuery { notices }: KeepTracesQuery| retention.keep(&notices))
 }
 
-/// Tells all nodes which traces to keep, until the tasks stop.
+/// Notifies all nodes which traces to keep, until the tasks stop.
 pub async fn announce_notable_traces(
     stats: CallStats,
     queries: NodeQueryClient,
@@ -180,6 +183,7 @@ pub async fn announce_notable_traces(
             }
         }
     };
+
     tokio::select! {
         biased;
         () = tasks.stopping() => {}

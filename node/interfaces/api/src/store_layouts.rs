@@ -1,4 +1,4 @@
-//! What this node has last found in the common bucket of each state store.
+//! A cache of the layout that this node last read from the common bucket of each state store.
 //! `operations/state/layout.rs` has the rule.
 
 use std::collections::BTreeMap;
@@ -8,18 +8,18 @@ use callboard_types::bucket::PartitionBy;
 use callboard_util::Instant;
 use parking_lot::Mutex;
 
-/// By the place of the bucket. Only stores of the resource files get here.
+/// The cached layouts, by bucket key. Only stores from the resource files have an entry.
 pub type StoreLayouts = Mutex<BTreeMap<ActorKey, CachedLayout>>;
 
 #[derive(Debug, Clone, Copy)]
 pub struct CachedLayout {
-    /// The store had this setting at the time.
+    /// The store's setting when the bucket was read.
     pub setting: PartitionBy,
     pub layout: StoredLayout,
     pub read_at: Instant,
 }
 
-/// How a common bucket fits the setting.
+/// Whether the contents of a common bucket match the store's `partitionBy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoredLayout {
     Matching,

@@ -12,11 +12,12 @@ const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// The subscriptions of this node's app.
 #[derive(Default)]
 pub struct ConfigurationSubscriptions {
-    /// By id.
+    /// The open subscriptions, by id.
     pub(crate) open: Mutex<HashMap<String, OpenSubscription>>,
     /// Cancelled when all of them end.
     pub(crate) closed: CancellationToken,
-    /// The stores in which the app has found nothing. Only stores of the resource files get here.
+    /// The stores in which the app has found nothing. Only stores from the resource files have an
+    /// entry.
     pub(crate) checked_stores: Mutex<BTreeSet<String>>,
 }
 
@@ -37,6 +38,7 @@ impl ConfigurationSubscriptions {
         if self.closed.is_cancelled() {
             return Err(ApiError::new(ApiCode::Unavailable, "the node is stopping"));
         }
+
         let mut open = self.open.lock();
         if open.len() >= MAX_SUBSCRIPTIONS {
             let message = format!(
@@ -47,6 +49,7 @@ impl ConfigurationSubscriptions {
                 ApiError::new(ApiCode::TooManyRequests, message).retry_after(TRANSIENT_RETRY_AFTER)
             );
         }
+
         open.insert(id, subscription);
         Ok(())
     }

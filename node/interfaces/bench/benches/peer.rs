@@ -1,8 +1,8 @@
 //! Compares calls over a peer link with calls over a bare tonic stream. The difference is the cost
 //! of the link's call table, handlers and limits. Run it with
-//! `cargo bench -p callboard --bench peer`.
+//! `cargo bench -p callboard-bench --bench peer`.
 //!
-//! A second process answers the calls. Each round measures both transports, so that a change in the
+//! A second process serves the calls. Each round measures both transports, so that a change in the
 //! machine's speed affects both. On a busy machine, the CPU time per call (of both processes)
 //! says more than the rate. The bare stream sends one frame per message, and passes each response
 //! to the task that waits for it.
@@ -37,7 +37,7 @@ use tonic::Status;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// First argument of the process that answers.
+/// The first argument of the server process.
 const SERVER_ARG: &str = "__answers";
 const BODY_BYTES: usize = 100;
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -54,6 +54,7 @@ fn main() -> anyhow::Result<()> {
     if std::env::args().nth(1).as_deref() == Some(SERVER_ARG) {
         return runtime.block_on(serve());
     }
+
     let mut child = Command::new(std::env::current_exe()?)
         .arg(SERVER_ARG)
         .stdin(Stdio::piped())
@@ -72,6 +73,7 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
         || -> anyhow::Result<SocketAddr> { Ok(lines.next().context("it ended")??.parse()?) };
     let (link, bare) = (address()?, address()?);
     let pids = [std::process::id(), child.id()];
+
     println!("{BODY_BYTES} bytes there and back, two processes, medians of {ROUNDS} rounds");
     println!(
         "{:>9}  {:^26}  {:^26}  {:>5}",
@@ -81,6 +83,7 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
     print!("{:>9}", "in flight");
     head.iter().for_each(|name| print!("  {name:>8}"));
     println!("  frames per message");
+
     for concurrency in CONCURRENCY {
         let (mut links, mut bares, mut batching) = (Vec::new(), Vec::new(), 0.0);
         for _ in 0..ROUNDS {
@@ -111,7 +114,7 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
 
 /// The result of one round.
 struct Rate {
-    /// Per second.
+    /// The number of calls per second.
     calls: f64,
     /// Microseconds of CPU time per call, of both processes together.
     cost: f64,
@@ -123,7 +126,7 @@ fn median(rates: &[Rate], figure: fn(&Rate) -> f64) -> f64 {
     values[values.len() / 2]
 }
 
-/// Processor time of processes, in microseconds; 0 if it cannot be read.
+/// Returns the CPU time of processes, in microseconds; 0 if it cannot be read.
 fn cpu_time(processes: [u32; 2]) -> f64 {
     const MICROS_PER_TICK: f64 = 10_000.0;
     let read_time = |process: u32| -> Option<f64> {
@@ -167,6 +170,7 @@ async fn serve() -> anyhow::Result<()> {
             |call: PeerCall| async move { Ok(call.body) },
         ),
     )?;
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
     std::io::stdout().flush()?;
@@ -236,6 +240,7 @@ where
             }
         });
     }
+
     tokio::time::sleep(WARM_UP).await;
     let (started_at, calls_before, cpu_before) = (
         clock::runtime(),
@@ -243,6 +248,7 @@ where
         cpu_time(pids),
     );
     tokio::time::sleep(MEASUREMENT_TIME).await;
+
     let calls = (count.load(Ordering::Relaxed) - calls_before) as f64;
     let cost = (cpu_time(pids) - cpu_before) / calls;
     let calls = calls / started_at.elapsed().as_secs_f64();
@@ -260,6 +266,7 @@ async fn over_link(
     directory.set(NodeId(2), vec![address.to_string()]);
     let peers = NodeLinks::new(PeerConfig::default(), identity(1), directory, tasks.clone());
     peers.secure(None);
+
     let body = Bytes::from(vec![7; BODY_BYTES]);
     let (client, request_body) = (peers.clone(), body.clone());
     let rate = run(concurrency, pids, &tasks, move || {
@@ -279,6 +286,7 @@ async fn over_link(
         }
     })
     .await;
+
     let counters = peers.counters();
     tasks.join().await;
     Ok((
@@ -306,6 +314,7 @@ async fn over_bare_stream(
         .link(ReceiverStream::new(request_rx))
         .await?
         .into_inner();
+
     let waiters = Waiters::default();
     let reader_waiters = waiters.clone();
     tasks.spawn(tasks::TaskKind::Work, "reader", async move {

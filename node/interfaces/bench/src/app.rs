@@ -1,7 +1,7 @@
 //! The echo app: a small actor host and echo service that runs behind the measured sidecar, in its
 //! own process.
 //!
-//! Its actor type has three methods: `noop` answers at once, `rw` reads a state key and writes it
+//! Its actor type has three methods: `noop` responds at once, `rw` reads a state key and writes it
 //! back through the sidecar, and `fill` writes a value whose size is in the request. Its reminders
 //! record how late they fire. `/stats` returns what the app has counted, so that a measurement can
 //! check that the work was done.
@@ -113,6 +113,7 @@ pub fn run(options: EchoOptions) -> anyhow::Result<()> {
         .enable_all()
         .thread_name("echo")
         .build()?;
+
     runtime.block_on(async {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port));
         let listener = TcpListener::bind(address)
@@ -139,6 +140,7 @@ async fn serve_connection(stream: TcpStream, app: Arc<EchoApp>) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
+
     let stream = TokioIo::new(stream);
     // Errors of connections are ignored: the client reports them.
     match app.options.protocol {
@@ -207,6 +209,7 @@ impl EchoApp {
             return text_response(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large");
         };
         let body = body.to_bytes();
+
         let path = parts.uri.path();
         let mut segments = path.trim_start_matches('/').split('/');
         match (
@@ -284,6 +287,7 @@ impl EchoApp {
             204 => 0,
             other => anyhow::bail!("state get: {other}"),
         };
+
         let next = number + 1;
         self.upsert(&path, STATE_KEY, next).await?;
         Ok(next)
@@ -304,7 +308,7 @@ impl EchoApp {
         format!("/v1.0/actors/{}/{id}/state", self.options.actor_type)
     }
 
-    /// `value` prints as JSON.
+    /// Writes one state key through the sidecar. `value` must format as JSON.
     async fn upsert(&self, path: &str, key: &str, value: impl Display) -> anyhow::Result<()> {
         let write =
             format!(r#"[{{"operation":"upsert","request":{{"key":"{key}","value":{value}}}}}]"#);
@@ -317,8 +321,8 @@ impl EchoApp {
         }
     }
 
-    /// Sends a request over a kept connection, or over a new one if that fails. The request may be
-    /// sent twice, which is safe, because a write contains the new value itself.
+    /// Sends a request over a pooled connection, or over a new one if that fails. The request may
+    /// be sent twice, which is safe, because a write contains the new value itself.
     async fn call_sidecar(
         &self,
         method: &str,
@@ -336,6 +340,7 @@ impl EchoApp {
             .chain([("content-type", "application/json")])
             .collect();
         let request = raw::request(method, path, &authority, &headers, body);
+
         let pooled = self.idle_connections.lock().pop();
         if let Some(mut connection) = pooled
             && let Ok(response) = connection.fetch(&request).await
@@ -343,6 +348,7 @@ impl EchoApp {
             self.return_to_pool(connection);
             return Ok(response);
         }
+
         let mut connection = BenchConnection::open(self.sidecar).await?;
         let response = connection.fetch(&request).await?;
         self.return_to_pool(connection);
@@ -359,6 +365,7 @@ impl EchoApp {
     fn record_reminder(&self, id: &str, name: &str, body: &[u8]) {
         let now = unix_now();
         let due = parse_due_time(body);
+
         let mut lateness = self.lateness.lock();
         lateness.fired += 1;
         *lateness.firings.entry(format!("{id}/{name}")).or_default() += 1;
@@ -379,6 +386,7 @@ impl EchoApp {
         [echo, noop, rw, rw_failed, deactivated]
             .into_iter()
             .for_each(|count| count.store(0, Ordering::Relaxed));
+
         *self.lateness.lock() = LatenessRecorder::default();
     }
 
@@ -401,7 +409,7 @@ impl EchoApp {
     }
 }
 
-/// The due time in the reminder's data, in microseconds since 1970.
+/// Parses the due time in the reminder's data, in microseconds since 1970.
 fn parse_due_time(body: &[u8]) -> Option<Duration> {
     #[derive(Deserialize)]
     struct ActorCallback {
@@ -411,6 +419,7 @@ fn parse_due_time(body: &[u8]) -> Option<Duration> {
     struct DuePayload {
         due: u64,
     }
+
     serde_json::from_slice::<ActorCallback>(body)
         .ok()
         .map(|callback| Duration::from_micros(callback.data.due))
@@ -423,7 +432,7 @@ pub fn unix_now() -> Duration {
         .unwrap_or(Duration::ZERO)
 }
 
-/// Random letters and digits.
+/// Generates random letters and digits.
 pub fn random_text(length: usize) -> String {
     Alphanumeric.sample_string(&mut rand::rng(), length)
 }

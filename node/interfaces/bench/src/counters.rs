@@ -1,6 +1,6 @@
 //! Reads the metrics of the nodes before and after a run. They show how many writes share a sync of
 //! the log, and how many turns were forwarded to another node. They also show how far the logs of a
-//! node have come.
+//! node have advanced.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,14 +9,16 @@ use anyhow::Context;
 
 use crate::http;
 
-/// The sums of the counters of all nodes of a place.
+/// Counters of one node, or their sums over all measured nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct SummedCounters {
-    /// Syncs of the log, and writes to it.
+    /// The number of log syncs.
     pub syncs: f64,
+    /// The number of log writes.
     pub writes: f64,
-    /// Turns, and the calls (turns or state calls) that were forwarded to another node.
+    /// The number of turns.
     pub turns: f64,
+    /// The number of turns and state calls that were forwarded to another node.
     pub forwarded: f64,
 }
 
@@ -27,31 +29,31 @@ const FORWARDED: &str = "callboard_calls_forwarded_total";
 const ENTRIES: &str = "callboard_log_entries_total";
 const APPLIED: &str = "callboard_partition_applied_index";
 
-/// Reads the counters of one node. `None` if the endpoint has no such metrics: it is not a
-/// Callboard node.
+/// Reads the counters of one node. Returns `None` if the endpoint has no such metrics, because it
+/// is not a Callboard node.
 ///
 /// # Errors
 ///
-/// The endpoint does not answer.
+/// The endpoint does not respond.
 pub async fn read(metrics: SocketAddr) -> anyhow::Result<Option<SummedCounters>> {
     Ok(parse(&fetch(metrics).await?))
 }
 
-/// The entries that a node has written to all its logs.
+/// Fetches the number of entries that a node has written to all its logs.
 ///
 /// # Errors
 ///
-/// The endpoint does not answer, or is no storage node.
+/// The endpoint does not respond, or is not a storage node.
 pub async fn log_entries(metrics: SocketAddr) -> anyhow::Result<f64> {
     sum(&fetch(metrics).await?, ENTRIES)
         .with_context(|| format!("metrics at {metrics}: no {ENTRIES}"))
 }
 
-/// The last entry that each replica of a node has applied, by the number of its partition.
+/// Fetches the applied index of each replica of a node, by partition number.
 ///
 /// # Errors
 ///
-/// The endpoint does not answer.
+/// The endpoint does not respond.
 pub async fn applied_by_partition(metrics: SocketAddr) -> anyhow::Result<BTreeMap<u32, u64>> {
     Ok(parse_applied(&fetch(metrics).await?))
 }
@@ -65,7 +67,8 @@ async fn fetch(metrics: SocketAddr) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Groups that have a name in place of a number are left out.
+/// Parses the applied index of each partition. Groups that have a name in place of a number are
+/// left out.
 fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
     let replica = |line: &str| {
         let (labels, value) = line.strip_prefix(APPLIED)?.rsplit_once('}')?;
@@ -87,7 +90,7 @@ fn parse(text: &str) -> Option<SummedCounters> {
     })
 }
 
-/// The sum of a counter over all its labels.
+/// Sums a counter over all its labels.
 fn sum(text: &str, name: &str) -> Option<f64> {
     let values = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;

@@ -26,10 +26,11 @@ pub fn run(args: BenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     print(report, &args.output, BenchReport::table)
 }
 
-/// Runs all scenarios at all places.
+/// Runs all scenarios against each deployment.
 async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result<BenchReport> {
     let first = places.first().context("there is nothing to measure")?;
     let sync_us = first.directory.as_deref().and_then(sync_cost);
+
     let mut runs = Vec::new();
     // Runs that are compared follow each other directly, so that a change in the machine's speed
     // affects both.
@@ -49,6 +50,7 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
             }
         }
     }
+
     for rate in args.rates.iter().filter(|rate| **rate > 0.0) {
         for scenario in &args.open_scenarios {
             let connections = usize::from(args.open_connections);
@@ -66,6 +68,7 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
             }
         }
     }
+
     let reminders = match args.reminders {
         0 => None,
         count => {
@@ -78,6 +81,7 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
                 .ok()
         }
     };
+
     let derived = report::derive(&runs);
     Ok(BenchReport {
         version: env!("CARGO_PKG_VERSION"),
@@ -89,7 +93,7 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
     })
 }
 
-/// Runs one scenario. Returns `None` if it cannot run at this place.
+/// Runs one scenario. Returns `None` if it cannot run against this deployment.
 async fn run_scenario(
     args: &BenchArgs,
     place: &BenchDeployment,
@@ -103,7 +107,7 @@ async fn run_scenario(
         return Ok(None);
     }
     let Some(requests) = scenario::requests(scenario, &place.targets[0]) else {
-        // With `--self`, another place runs the scenario.
+        // With `--self`, another deployment runs the scenario.
         if !args.own {
             eprintln!(
                 "callboard: cannot run {}: {}",
@@ -113,11 +117,13 @@ async fn run_scenario(
         }
         return Ok(None);
     };
+
     let servers = place
         .targets
         .iter()
         .filter_map(|target| scenario.address(target))
         .collect();
+
     let before = read_counters(place, scenario).await;
     let (warm_up, duration) = (args.warm_up, args.duration);
     let plan = LoadPlan {
@@ -131,6 +137,7 @@ async fn run_scenario(
     };
     let outcome = load::run_on_threads(plan, args.threads).await?;
     let after = read_counters(place, scenario).await;
+
     let mut run = ScenarioRun {
         nodes,
         ..ScenarioRun::from_outcome(scenario.name(), connections, arrival, &outcome)
@@ -158,6 +165,7 @@ fn add_counters(
 ) {
     let delta = after.counters.since(before.counters);
     run.forwarded = (run.nodes > 1 && delta.turns > 0.0).then(|| delta.forwarded / delta.turns);
+
     if scenario.is_write() {
         run.log_syncs = Some(delta.syncs);
         run.log_writes = Some(delta.writes);
@@ -173,10 +181,12 @@ async fn read_counters(place: &BenchDeployment, scenario: Scenario) -> Option<Co
     if place.metrics.is_empty() || !scenario.is_turn() {
         return None;
     }
+
     let mut counters = counters::SummedCounters::default();
     for metrics in &place.metrics {
         counters = counters.plus(counters::read(*metrics).await.ok()??);
     }
+
     let mut transactions = Some(0);
     for target in &place.targets {
         let app_stats = reminders::app_stats(target).await.ok();
@@ -184,6 +194,7 @@ async fn read_counters(place: &BenchDeployment, scenario: Scenario) -> Option<Co
             .zip(app_stats)
             .map(|(sum, stats)| sum + stats.rw);
     }
+
     Some(CounterReadings {
         counters,
         transactions,

@@ -1,4 +1,5 @@
-//! The places to measure: a sidecar that runs already, or nodes that this program starts.
+//! The deployments to measure: a sidecar that is already running, or nodes that this program
+//! starts.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -24,13 +25,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The number of places that this program has started. It gives each of them names of its own.
+/// The number of deployments started so far, used to give each one unique names.
 static DEPLOYMENTS_STARTED: AtomicU32 = AtomicU32::new(0);
 
-/// A place that can be measured: a node, or a cluster of them.
+/// A node or a cluster under measurement.
 ///
-/// It is in the list of all places before its first node starts. So the caller can stop every node
-/// and remove every directory, also if the start was interrupted.
+/// A deployment is added to the caller's list before its first node starts, so the caller can stop
+/// every node and remove every directory even if the start is interrupted.
 #[derive(Debug)]
 pub struct BenchDeployment {
     /// One target per node, at least one. Calls are spread over them.
@@ -55,14 +56,14 @@ enum BenchCluster {
     Nodes(u8),
 }
 
-/// What differs between the nodes that this program starts.
+/// The settings that differ between the nodes that this program starts.
 #[derive(Debug)]
 pub struct BenchNodeLaunch<'a> {
     pub app_id: &'a str,
     pub name: &'a str,
-    /// They say in which cluster it is, and where it listens for other nodes.
+    /// The flags that select the node's cluster and the address on which it listens for peers.
     pub flags: Vec<String>,
-    /// The protocol of its echo app. `None`: it has no app.
+    /// The protocol of the node's echo app, or `None` to start it without an app.
     pub app: Option<EchoProtocol>,
 }
 
@@ -117,6 +118,7 @@ impl BenchDeployment {
             let entry = std::slice::from_ref(entry.with_context(not_found_message)?);
             Self::from_nodes(args, env, args.app_protocol, entry)?.register(deployments)
         };
+
         if let Some(app) = &args.app {
             deployment.targets[0].app = Some(resolve(app).context("--app")?);
         }
@@ -152,6 +154,7 @@ impl BenchDeployment {
         {
             return Ok(());
         }
+
         Self::start(
             args,
             env,
@@ -184,15 +187,17 @@ impl BenchDeployment {
             deployments,
         )
         .await?;
+
         wait_until_settled(deployment.targets[0].dapr).await?;
-        // Until then, all new actors go to the first app. They would move to their owners during
-        // the measurement.
+
+        // Until the hosts count as stable, all new actors go to the first app, and would move to
+        // their owners during the measurement.
         tokio::time::sleep(hosts::HOST_WARMUP).await;
         Ok(())
     }
 
-    /// Adds a place that has only a directory. [`Self::start_isolated`] starts its nodes, and they are
-    /// not among its targets.
+    /// Adds a deployment that has only a data directory. Start its nodes with
+    /// [`Self::start_isolated`]; they are not added to `targets`.
     ///
     /// # Errors
     ///
@@ -234,6 +239,7 @@ impl BenchDeployment {
                 .join(launch.name),
         )?;
         std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
+
         let runtime_dir = (
             "XDG_RUNTIME_DIR".to_owned(),
             directory.to_string_lossy().into_owned(),
@@ -251,6 +257,7 @@ impl BenchDeployment {
                 .context("the node has no process id")?
                 .unsigned_abs(),
         );
+
         let entry = wait_until_started(
             &mut self.children[index],
             &NodeRegistry::new(directory.join("callboard")),
@@ -265,7 +272,7 @@ impl BenchDeployment {
             .context("the node has no metrics")
     }
 
-    /// Adds it to the places that are stopped at the end.
+    /// Adds this deployment to the list of those that are stopped at the end.
     fn register(self, deployments: &mut Vec<Self>) -> &mut Self {
         let index = deployments.len();
         deployments.push(self);
@@ -303,6 +310,7 @@ impl BenchDeployment {
                 ..target
             })
         });
+
         Ok(Self {
             metrics: entries
                 .iter()
@@ -330,6 +338,7 @@ impl BenchDeployment {
                 (1..=nodes).map(|number| number.to_string()).collect()
             }
         };
+
         let id = next_id();
         let names: Vec<_> = names.iter().map(|name| format!("{id}-{name}")).collect();
         let directories: Vec<_> = names.iter().map(|name| data.path().join(name)).collect();
@@ -337,12 +346,14 @@ impl BenchDeployment {
             .data_dir
             .clone()
             .or_else(|| Some(data.path().to_owned()));
+
         let deployment = Self {
             directory,
             _data: Some(data),
             ..Self::from_targets(Vec::new())
         }
         .register(deployments);
+
         for (name, directory) in names.iter().zip(&directories) {
             let membership = match cluster {
                 BenchCluster::Standalone => "--standalone".to_owned(),
@@ -359,17 +370,19 @@ impl BenchDeployment {
                 .children
                 .push(spawn_node(args, &launch, directory, &[])?);
         }
+
         let (registry, mut entries) = (NodeRegistry::for_current_user(), Vec::new());
         for (name, node) in names.iter().zip(&mut deployment.children) {
             entries.push(wait_until_started(node, &registry, name).await?);
         }
+
         let discovered = Self::from_nodes(args, env, protocol, &entries)?;
         (deployment.targets, deployment.metrics, deployment.processes) =
             (discovered.targets, discovered.metrics, discovered.processes);
         Ok(deployment)
     }
 
-    /// Stops this server, too, at the end.
+    /// Takes ownership of `server`, which is then stopped together with the nodes.
     pub fn stop_with_nodes(&mut self, server: AppGroup) {
         self.children.push(server);
     }
@@ -385,7 +398,7 @@ impl BenchDeployment {
     }
 }
 
-/// The `callboard` in the directory of this program.
+/// Returns the path of the `callboard` binary next to this program.
 ///
 /// # Errors
 ///
@@ -396,7 +409,7 @@ pub fn default_binary() -> anyhow::Result<PathBuf> {
         .with_file_name("callboard"))
 }
 
-/// A name for the cluster and the apps of a place. No other place has it.
+/// Returns a unique name for the cluster and the apps of a deployment.
 pub fn next_id() -> String {
     format!(
         "bench-{}-{}",
@@ -405,7 +418,7 @@ pub fn next_id() -> String {
     )
 }
 
-/// Starts one node. Its app is its child.
+/// Spawns one node, which runs its app as a child process.
 fn spawn_node(
     args: &BenchArgs,
     launch: &BenchNodeLaunch<'_>,
@@ -433,6 +446,7 @@ fn spawn_node(
             .chain(&args.node_flags)
             .map(OsString::from),
     );
+
     if let Some(protocol) = launch.app {
         let app_port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let exe = std::env::current_exe().context("find this program")?;
@@ -447,6 +461,7 @@ fn spawn_node(
             OsString::from(&args.actor_type),
         ]);
     }
+
     let command =
         app_process::AppCommand::from_args(argv, AppOutput::Stderr).context("no command")?;
     // With the user's own HOME, the node would read ~/.dapr, and might send traces.
@@ -476,8 +491,8 @@ fn sidecar_target(
     }
 }
 
-/// A temporary directory on the disk on which nodes store their data. `/tmp` may be in memory, and its
-/// syncs cost nothing.
+/// Creates a temporary directory on the disk where nodes store their data. `/tmp` is avoided
+/// because it may be in memory, where syncs cost nothing.
 fn create_data_directory(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<tempfile::TempDir> {
     let base = match (&args.data_dir, env.get("XDG_DATA_HOME"), env.get("HOME")) {
         (Some(directory), _, _) => directory.clone(),
@@ -487,6 +502,7 @@ fn create_data_directory(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<t
             bail!("neither HOME nor XDG_DATA_HOME is set; give a folder with --data-dir")
         }
     };
+
     let made = std::fs::create_dir_all(&base);
     made.with_context(|| format!("--data-dir {}", base.display()))?;
     tempfile::Builder::new()
@@ -495,7 +511,7 @@ fn create_data_directory(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<t
         .with_context(|| format!("--data-dir {}", base.display()))
 }
 
-/// As [`wait_until_ready`], but fails at once if the node stops.
+/// Waits until the node is ready, failing immediately if it exits.
 async fn wait_until_started(
     node: &mut AppGroup,
     registry: &NodeRegistry,
@@ -521,6 +537,7 @@ async fn wait_until_ready(registry: &NodeRegistry, name: &str) -> anyhow::Result
                 return Ok(entry);
             }
         }
+
         if started.elapsed() > START_TIMEOUT {
             bail!(
                 "the node was not ready within {} s",
@@ -531,7 +548,7 @@ async fn wait_until_ready(registry: &NodeRegistry, name: &str) -> anyhow::Result
     }
 }
 
-/// Whether a status says that partitions move or split.
+/// Returns whether a cluster status reports partitions that are moving or splitting.
 pub fn is_changing(status: &serde_json::Value) -> bool {
     status["moves"] != 0 || !status["partitions"]["splittingTo"].is_null()
 }
@@ -549,6 +566,7 @@ async fn wait_until_settled(address: SocketAddr) -> anyhow::Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     bail!(
         "the cluster was not ready within {} s",
         START_TIMEOUT.as_secs()
@@ -562,11 +580,11 @@ async fn is_healthy(address: SocketAddr) -> bool {
         .is_ok_and(|(status, _)| (200..300).contains(&status))
 }
 
-/// The address that a URL of a flag names.
+/// Resolves a URL from the command line to a socket address.
 ///
 /// # Errors
 ///
-/// It is no such URL, or its host is unknown.
+/// The URL is invalid, or its host is unknown.
 pub fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     let authority = api_authority(address)?;
     let first_address = authority

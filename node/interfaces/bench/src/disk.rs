@@ -31,6 +31,7 @@ fn measure(path: &Path, duration: Duration) -> io::Result<LatencySummary> {
     let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
     file.write_all(&vec![0; usize::try_from(FILE_BYTES).unwrap_or(WRITE_BYTES)])?;
     file.sync_all()?;
+
     let block = [7_u8; WRITE_BYTES];
     let mut latencies = LatencyRecorder::default();
     let started = Instant::now();

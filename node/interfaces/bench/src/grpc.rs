@@ -48,8 +48,8 @@ pub struct GrpcCall {
 }
 
 impl GrpcCall {
-    /// `path` is `/service/method`. Returns `None` if the path or a value of the metadata has
-    /// invalid characters.
+    /// Prepares a call. `path` is `/service/method`. Returns `None` if the path or a value of the
+    /// metadata has invalid characters.
     pub fn new(
         address: SocketAddr,
         path: &str,
@@ -62,6 +62,7 @@ impl GrpcCall {
         for (name, value) in metadata {
             headers.insert(*name, HeaderValue::from_str(value).ok()?);
         }
+
         Some(Self {
             uri: format!("http://{address}{path}").parse().ok()?,
             headers,
@@ -85,6 +86,7 @@ impl GrpcConnection {
         let handshake =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(io::Error::other)?;
+
         let mut driver = JoinSet::new();
         // Errors of the connection are ignored here, because the call that uses it gets them, too.
         driver.spawn(async move { drop(connection.await) });
@@ -106,12 +108,14 @@ impl GrpcConnection {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = call.uri.clone();
         *request.headers_mut() = call.headers.clone();
+
         let (head, mut body) = self
             .sender
             .send_request(request)
             .await
             .map_err(io::Error::other)?
             .into_parts();
+
         // A response without a message has its status in the headers.
         let mut status = head.headers.get(STATUS).cloned();
         while let Some(frame) = body.frame().await {
@@ -122,6 +126,7 @@ impl GrpcConnection {
                 .cloned()
                 .or(status);
         }
+
         let code = status
             .as_ref()
             .and_then(|status| status.to_str().ok()?.parse().ok());

@@ -27,8 +27,8 @@ pub struct BenchConnection {
     stream: TcpStream,
     /// Bytes that have been read and not parsed yet.
     buffer: Vec<u8>,
-    /// No more requests can be sent: the last response closes the connection, or was not read to
-    /// its end.
+    /// Whether the connection is unusable, because the last response closes the connection, or was
+    /// not read to its end.
     closed: bool,
 }
 
@@ -40,6 +40,7 @@ pub enum BodyLength {
     UntilClose,
 }
 
+/// The parts of a response's head that the client needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseHead {
     pub status: u16,
@@ -70,7 +71,7 @@ impl BenchConnection {
         self.send(request, None).await
     }
 
-    /// Like [`exchange`](Self::exchange), but also returns the body.
+    /// Sends `request`, and returns the status and the body of the response.
     pub async fn fetch(&mut self, request: &[u8]) -> io::Result<(u16, Vec<u8>)> {
         let mut body = Vec::new();
         let status = self.send(request, Some(&mut body)).await?;
@@ -82,6 +83,7 @@ impl BenchConnection {
         // the next request.
         self.closed = true;
         self.stream.write_all(request).await?;
+
         let head = self.read_head().await?;
         self.buffer.drain(..head.size);
         match head.length {
@@ -89,6 +91,7 @@ impl BenchConnection {
             BodyLength::Chunked => self.read_chunked(body).await?,
             BodyLength::UntilClose => self.read_until_close(body).await?,
         }
+
         self.closed = head.close || head.length == BodyLength::UntilClose;
         Ok(head.status)
     }
@@ -107,9 +110,11 @@ impl BenchConnection {
                 searched = 0;
                 continue;
             }
+
             if self.buffer.len() > MAX_HEAD_BYTES {
                 return Err(malformed("the response head is too large"));
             }
+            // The four bytes that end the head may be split between two reads.
             searched = self.buffer.len().saturating_sub(3);
             self.fill().await?;
         }
@@ -138,6 +143,7 @@ impl BenchConnection {
         if body.len().saturating_add(length) > MAX_BODY_BYTES {
             return Err(malformed("the body is too large"));
         }
+
         loop {
             let buffered = length.min(self.buffer.len());
             body.extend(self.buffer.drain(..buffered));
@@ -159,6 +165,7 @@ impl BenchConnection {
                 while !self.read_line().await?.is_empty() {}
                 return Ok(());
             }
+
             self.read_sized(size, body.as_deref_mut()).await?;
             self.skip(2).await?;
         }
@@ -172,6 +179,7 @@ impl BenchConnection {
             }
             return Ok(());
         };
+
         body.append(&mut rest);
         while self.stream.read_buf(body).await? > 0 {
             if body.len() > MAX_BODY_BYTES {
@@ -210,7 +218,7 @@ pub async fn fetch_once(address: SocketAddr, request: &[u8]) -> io::Result<(u16,
         .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
 }
 
-/// The bytes of a request.
+/// Encodes a request.
 pub fn request(
     method: &str,
     path: &str,
@@ -226,6 +234,7 @@ pub fn request(
         text.push_str(&format!("content-length: {}\r\n", body.len()));
     }
     text.push_str("\r\n");
+
     let mut bytes = text.into_bytes();
     bytes.extend_from_slice(body);
     bytes.into()
@@ -235,7 +244,7 @@ fn malformed(reason: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// The end of the head. The search begins at `from`.
+/// Returns the offset just after the head. The search begins at `from`.
 pub fn find_head_end(buffer: &[u8], from: usize) -> Option<usize> {
     buffer
         .get(from..)?
@@ -244,8 +253,8 @@ pub fn find_head_end(buffer: &[u8], from: usize) -> Option<usize> {
         .map(|index| from + index + 4)
 }
 
-/// Parses the status line and the headers that say where the body ends. `None`: this is no HTTP
-/// response.
+/// Parses the status line and the headers that say where the body ends. Returns `None` if this is
+/// not an HTTP response.
 pub fn parse(head: &[u8]) -> Option<ResponseHead> {
     let mut lines = head
         .split(|byte| *byte == b'\n')
@@ -253,6 +262,7 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
     let status_line = lines.next()?;
     let rest = status_line.strip_prefix(b"HTTP/1.")?;
     let status: u16 = std::str::from_utf8(rest.get(2..5)?).ok()?.parse().ok()?;
+
     let mut parsed = ResponseHead {
         status,
         length: BodyLength::UntilClose,
@@ -276,6 +286,7 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
             parsed.close = true;
         }
     }
+
     if status < 200 || status == 204 || status == 304 {
         parsed.length = BodyLength::Known(0);
     }
@@ -288,8 +299,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends requests to a server that responds with `response` in two parts, once for each possible
-    /// split.
+    /// Sends requests to a server that responds with `response` in two parts, once for each
+    /// possible split.
     async fn answered(response: &'static [u8]) -> Vec<io::Result<(u16, Vec<u8>)>> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

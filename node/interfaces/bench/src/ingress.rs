@@ -1,5 +1,5 @@
-//! Measures the HTTP ingress of a node, beside its backend without a proxy and nginx as a plain
-//! reverse proxy.
+//! Measures the HTTP ingress of a node, compared with direct requests to its backend and with nginx
+//! as a plain reverse proxy.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -113,14 +113,15 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         node_flags,
         ..BenchArgs::parse_from(["callboard bench"])
     };
+
     let report = measurement::run_until_interrupted(&node_args, env, async |places| {
         measure(args, &mut places[0], files.path(), ingress).await
     })?;
     measurement::print(report, &args.output, table)
 }
 
-/// Makes `files` a directory for proxies. Returns the address of the ingress, and the flags of a node
-/// that serves them.
+/// Makes `files` a directory for proxies. Returns the address of the ingress, and the flags of a
+/// node that serves them.
 ///
 /// # Errors
 ///
@@ -135,6 +136,7 @@ pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
         &file,
         format!("callouts: {{{}}}", group.collect::<Vec<_>>().join(", ")),
     )?;
+
     let flags = vec![
         format!("--ingress-port={port}"),
         format!("--proxies-path={}", files.display()),
@@ -143,7 +145,7 @@ pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
     Ok((SocketAddr::from(([127, 0, 0, 1], port)), flags))
 }
 
-/// Writes the proxy without policies. Returns the path at which it answers.
+/// Writes the proxy without policies. Returns the path at which it is served.
 ///
 /// # Errors
 ///
@@ -170,6 +172,7 @@ async fn measure(
         true => NginxProxy::start(&args.nginx, files, backend, place).await?,
         false => None,
     };
+
     let mut runs = Vec::new();
     for connections in &args.connections {
         for kind in &args.scenarios {
@@ -190,6 +193,7 @@ async fn measure(
             } else {
                 processes
             };
+
             let request = http::request("GET", &path, &address.to_string(), &[], b"");
             wait_until_serving(address, &request).await?;
             let (name, connections) = (kind.name(), usize::from(*connections));
@@ -209,6 +213,7 @@ async fn measure(
             );
         }
     }
+
     Ok(BenchReport {
         version: env!("CARGO_PKG_VERSION"),
         machine: report::machine(),
@@ -219,8 +224,8 @@ async fn measure(
     })
 }
 
-/// The throughput of the proxy without policies, beside that of nginx. And how much longer a
-/// request with one callout takes than the two requests that the backend gets for it.
+/// Derives two figures: the throughput of the proxy without policies relative to nginx, and how
+/// much longer a request with one callout takes than the two requests that the backend gets for it.
 fn derive_figures(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     let runs_for = |kind: ProxyKind| runs.iter().filter(move |run| run.scenario == kind.name());
     let throughput = runs_for(ProxyKind::PassThrough)
@@ -233,6 +238,7 @@ fn derive_figures(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
             value: proxy.throughput / nginx.throughput,
             unit: "",
         });
+
     let added = runs_for(ProxyKind::OneCallout)
         .zip(runs_for(ProxyKind::Direct))
         .map(|(proxy, direct)| DerivedFigure {
@@ -243,6 +249,7 @@ fn derive_figures(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
             value: (proxy.latency_us.p50 - 2.0 * direct.latency_us.p50) / 1e3,
             unit: "ms",
         });
+
     throughput.chain(added).collect()
 }
 
@@ -273,6 +280,7 @@ fn write_bundle(
         std::fs::create_dir_all(path.parent().unwrap_or(&root))?;
         std::fs::write(path, text)
     };
+
     let steps: String = (0..callouts)
         .map(|index| format!("<Step><Name>SC{index}</Name></Step>"))
         .collect();
@@ -283,11 +291,13 @@ fn write_bundle(
         );
         write(&format!("policies/SC{index}.xml"), callout)?;
     }
+
     let target = format!(
         "<TargetEndpoint name='default'><HTTPTargetConnection><URL>http://{backend}</URL></HTTPTargetConnection>\
          </TargetEndpoint>"
     );
     write("targets/default.xml", target)?;
+
     let endpoint = format!(
         "<ProxyEndpoint name='default'><PreFlow><Request>{steps}</Request></PreFlow><HTTPProxyConnection>\
          <BasePath>/{name}</BasePath></HTTPProxyConnection><RouteRule name='default'>\
@@ -306,7 +316,8 @@ pub struct NginxProxy {
 }
 
 impl NginxProxy {
-    /// Returns `None` if the program does not exist. It stops with the nodes of `place`.
+    /// Starts nginx, which stops with the nodes of `place`. Returns `None` if the program does not
+    /// exist.
     pub async fn start(
         program: &Path,
         files: &Path,
@@ -328,6 +339,7 @@ impl NginxProxy {
         );
         let file = directory.join("nginx.conf");
         std::fs::write(&file, config)?;
+
         let argv = [
             program.into(),
             "-e".into(),
@@ -344,11 +356,13 @@ impl NginxProxy {
             return Ok(None);
         }
         place.stop_with_nodes(command.start(&[]).context("start nginx")?);
+
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let request = http::request("GET", BACKEND_PATH, &address.to_string(), &[], b"");
         wait_until_serving(address, &request)
             .await
             .context("nginx")?;
+
         let master_pid = std::fs::read_to_string(directory.join("pid"))
             .ok()
             .and_then(|text| text.trim().parse().ok());

@@ -34,13 +34,13 @@ use tokio::task::JoinSet;
 use crate::stats::LatencyRecorder;
 use crate::wire::{PreparedRequest, WireConnection};
 
-/// A request fails if its response takes longer.
+/// How long a response may take before its request fails.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the open loop may still send late requests after its end.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shortest pause of the open loop between two batches of requests.
+/// The shortest interval of the open loop between two batches of requests.
 const TICK: Duration = Duration::from_micros(50);
-/// The pause after a connection could not be opened.
+/// The delay after a connection could not be opened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 /// The requests of a run, and how they are sent.
@@ -71,8 +71,9 @@ pub enum RepeatMode {
 /// When requests are sent; see the module.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ArrivalModel {
+    /// Each connection sends its next request after the last response.
     Closed,
-    /// Requests per second.
+    /// Requests are due at this rate per second.
     Open(f64),
 }
 
@@ -114,6 +115,7 @@ pub async fn run_on_threads(plan: LoadPlan, threads: u8) -> anyhow::Result<LoadO
         .into_iter()
         .map(|plan| tokio::task::spawn_blocking(move || run(&plan)))
         .collect();
+
     let mut total = LoadOutcome::default();
     for part in parts {
         let part = part.await.context("the load generator failed")??;
@@ -148,6 +150,7 @@ fn divide(plan: LoadPlan, parts: usize) -> Vec<LoadPlan> {
         },
         ..plan.clone()
     };
+
     (0..parts)
         .map(part)
         .filter(|plan| !plan.requests.is_empty())
@@ -164,6 +167,7 @@ fn run(plan: &LoadPlan) -> io::Result<LoadOutcome> {
         !plan.requests.is_empty() && !plan.servers.is_empty(),
         "a plan has requests and servers"
     );
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -203,6 +207,7 @@ async fn run_closed_loop(plan: &LoadPlan) -> LoadOutcome {
     let span = MeasuredSpan::start_now(plan);
     let outcome: SharedRecorder = Rc::default();
     let next_index = Rc::new(RefCell::new(0));
+
     let mut callers = JoinSet::new();
     for number in 0..plan.connections {
         let (plan, outcome, next_index) =
@@ -220,6 +225,7 @@ async fn run_closed_loop(plan: &LoadPlan) -> LoadOutcome {
                 {
                     return;
                 }
+
                 let response = caller.exchange(&plan).await;
                 if sent >= span.warm_up_end {
                     record_response(&outcome, &response, sent.elapsed());
@@ -227,6 +233,7 @@ async fn run_closed_loop(plan: &LoadPlan) -> LoadOutcome {
             }
         });
     }
+
     while callers.join_next().await.is_some() {}
     let elapsed = span.warm_up_end.elapsed();
     LoadOutcome {
@@ -240,6 +247,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     let timer = KernelTimer::new()?;
     let span = MeasuredSpan::start_now(plan);
     let due = move |number: u64| span.start + Duration::from_secs_f64(number as f64 / rate);
+
     let outcome: SharedRecorder = Rc::default();
     let next = Rc::new(RefCell::new(0_u64));
     let released = Rc::new(Semaphore::new(0));
@@ -247,6 +255,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     // the end.
     let waiting: Rc<RefCell<Vec<Option<Instant>>>> =
         Rc::new(RefCell::new(vec![None; plan.connections]));
+
     let mut callers = JoinSet::new();
     for number in 0..plan.connections {
         let (plan, outcome) = (plan.clone(), Rc::clone(&outcome));
@@ -267,6 +276,8 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
             }
         });
     }
+
+    // Release one permit for each request that has become due.
     let mut handed_out = 0;
     while handed_out < total {
         let now = Instant::now();
@@ -278,6 +289,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
             .wait(due(handed_out).saturating_duration_since(now).max(TICK))
             .await?;
     }
+
     let deadline = span.end + CATCH_UP_TIMEOUT;
     // Close the semaphore only after all permits are taken: `acquire` fails on a closed one even if
     // permits are left.
@@ -289,6 +301,7 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
     while let Ok(Some(_)) = tokio::time::timeout_at(give_up, callers.join_next()).await {}
     let elapsed = span.warm_up_end.elapsed();
     callers.abort_all();
+
     let mut outcome = outcome.take();
     // Count the requests without a response. Their real latency is at least the time they have
     // waited.
@@ -334,6 +347,7 @@ impl LoadClient {
     async fn exchange(&mut self, plan: &LoadPlan) -> io::Result<u16> {
         let request = &plan.requests[self.next_request % plan.requests.len()];
         self.next_request = self.next_request.wrapping_add(1);
+
         let connection = match self
             .connection
             .as_mut()
@@ -350,6 +364,7 @@ impl LoadClient {
                 }
             },
         };
+
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, connection.exchange(request)).await;
         response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
     }
@@ -382,6 +397,7 @@ impl KernelTimer {
             it_value: value,
         };
         timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &once)?;
+
         loop {
             let mut ready = self.0.readable().await?;
             let mut fired = [0; 8];

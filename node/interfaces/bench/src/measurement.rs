@@ -19,7 +19,7 @@ const DISK_MEASUREMENT_TIME: Duration = Duration::from_secs(1);
 /// The exit code after Ctrl-C or SIGTERM.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
-/// Like [`with_places`], with the place of `args` as the first one.
+/// Runs a measurement like [`with_places`], after adding the deployment that `args` describes.
 pub fn run_until_interrupted(
     args: &BenchArgs,
     env: &ProcessEnv,
@@ -31,7 +31,7 @@ pub fn run_until_interrupted(
     })
 }
 
-/// Runs a measurement, and stops the places that it has started. Returns `None` after Ctrl-C or
+/// Runs a measurement, and stops the nodes that it has started. Returns `None` after Ctrl-C or
 /// SIGTERM, which may also come while the nodes start.
 pub fn with_places<T>(
     measure: impl AsyncFnOnce(&mut Vec<BenchDeployment>) -> anyhow::Result<T>,
@@ -40,6 +40,7 @@ pub fn with_places<T>(
         .worker_threads(1)
         .enable_all()
         .build()?;
+
     let report = runtime.block_on(async {
         let (interrupted, mut places) = (interruption()?, Vec::new());
         let result = tokio::select! {
@@ -51,6 +52,7 @@ pub fn with_places<T>(
         }
         result
     });
+
     runtime.shutdown_background();
     report
 }
@@ -78,21 +80,25 @@ pub fn print(
     let Some(report) = report else {
         return Ok(EXIT_INTERRUPTED);
     };
+
     let json = serde_json::to_string_pretty(&report)?;
     if let Some(file) = &output.file {
         std::fs::write(file, &json).with_context(|| format!("--output {}", file.display()))?;
     }
+
     let mut out = std::io::stdout().lock();
     if output.json {
         writeln!(out, "{json}")?
     } else {
         write!(out, "{}", table(&report))?
     }
+
     let failed = report.runs.iter().all(|run| run.throughput == 0.0);
     Ok(u8::from(failed))
 }
 
-/// The cost of a sync in `directory`. If it cannot be measured, the report is made without it.
+/// Measures the cost of a sync in `directory`. If it cannot be measured, the report is made without
+/// it.
 pub fn sync_cost(directory: &Path) -> Option<LatencySummary> {
     let cost = disk::sync_cost(directory, DISK_MEASUREMENT_TIME);
     cost.inspect_err(|error| {

@@ -1,4 +1,4 @@
-//! A minimal client of NATS, so that one load generator measures a node and JetStream.
+//! A minimal NATS client, so that the same load generator can measure both a node and JetStream.
 //!
 //! A publish to JetStream is a request: the server sends its acknowledgement to the inbox that the
 //! publish names. Sources: "Client Protocol" and "JetStream wire API Reference" in the
@@ -16,7 +16,7 @@ const MAX_MESSAGE_BYTES: usize = 1 << 20;
 /// A response of JetStream has this field if the request has failed.
 const ERROR_FIELD: &[u8] = b"\"error\":";
 
-/// Equal requests that are sent together, and then waited for.
+/// A batch of `count` identical requests, all sent before any response is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NatsCall {
     pub subject: String,
@@ -24,6 +24,7 @@ pub struct NatsCall {
     pub count: usize,
 }
 
+/// A message received in a connection's inbox.
 #[derive(Debug)]
 pub struct NatsMessage {
     /// The subject for the response, if the sender wants one.
@@ -31,12 +32,12 @@ pub struct NatsMessage {
     payload: Vec<u8>,
 }
 
-/// One connection, which subscribes to an inbox of its own.
+/// A connection to a NATS server, subscribed to its own inbox.
 #[derive(Debug)]
 pub struct NatsConnection {
     stream: BufReader<TcpStream>,
     inbox: String,
-    /// The responses to the last call were not all read.
+    /// Whether some responses to the last call are still unread.
     is_broken: bool,
 }
 
@@ -44,10 +45,12 @@ impl NatsConnection {
     pub async fn open(address: SocketAddr) -> io::Result<Self> {
         let mut stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+
         let inbox = format!("inbox.{}", stream.local_addr()?.port());
         stream
             .write_all(format!("CONNECT {{\"verbose\":false}}\r\nSUB {inbox} 1\r\n").as_bytes())
             .await?;
+
         Ok(Self {
             stream: BufReader::new(stream),
             inbox,
@@ -64,7 +67,7 @@ impl NatsConnection {
         !self.is_broken
     }
 
-    /// Sends the requests and reads all answers. Returns 200, or 500 if a response is an error.
+    /// Sends the requests and reads all responses. Returns 200, or 500 if a response is an error.
     pub async fn exchange(&mut self, call: &NatsCall) -> io::Result<u16> {
         let mut frame = Vec::new();
         write!(
@@ -76,8 +79,10 @@ impl NatsConnection {
         )?;
         frame.extend_from_slice(&call.payload);
         frame.extend_from_slice(b"\r\n");
+
         self.is_broken = true;
         self.stream.write_all(&frame.repeat(call.count)).await?;
+
         let mut status = 200;
         for _ in 0..call.count {
             if self
@@ -90,11 +95,12 @@ impl NatsConnection {
                 status = 500;
             }
         }
+
         self.is_broken = false;
         Ok(status)
     }
 
-    /// The next message to the inbox.
+    /// Receives the next message in the inbox, responding to pings while it waits.
     pub async fn receive(&mut self) -> io::Result<NatsMessage> {
         loop {
             let mut line = String::new();
@@ -106,6 +112,7 @@ impl NatsConnection {
             {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             let (reply_to, size) = match fields[..] {
                 ["MSG", _, _, size] => (None, size),
@@ -122,11 +129,14 @@ impl NatsConnection {
                     ));
                 }
             };
+
             let size = size
                 .parse::<usize>()
                 .ok()
                 .filter(|size| *size <= MAX_MESSAGE_BYTES);
             let size = size.ok_or(io::ErrorKind::InvalidData)?;
+
+            // The payload is followed by CRLF.
             let mut payload = vec![0; size + 2];
             self.stream.read_exact(&mut payload).await?;
             payload.truncate(size);
@@ -134,7 +144,7 @@ impl NatsConnection {
         }
     }
 
-    /// Tells a consumer of JetStream that its message is handled.
+    /// Acknowledges a message delivered by a JetStream consumer.
     pub async fn acknowledge(&mut self, message: &NatsMessage) -> io::Result<()> {
         let reply_to = message
             .reply_to

@@ -1,8 +1,8 @@
 //! A plain reverse proxy on hyper, in a process of its own. Its CPU time per request is the
-//! unit of the table.
+//! unit of cost in the summary table.
 //!
-//! It has the libraries and the allocator of a node, and does the least that a sidecar must do: it
-//! passes each request to the app, over a kept HTTP/1 connection.
+//! It uses the same libraries and allocator as a node, and does the minimum that a sidecar must do:
+//! it forwards each request to the app over a keep-alive HTTP/1 connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,9 +52,11 @@ async fn serve(PlainProxyArgs { listen, backend }: PlainProxyArgs) -> anyhow::Re
         backend,
         idle: Mutex::default(),
     });
+
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
+
         let pool = Arc::clone(&pool);
         let service = service_fn(move |request| Arc::clone(&pool).forward(request));
         // An error closes the connection, and the client reports it.
@@ -65,7 +67,7 @@ async fn serve(PlainProxyArgs { listen, backend }: PlainProxyArgs) -> anyhow::Re
     }
 }
 
-/// The connections to the app. There are at most as many as there were requests at one time.
+/// A pool of connections to the app. It grows to the peak number of concurrent requests.
 struct PlainProxyPool {
     backend: SocketAddr,
     idle: Mutex<Vec<SendRequest<Incoming>>>,
@@ -81,9 +83,11 @@ impl PlainProxyPool {
             Some(sender) => sender,
             None => self.connect().await?,
         };
+
         sender.ready().await?;
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = body.collect().await?.to_bytes();
+
         self.idle.lock().push(sender);
         Ok(Response::from_parts(head, Full::new(body)))
     }

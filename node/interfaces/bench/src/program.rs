@@ -1,5 +1,5 @@
-//! The program. It runs a measurement, the echo app, the plain proxy, or the supervisor of these
-//! processes.
+//! The entry point, which runs a measurement, the echo app, the plain proxy, or the supervisor of
+//! these processes.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -11,11 +11,12 @@ use clap::Parser;
 use crate::args::BenchArgs;
 use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, table, workflow};
 
-/// Runs what the command line asks for, and returns the exit code of the process.
+/// Runs the subcommand given on the command line, and returns the exit code of the process.
 pub fn main() -> ExitCode {
     let argv: Vec<OsString> = std::env::args_os().collect();
     let env = ProcessEnv::from_process();
-    // Clap takes the subcommand for the name of the program.
+
+    // Clap treats the subcommand as the program name.
     let subcommand_args = argv.iter().skip(1);
     let result = match argv.get(1).and_then(|arg| arg.to_str()) {
         Some(supervisor::SUBCOMMAND) => return supervisor::main(subcommand_args.skip(1).cloned()),
@@ -55,6 +56,7 @@ pub fn main() -> ExitCode {
         }
         Some(_) | None => dapr_api::run(BenchArgs::parse(), &env),
     };
+
     exit_code("callboard-bench", result)
 }
 

@@ -1,4 +1,5 @@
-//! Measures pub/sub of a node, beside its state API and `nats-server` with JetStream on files.
+//! Measures a node's pub/sub and compares it with the state API and with file-backed NATS
+//! JetStream.
 //!
 //! Publishes go to topics without a subscriber, which are purged after each run. Deliveries are
 //! measured one event at a time, from the start of its publish to its arrival. The node calls the
@@ -33,7 +34,7 @@ pub const SUBCOMMAND: &str = "pubsub";
 
 /// The number of events in one bulk publish.
 const BULK_SIZE: usize = 100;
-/// How often each rate of the node is measured. The median counts.
+/// The number of times each rate of the node is measured. The median is reported.
 const ROUNDS: usize = 5;
 /// The number of keys that the writes of the state API use.
 const STATE_KEYS: usize = 1_000;
@@ -138,6 +139,7 @@ impl PubsubBenchArgs {
 pub fn run(args: &PubsubBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let resources_dir = tempfile::TempDir::new().context("make a folder for the resources")?;
     std::fs::write(resources_dir.path().join("bench.yaml"), RESOURCES)?;
+
     let mut node_flags = vec![format!(
         "--resources-path={}",
         resources_dir.path().display()
@@ -148,6 +150,7 @@ pub fn run(args: &PubsubBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         node_flags,
         ..BenchArgs::parse_from(["callboard bench"])
     };
+
     let report = measurement::run_until_interrupted(&deployment_args, env, async |deployments| {
         measure(args, &mut deployments[0]).await
     })?;
@@ -166,6 +169,7 @@ async fn measure(
         .clone()
         .context("the node has no folder")?;
     let sync_us = measurement::sync_cost(&directory);
+
     // Deliveries come first: after the other runs, the store compacts what they have written.
     let mut runs = vec![measure_node_deliveries(args, &deployment.targets[0]).await?];
     if let Some(nats) =
@@ -175,6 +179,7 @@ async fn measure(
         runs.extend(nats.measure_publishes(args).await.context("nats-server")?);
     }
     runs.extend(measure_node_publishes(args, deployment).await?);
+
     let derived = derive_figures(&runs, sync_us.map(|sync| sync.p50));
     let version = env!("CARGO_PKG_VERSION");
     Ok(BenchReport {
@@ -201,6 +206,7 @@ fn json_request(target: &SidecarTarget, method: &str, path: &str, body: &Value) 
     } else {
         body.to_string()
     };
+
     http::request(
         method,
         path,
@@ -210,6 +216,8 @@ fn json_request(target: &SidecarTarget, method: &str, path: &str, body: &Value) 
     )
 }
 
+/// Measures state writes, single publishes and bulk publishes, and returns the median round of
+/// each.
 async fn measure_node_publishes(
     args: &PubsubBenchArgs,
     deployment: &BenchDeployment,
@@ -235,6 +243,7 @@ async fn measure_node_publishes(
             )],
         ),
     ];
+
     let server = (target.dapr, &deployment.processes[..]);
     let purge = json_request(
         target,
@@ -242,6 +251,7 @@ async fn measure_node_publishes(
         "/cluster/v1/topics/events?pubsub=bench&topic=kept",
         &Value::Null,
     );
+
     let mut runs = Vec::new();
     // Bulk publishes come last: the store compacts for a long time what they have written.
     for interleaved in scenarios.chunks(2) {
@@ -266,6 +276,8 @@ async fn measure_node_publishes(
             }
         }
     }
+
+    // Sorting makes the rounds of one scenario and connection count adjacent.
     runs.sort_by_key(|run| {
         (
             scenarios.iter().position(|(name, _)| *name == run.scenario),
@@ -279,6 +291,7 @@ async fn measure_node_publishes(
     Ok(runs.chunks_exact_mut(ROUNDS).map(median).collect())
 }
 
+/// Measures the node's delivery latency after a warm-up.
 async fn measure_node_deliveries(
     args: &PubsubBenchArgs,
     target: &SidecarTarget,
@@ -287,8 +300,8 @@ async fn measure_node_deliveries(
     publish_and_wait(args, target, args.duration).await
 }
 
-/// Publishes for `duration`, and waits until the echo app has all events. It records how late each
-/// one has arrived.
+/// Publishes for `duration`, and waits until the echo app has all events. The app records the
+/// latency of each one.
 async fn publish_and_wait(
     args: &PubsubBenchArgs,
     target: &SidecarTarget,
@@ -311,9 +324,11 @@ async fn publish_and_wait(
             "the node refuses an event: {}",
             String::from_utf8_lossy(&response)
         );
+
         outcome.latencies.record(sent.elapsed());
         tokio::time::sleep(DELIVERY_GAP).await;
     }
+
     outcome.elapsed = started.elapsed();
     let run = ScenarioRun::from_outcome(DELIVERY, 1, ArrivalModel::Closed, &outcome);
     loop {
@@ -333,14 +348,16 @@ async fn publish_and_wait(
     }
 }
 
-/// `nats-server` with one stream on files.
+/// A running `nats-server` with one file-backed stream.
 struct JetStream {
     address: SocketAddr,
     processes: Vec<u32>,
 }
 
 impl JetStream {
-    /// Returns `None` if the program does not exist. It stops with the nodes of `deployment`.
+    /// Starts the server and creates its stream. The server stops with the nodes of `deployment`.
+    ///
+    /// Returns `None` if the program does not exist.
     async fn start(
         program: &Path,
         directory: &Path,
@@ -348,6 +365,7 @@ impl JetStream {
     ) -> anyhow::Result<Option<Self>> {
         std::fs::create_dir_all(directory)?;
         let (port, store_dir) = (ingress::free_port()?, directory.display());
+
         let flags = [
             "--jetstream".to_owned(),
             "--addr=127.0.0.1".to_owned(),
@@ -367,6 +385,7 @@ impl JetStream {
             );
             return Ok(None);
         }
+
         deployment.stop_with_nodes(command.start(&[]).context("start nats-server")?);
         let (address, started) = (SocketAddr::from(([127, 0, 0, 1], port)), Instant::now());
         let mut connection = loop {
@@ -376,6 +395,7 @@ impl JetStream {
                 Err(error) => return Err(error).context("nats-server does not start"),
             }
         };
+
         let stream = json!({ "name": "bench", "subjects": ["bench.*"], "storage": "file" });
         Self::request(
             &mut connection,
@@ -383,6 +403,7 @@ impl JetStream {
             stream.to_string(),
         )
         .await?;
+
         let process = std::fs::read_to_string(directory.join("pid"))
             .ok()
             .and_then(|text| text.trim().parse::<u32>().ok());
@@ -407,8 +428,8 @@ impl JetStream {
         Ok(())
     }
 
-    /// This API has no bulk publish. A client sends many publishes, and then waits for all
-    /// acknowledgements.
+    /// Measures publish throughput. JetStream has no bulk publish, so the client sends many
+    /// publishes and then waits for all acknowledgements.
     async fn measure_publishes(&self, args: &PubsubBenchArgs) -> anyhow::Result<Vec<ScenarioRun>> {
         let mut runs = Vec::new();
         for (name, count) in [(NATS_PUBLISH, 1), (NATS_PUBLISH_BULK, BULK_SIZE)] {
@@ -428,6 +449,7 @@ impl JetStream {
                     )
                     .await?,
                 );
+
                 let mut connection = NatsConnection::open(self.address).await?;
                 Self::request(&mut connection, "$JS.API.STREAM.PURGE.bench", String::new()).await?;
             }
@@ -435,9 +457,11 @@ impl JetStream {
         Ok(runs)
     }
 
+    /// Measures the latency from a publish to its arrival at a durable push consumer.
     async fn measure_deliveries(&self, args: &PubsubBenchArgs) -> anyhow::Result<ScenarioRun> {
         let mut publisher = NatsConnection::open(self.address).await?;
         let mut subscriber = NatsConnection::open(self.address).await?;
+
         let config = json!({
             "durable_name": "app", "deliver_subject": subscriber.inbox(), "filter_subject": "bench.delivered",
             "ack_policy": "explicit",
@@ -462,11 +486,13 @@ impl JetStream {
                 Self::request(&mut publisher, "bench.delivered", args.event_data()),
                 arrival
             )?;
+
             if sent >= warm_up_end {
                 outcome.latencies.record(latency);
             }
             tokio::time::sleep(DELIVERY_GAP).await;
         }
+
         outcome.elapsed = warm_up_end.elapsed();
         Ok(ScenarioRun::from_outcome(
             NATS_DELIVERY,
@@ -477,8 +503,8 @@ impl JetStream {
     }
 }
 
-/// Ratios of events or writes per second, and what a delivery takes beyond one sync of `sync_us`
-/// microseconds.
+/// Computes the throughput ratios between scenarios, and how much longer a delivery takes than one
+/// sync of `sync_us` microseconds.
 fn derive_figures(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigure> {
     let runs_for = |name: &'static str| runs.iter().filter(move |run| run.scenario == name);
     let mut figures = Vec::new();
@@ -501,6 +527,7 @@ fn derive_figures(runs: &[ScenarioRun], sync_us: Option<f64>) -> Vec<DerivedFigu
                 }),
         );
     }
+
     figures.extend(
         runs_for(DELIVERY)
             .zip(sync_us)

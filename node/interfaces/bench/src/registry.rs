@@ -20,9 +20,9 @@ use crate::{http, measurement};
 /// The name of this measurement on the command line.
 pub const SUBCOMMAND: &str = "registry";
 
-/// How long preparations and the removal of what was registered may take.
+/// How long setup and cleanup may take.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of connections for preparations and removals.
+/// The number of connections used for setup and cleanup.
 const SETUP_CONNECTIONS: usize = 16;
 
 /// Measure the service registry of a node, or any other server with its API.
@@ -86,6 +86,7 @@ pub fn run(args: &RegistryBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         node_flags: args.node_flags.clone(),
         ..BenchArgs::parse_from(["callboard bench"])
     };
+
     let report = measurement::run_until_interrupted(&deployment_args, env, async |deployments| {
         measure(args, &deployments[0]).await
     })?;
@@ -103,11 +104,13 @@ async fn measure(
     };
     let target = RegistryTarget::new(&deployment.targets[0]);
     let runs = measure_calls(args, &target, processes).await;
+
     if args.url.is_some()
         && let Err(error) = remove_services(&target).await
     {
         eprintln!("callboard: the services of this measurement stay in the registry: {error:#}");
     }
+
     Ok(BenchReport {
         version: env!("CARGO_PKG_VERSION"),
         machine: report::machine(),
@@ -127,6 +130,7 @@ async fn measure_calls(
     processes: &[u32],
 ) -> anyhow::Result<Vec<ScenarioRun>> {
     prepare(target, &args.instances).await?;
+
     let mut runs = Vec::new();
     for connections in &args.connections {
         for call in &args.scenarios {
@@ -165,6 +169,7 @@ async fn prepare(target: &RegistryTarget, instances: &[u16]) -> anyhow::Result<(
 async fn remove_services(target: &RegistryTarget) -> anyhow::Result<()> {
     let (status, body) = http::fetch_once(target.address, &target.list()).await?;
     ensure!(status == 200, "the list of services has status {status}");
+
     let requests = target.removal_requests(&serde_json::from_slice(&body)?);
     if !requests.is_empty() {
         let outcome = send(
@@ -191,6 +196,8 @@ async fn measure_call(
     if call == RegistryCall::FindUnchanged {
         requests = vec![prepare_find_unchanged(target, instances.unwrap_or(1)).await?];
     }
+
+    // A new registration cannot be repeated, so a tenth of them is set aside for the warm-up.
     let (repeat, warm_up) = match call.creates_record() {
         true => (
             RepeatMode::Once,
@@ -198,6 +205,7 @@ async fn measure_call(
         ),
         false => (RepeatMode::Forever, requests.clone()),
     };
+
     let run = ServerRun {
         name: call.name(),
         address: target.address,
@@ -212,7 +220,7 @@ async fn measure_call(
     })
 }
 
-/// A find with the current revision of the registry.
+/// Builds a find request with the registry's current revision, and checks that it gets a 304.
 async fn prepare_find_unchanged(
     target: &RegistryTarget,
     instances: u16,
@@ -223,6 +231,7 @@ async fn prepare_find_unchanged(
     let revision = response["services"]["updated"][0]["rev"].as_str();
     let revision =
         revision.with_context(|| format!("a query without a revision, status {status}"))?;
+
     let request = target.find(instances, revision);
     let (status, _) = http::fetch_once(target.address, &request).await?;
     ensure!(

@@ -10,7 +10,7 @@ use crate::http;
 use crate::scenario::SidecarTarget;
 use crate::wire::PreparedRequest;
 
-/// The services that are registered again, and that get new instances.
+/// The number of services that are registered again and that get new instances.
 const EXISTING_SERVICES: usize = 100;
 /// How many services or instances a run registers at most. Registries have a quota for each tenant.
 const MAX_REGISTRATIONS: usize = 15_000;
@@ -33,7 +33,8 @@ pub enum RegistryCall {
 }
 
 impl RegistryCall {
-    /// The numbers of instances with which it is measured. `None` if it does not depend on them.
+    /// Returns the instance counts to measure this call with, or a single `None` if it does not
+    /// depend on the count.
     pub fn instance_counts(self, instances: &[u16]) -> Vec<Option<u16>> {
         match self {
             Self::Register | Self::RegisterInstance | Self::RegisterAgain => vec![None],
@@ -82,7 +83,8 @@ impl RegistryTarget {
         }
     }
 
-    /// The requests that register what the measurement needs: first services, then instances.
+    /// Builds the requests that register what the measurement needs: first services, then
+    /// instances.
     pub fn setup_requests(
         &self,
         instances: &[u16],
@@ -93,6 +95,7 @@ impl RegistryTarget {
         let services = names
             .map(|name| self.register(&name, Some(&name)))
             .collect();
+
         let ids = instances
             .iter()
             .flat_map(|count| (0..*count).map(|number| (provider_name(*count), number)));
@@ -101,8 +104,8 @@ impl RegistryTarget {
         (services, instances.collect())
     }
 
-    /// The requests of a run. `connections` makes the names of new services differ from those of
-    /// other runs.
+    /// Builds the requests of a run. `connections` makes the names of new services differ from
+    /// those of other runs.
     pub fn requests(
         &self,
         call: RegistryCall,
@@ -141,8 +144,8 @@ impl RegistryTarget {
             .into()
     }
 
-    /// An instance of about 400 bytes. Its lease is longer than the measurement, so it needs no
-    /// heartbeats.
+    /// Builds the registration of an instance of about 400 bytes. Its lease is longer than the
+    /// measurement, so it needs no heartbeats.
     fn register_instance(&self, service: &str, id: Option<&str>) -> PreparedRequest {
         let instance = json!({
             "instanceId": id, "hostName": "bench-host-0001", "status": "UP",
@@ -168,8 +171,8 @@ impl RegistryTarget {
         self.request("PUT", &path, &Value::Null).into()
     }
 
-    /// Finds the service that has this number of instances. `revision` is the one that the client
-    /// already has.
+    /// Builds a request that finds the service that has this number of instances. `revision` is the
+    /// one that the client already has.
     pub fn find(&self, instances: u16, revision: &str) -> Bytes {
         let name = provider_name(instances);
         let path =
@@ -177,7 +180,7 @@ impl RegistryTarget {
         self.request("GET", &path, &Value::Null)
     }
 
-    /// The same find as a query for several services: this response has the revision in the body.
+    /// Builds the batch form of [`Self::find`], whose response has the revision in its body.
     pub fn revision_query(&self, instances: u16) -> Bytes {
         let service = json!({ "appId": "bench", "serviceName": provider_name(instances), "version": "0.0.0+" });
         self.request(
@@ -187,12 +190,12 @@ impl RegistryTarget {
         )
     }
 
-    /// Every service of the measurement.
+    /// Builds a request that lists every service of the measurement.
     pub fn list(&self) -> Bytes {
         self.request("GET", "microservices", &Value::Null)
     }
 
-    /// The requests that remove the services of a list.
+    /// Builds the requests that remove all services in a response to [`Self::list`].
     pub fn removal_requests(&self, list: &Value) -> Vec<PreparedRequest> {
         let services = list["services"]
             .as_array()
@@ -202,6 +205,7 @@ impl RegistryTarget {
             .iter()
             .map(|service| &service["serviceId"])
             .collect();
+
         let removal = |ids| {
             self.request(
                 "DELETE",
@@ -225,6 +229,7 @@ impl RegistryTarget {
         } else {
             body.to_string()
         };
+
         let path = format!("/v4/default/registry/{path}");
         http::request(
             method,

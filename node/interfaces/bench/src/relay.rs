@@ -1,15 +1,15 @@
-//! A slow network between nodes of one machine, for measurements and for tests. The kernel's own
-//! tool (`netem`) needs root, and is not on every machine.
+//! Emulates a slow network between nodes of one machine, for measurements and for tests. The
+//! kernel's own tool (`netem`) needs root, and is not on every machine.
 //!
 //! Each node gets a relay on a loopback address of its own, and advertises that address. So all
 //! streams and datagrams of other nodes reach it through its relay, and its responses on these
-//! streams take the same way back.
+//! streams take the same path back.
 //!
-//! - Delay, loss and a block are those of the node that a stream or datagram is addressed to.
+//! - A stream or datagram is subject to the delay, loss and blocking of its destination node.
 //! - The bandwidth of a node limits all that it sends, and separately all that it receives. This
 //!   includes the streams that the node has opened, if the network knows its process
 //!   ([`NodeRelay::set_supervisor`]).
-//! - A lost datagram never arrives. A lost piece of a stream arrives late, and the pieces behind it
+//! - A lost datagram never arrives. A lost chunk of a stream arrives late, and the chunks behind it
 //!   wait.
 //!
 //! `node` has the rules, `streams` and `datagrams` carry the bytes, and `callers` finds the node

@@ -27,11 +27,11 @@ const FIRING_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Registers `count` reminders, whose due times are spread over `window`. Waits until all have
-/// fired, until [`FIRING_TIMEOUT`] after the last due time.
+/// fired, but at most until [`FIRING_TIMEOUT`] after the last due time.
 ///
 /// # Errors
 ///
-/// The app does not answer, or is not the echo app.
+/// The app does not respond, or is not the echo app.
 pub async fn measure(
     target: &SidecarTarget,
     count: u32,
@@ -39,6 +39,7 @@ pub async fn measure(
     threads: u8,
 ) -> anyhow::Result<ReminderRun> {
     reset_app_stats(target).await?;
+
     let lead = LEAD_TIME + Duration::from_secs_f64(f64::from(count) / EXPECTED_RATE);
     let first_due = unix_now() + lead;
     let due = |number: u32| first_due + window.mul_f64(f64::from(number) / f64::from(count));
@@ -50,6 +51,7 @@ pub async fn measure(
                 .into()
         })
         .collect();
+
     let plan = LoadPlan {
         servers: Arc::from([target.dapr]),
         requests: Arc::from(requests),
@@ -66,6 +68,7 @@ pub async fn measure(
              complete"
         );
     }
+
     let registered = outcome.latencies.len();
     let firing = wait_for_firings(target, registered, first_due + window).await?;
     Ok(ReminderRun {
@@ -96,7 +99,7 @@ async fn wait_for_firings(
     }
 }
 
-/// Reads what the app has counted.
+/// Fetches the echo app's counters.
 ///
 /// # Errors
 ///

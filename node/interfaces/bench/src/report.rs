@@ -1,4 +1,4 @@
-//! The report: a table to read, and JSON for programs.
+//! The benchmark report, as a text table and as JSON.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use crate::load::{ArrivalModel, LoadOutcome};
 use crate::scenario::Scenario;
 use crate::stats::LatencySummary;
 
-/// All results.
+/// All results of one measurement.
 #[derive(Debug, Clone, Serialize)]
 pub struct BenchReport {
     pub version: &'static str,
@@ -26,7 +26,7 @@ pub struct MachineInfo {
     pub cpu: String,
     pub cores: usize,
     pub kernel: String,
-    /// Bytes.
+    /// The total memory in bytes.
     pub memory: u64,
 }
 
@@ -42,18 +42,18 @@ impl std::fmt::Display for MachineInfo {
     }
 }
 
-/// One scenario at one number of connections.
+/// The result of one scenario at one number of connections.
 #[derive(Debug, Clone, Serialize)]
 pub struct ScenarioRun {
     pub scenario: &'static str,
     /// The number of nodes.
     pub nodes: usize,
-    /// `closed` or `open`.
+    /// The arrival model: `closed` or `open`.
     pub arrival: &'static str,
     /// The requests per second of the open loop.
     pub rate: Option<f64>,
     pub connections: usize,
-    /// For a find in the service registry: the number of instances that it finds.
+    /// The number of instances that a find in the service registry returns.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub instances: Option<u16>,
     pub seconds: f64,
@@ -62,9 +62,10 @@ pub struct ScenarioRun {
     pub errors: u64,
     /// The number of responses with other statuses.
     pub refused: std::collections::BTreeMap<u16, u64>,
-    /// In the open loop, latencies count from the time at which the request was due.
+    /// The latencies in microseconds. In the open loop, they count from the time at which the
+    /// request was due.
     pub latency_us: LatencySummary,
-    /// The CPU time of the server per request, in microseconds. Not for the Dapr API.
+    /// The CPU time of the server per request, in microseconds. Not measured for the Dapr API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_us: Option<f64>,
     /// The share of turns that were forwarded to another node of the cluster.
@@ -105,6 +106,7 @@ impl ScenarioRun {
             ArrivalModel::Closed => ("closed", None),
             ArrivalModel::Open(rate) => ("open", Some(rate)),
         };
+
         Self {
             scenario,
             nodes: 1,
@@ -135,7 +137,7 @@ const COMPARED_SCENARIOS: [(Scenario, Scenario); 5] = [
     (Scenario::GrpcProxy, Scenario::Invoke),
 ];
 
-/// Compares the runs.
+/// Computes the figures that compare runs with each other.
 pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     let alone: Vec<_> = runs.iter().filter(|run| run.nodes == 1).collect();
     let closed = |scenario: &str, connections: usize| {
@@ -216,7 +218,7 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
 }
 
 impl BenchReport {
-    /// The report as text.
+    /// Formats the report as text.
     pub fn table(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
@@ -224,7 +226,7 @@ impl BenchReport {
         out
     }
 
-    /// The machine and its disk.
+    /// Writes the lines that describe the machine and its disk.
     pub fn write_head(&self, out: &mut String) -> std::fmt::Result {
         writeln!(out, "callboard {} on {}", self.version, self.machine)?;
         match &self.sync_us {
@@ -242,6 +244,7 @@ impl BenchReport {
 
     fn write_table(&self, out: &mut String) -> std::fmt::Result {
         self.write_head(out)?;
+
         writeln!(out, "{HEADER}")?;
         for run in self.runs.iter().chain(
             self.reminders
@@ -250,9 +253,11 @@ impl BenchReport {
         ) {
             writeln!(out, "{}", format_row(run))?;
         }
+
         if let Some(reminders) = &self.reminders {
             writeln!(out, "\n{}", reminders.summary_line())?;
         }
+
         if !self.derived.is_empty() {
             writeln!(out)?;
         }
@@ -290,6 +295,7 @@ fn format_row(run: &ScenarioRun) -> String {
     let forwarded = run
         .forwarded
         .map_or_else(|| "-".to_owned(), |share| format!("{:.0} %", share * 100.0));
+
     format!(
         "{:<10} {:>5}  {arrival:<11} {:>4} {:>10.0} {p50:>9} {p90:>9} {p99:>9} {p999:>9} \
          {max:>9} {:>7} {per_sync:>8} {forwarded:>10}",
@@ -306,6 +312,7 @@ impl ReminderRun {
             lateness,
         } = &self.firing;
         let [p50, p99, max] = [lateness.p50, lateness.p99, lateness.max].map(format_millis);
+
         format!(
             "reminders: {} registered, {distinct} fired ({fired} firings, {early} early) within \
              {:.1} s; late by p50 {p50} ms, p99 {p99} ms, max {max} ms",
@@ -318,7 +325,7 @@ pub fn format_millis(micros: f64) -> String {
     format!("{:.3}", micros / 1e3)
 }
 
-/// One line that is printed after each run.
+/// Formats the progress line that is printed after each run.
 pub fn progress_line(run: &ScenarioRun) -> String {
     let ms = format_millis(run.latency_us.p50);
     let arrival = run.rate.map_or_else(
@@ -334,6 +341,7 @@ pub fn progress_line(run: &ScenarioRun) -> String {
         .instances
         .map(|instances| format!(" {instances} instances"))
         .unwrap_or_default();
+
     format!(
         "{}{cluster}{instances} {arrival} {} connections: {:.0}/s, p50 {ms} ms, {} errors",
         run.scenario, run.connections, run.throughput, run.errors
@@ -347,6 +355,7 @@ pub fn machine() -> MachineInfo {
         let line = text.lines().find(|line| line.starts_with(key))?;
         Some(line.split_once(':')?.1.trim().to_owned())
     };
+
     let memory = find_field(&read("/proc/meminfo"), "MemTotal")
         .and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
     MachineInfo {

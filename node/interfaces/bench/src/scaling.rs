@@ -1,4 +1,5 @@
-//! `callboard bench scaling`: what a cluster does on a real network, and when it grows.
+//! `callboard bench scaling`: measures how a cluster behaves on a realistic network and as it
+//! grows.
 //!
 //! Each row starts a cluster of its own, whose nodes reach each other only through relays. Most
 //! figures are counts or ratios, such as a time in round trips of a slow network. They depend

@@ -21,7 +21,7 @@ pub enum Scenario {
     Direct,
     /// Service invocation of the same method through the sidecar.
     Invoke,
-    /// An actor method that answers at once, on many actors.
+    /// An actor method that responds immediately, on many actors.
     Noop,
     /// An actor method that reads and writes state, on many actors.
     ReadWrite,
@@ -72,7 +72,7 @@ impl Scenario {
             .find(|scenario| scenario.name() == name)
     }
 
-    /// The address to which the requests are sent. `None` if the target does not support the
+    /// Returns the address to send the requests to, or `None` if the target does not support the
     /// scenario.
     pub const fn address(self, target: &SidecarTarget) -> Option<SocketAddr> {
         match (target.protocol, self) {
@@ -93,7 +93,7 @@ impl Scenario {
         }
     }
 
-    /// What the user must do so that the scenario can run.
+    /// Returns a message that tells the user what the scenario requires.
     pub const fn requirement(self) -> &'static str {
         match self {
             Self::Direct => "it needs --app and an app that speaks HTTP",
@@ -154,7 +154,7 @@ pub struct SidecarTarget {
     pub run_id: String,
 }
 
-/// The requests of `scenario`. `None` if the target does not support it.
+/// Builds the requests of `scenario`. Returns `None` if the target does not support it.
 pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[PreparedRequest]>> {
     let to = scenario.address(target)?;
     let post = |path: String| PreparedRequest::from(target.post(to, &path));
@@ -163,6 +163,7 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
             .map(|n| post(target.actor_path(&n.to_string(), &format!("method/{method}"))))
             .collect()
     };
+
     Some(match scenario {
         Scenario::Direct => Arc::from([post("/echo".to_owned())]),
         Scenario::Invoke => {
@@ -207,7 +208,7 @@ impl SidecarTarget {
         self.save_items(body.as_bytes())
     }
 
-    /// The request that writes a JSON list of items to the state store.
+    /// Builds the request that writes a JSON list of items to the state store.
     pub fn save_items(&self, items: &[u8]) -> Bytes {
         self.post_body(
             self.dapr,
@@ -217,7 +218,7 @@ impl SidecarTarget {
         )
     }
 
-    /// The call that makes an actor write a value of `length` bytes.
+    /// Builds the call that makes an actor write a value of `length` bytes.
     pub fn fill(&self, actor: usize, length: usize) -> Bytes {
         let path = self.actor_path(&actor.to_string(), "method/fill");
         self.post_body(
@@ -271,7 +272,7 @@ impl SidecarTarget {
         http::request("POST", path, &to.to_string(), &headers, body)
     }
 
-    /// The request that registers reminder `number`. It fires once at `due`, in microseconds
+    /// Builds the request that registers reminder `number`. It fires once at `due`, in microseconds
     /// since 1970.
     pub fn reminder(&self, number: usize, due: u64) -> Bytes {
         let path = self.actor_path(
@@ -283,7 +284,7 @@ impl SidecarTarget {
     }
 }
 
-/// The time in the format that the Dapr API accepts.
+/// Formats microseconds since the Unix epoch as the Dapr API expects them.
 fn rfc3339(micros: u64) -> String {
     let time = chrono::DateTime::from_timestamp_micros(i64::try_from(micros).unwrap_or(i64::MAX))
         .unwrap_or_default();

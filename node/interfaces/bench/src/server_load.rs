@@ -1,5 +1,5 @@
 //! Measures one server: rates, latencies, and its CPU time per request. The load generator
-//! shares the CPU with the server, so the CPU time says more than the rate.
+//! shares the CPU with the server, so the CPU time is more meaningful than the rate.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use crate::{report, usage};
 
 const HEADER: &str =
     "request            instances  conn      req/s    p50 ms    p99 ms  server CPU us  errors";
-/// The column that only the service registry has.
+/// The byte range of the `instances` column, which only the registry benchmark shows.
 const INSTANCES_COLUMN: std::ops::Range<usize> = 18..28;
 
 /// One run against a server.
 pub struct ServerRun<'a> {
     pub name: &'static str,
     pub address: SocketAddr,
-    /// The processes whose time is measured. Empty: unknown.
+    /// The processes whose CPU time is measured. Empty if they are unknown.
     pub processes: &'a [u32],
     pub connections: usize,
     pub warm_up: Duration,
@@ -26,6 +26,7 @@ pub struct ServerRun<'a> {
 }
 
 impl ServerRun<'_> {
+    /// Sends the `warm_up` requests, then measures `requests` and prints a progress line.
     pub async fn measure(
         &self,
         warm_up: Vec<PreparedRequest>,
@@ -40,6 +41,7 @@ impl ServerRun<'_> {
             repeat,
         )
         .await?;
+
         let sending = send(
             self.address,
             requests,
@@ -64,6 +66,7 @@ impl ServerRun<'_> {
     }
 }
 
+/// Sends `requests` in a closed loop, without a warm-up.
 pub async fn send(
     to: SocketAddr,
     requests: Vec<PreparedRequest>,
@@ -83,10 +86,12 @@ pub async fn send(
     load::run_on_threads(plan, 1).await
 }
 
+/// Formats a report as a text table that includes the server's CPU time.
 pub fn table(report: &BenchReport) -> String {
     let mut out = String::new();
     // Writing to a string cannot fail.
     let _ = report.write_head(&mut out);
+
     let has_instances = report.runs.iter().any(|run| run.instances.is_some());
     for mut line in [HEADER.to_owned()]
         .into_iter()
@@ -97,6 +102,7 @@ pub fn table(report: &BenchReport) -> String {
         }
         out += &(line + "\n");
     }
+
     for figure in &report.derived {
         out += &format!("{:.2} {:<2}  {}\n", figure.value, figure.unit, figure.name);
     }
@@ -115,6 +121,7 @@ fn format_row(run: &ScenarioRun) -> String {
         errors,
         ..
     } = run;
+
     format!(
         "{scenario:<18} {instances:>9} {connections:>5} {throughput:>10.0} {p50:>9} {p99:>9} \
          {cpu:>14} {errors:>7}"

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longer latencies are recorded as this one.
+/// The largest recordable latency. Longer ones are clamped to it.
 const MAX_LATENCY: Duration = Duration::from_secs(120);
 /// The precision, in significant decimal digits.
 const SIGNIFICANT_DIGITS: u8 = 3;
@@ -45,6 +45,7 @@ impl LatencyRecorder {
     pub fn summary(&self) -> LatencySummary {
         let micros = |nanos: u64| nanos as f64 / 1e3;
         let at_quantile = |quantile: f64| micros(self.0.value_at_quantile(quantile));
+
         LatencySummary {
             count: self.0.len(),
             mean: self.0.mean() / 1e3,

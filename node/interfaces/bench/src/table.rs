@@ -1,12 +1,12 @@
-//! The table of `callboard bench`: what the main jobs of a node cost, beside a plain proxy and
-//! other binaries.
+//! The summary table of `callboard bench`: the cost of a node's main operations, compared with a
+//! plain proxy and with other binaries.
 //!
-//! Rates differ much between machines, and between two minutes on one machine. So the table gives
-//! CPU time in **H**, the CPU time per request of a plain hyper proxy in the same
-//! round. The compared runs take turns, and each figure is the median of the rounds.
+//! Rates vary widely between machines, and from one minute to the next on the same machine. The
+//! table therefore gives CPU time in **H**, the CPU time per request of a plain hyper proxy in the
+//! same round. The compared runs are interleaved, and each figure is the median of the rounds.
 //!
-//! `row` says what is measured, `rounds` measures it with the servers of `servers`, `results` takes
-//! the medians, and `markdown` and `chart` show them.
+//! `row` defines what is measured, `servers` starts the servers, `rounds` measures them, `results`
+//! takes the medians, and `markdown` and `chart` render them.
 
 mod args;
 mod chart;

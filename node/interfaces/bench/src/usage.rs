@@ -1,4 +1,4 @@
-//! Reads from `/proc` what processes use: CPU time, context switches and memory.
+//! Reads the resource usage of processes from `/proc`: CPU time, context switches and memory.
 //!
 //! The kernel counts the time of each thread in nanoseconds (`schedstat`). The sum for a process
 //! (`stat`) has only hundredths of a second, which is too coarse for an idle node. A thread that
@@ -7,18 +7,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What threads have used.
+/// The CPU usage of one or more threads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CpuUsage {
     pub time: Duration,
-    /// How often a thread was put on a core.
+    /// The number of times that a thread was scheduled on a core.
     pub switches: u64,
 }
 
 /// The usage of each thread since its start, by its id.
 type UsageByThread = BTreeMap<u32, CpuUsage>;
 
-/// Runs `work`, and returns what the processes have used in that time. `None` if it cannot be read.
+/// Runs `work`, and returns its result with the CPU usage of `processes` in that time. The usage is
+/// `None` if it cannot be read.
 pub async fn during<T>(processes: &[u32], work: impl Future<Output = T>) -> (T, Option<CpuUsage>) {
     let before = read_thread_usage(processes);
     let result = work.await;
@@ -30,7 +31,7 @@ pub async fn during<T>(processes: &[u32], work: impl Future<Output = T>) -> (T, 
     )
 }
 
-/// The resident memory of all processes in bytes. `None` if it cannot be read.
+/// Returns the total resident memory of the processes in bytes, or `None` if it cannot be read.
 pub fn resident_memory(processes: &[u32]) -> Option<u64> {
     let read_rss = |process: &u32| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
@@ -42,7 +43,7 @@ pub fn resident_memory(processes: &[u32]) -> Option<u64> {
     processes.iter().map(read_rss).sum()
 }
 
-/// The processes that a process has started.
+/// Returns the ids of a process's children.
 pub fn children(parent: u32) -> Vec<u32> {
     parents()
         .filter(|(_, parent_id)| *parent_id == parent)
@@ -50,7 +51,7 @@ pub fn children(parent: u32) -> Vec<u32> {
         .collect()
 }
 
-/// The id of each process, with that of its parent.
+/// Lists the id of every process together with the id of its parent.
 pub fn parents() -> impl Iterator<Item = (u32, u32)> {
     let read_parent = |id: u32| -> Option<u32> {
         let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
@@ -61,6 +62,7 @@ pub fn parents() -> impl Iterator<Item = (u32, u32)> {
             .parse()
             .ok()
     };
+
     ids_in("/proc")
         .into_iter()
         .filter_map(move |id| Some((id, read_parent(id)?)))
@@ -78,6 +80,7 @@ fn read_thread_usage(processes: &[u32]) -> Option<UsageByThread> {
                 )?,
             ))
         };
+
         let threads: Vec<_> = ids_in(&directory)
             .into_iter()
             .filter_map(read_thread)
@@ -97,8 +100,8 @@ fn ids_in(directory: &str) -> Vec<u32> {
         .collect()
 }
 
-/// The fields are the time on a core, the time of waiting for one, and the number of times on a
-/// core.
+/// Parses a `schedstat` file: the time on a core, the time spent waiting for one, and the number of
+/// times scheduled.
 fn parse_schedstat(schedstat: &str) -> Option<CpuUsage> {
     let mut fields = schedstat.split_whitespace();
     let time = Duration::from_nanos(fields.next()?.parse().ok()?);

@@ -29,7 +29,7 @@ use crate::{app, counters, measurement, usage};
 /// The name of this measurement on the command line.
 pub const SUBCOMMAND: &str = "workflow";
 
-/// The start of an instance is a step, and so is the result of each activity.
+/// The number of steps per instance: its start, and the result of each activity.
 const STEPS: i32 = ACTIVITIES + 1;
 /// How long the sidecar may take to become ready, and to run one instance.
 const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -111,6 +111,7 @@ pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
                 deployments[0].metrics.first().copied(),
             )
         };
+
         let connect = || workflow_worker::connect(grpc, env.get("DAPR_API_TOKEN"));
         let prefix = format!("bench-{:x}", app::unix_now().as_micros());
         let bench = WorkflowBench {
@@ -121,6 +122,7 @@ pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
             prefix,
             instances_started: Cell::new(0),
         };
+
         let mut worker = JoinSet::new();
         worker.spawn(workflow_worker::serve(connect()?));
         tokio::select! {
@@ -137,7 +139,7 @@ struct WorkflowBench<'a> {
     deployment: Option<&'a BenchDeployment>,
     metrics: Option<SocketAddr>,
     client: HubClient,
-    /// The beginning of all ids. No earlier measurement has used it.
+    /// The prefix of all instance ids, unique to this measurement.
     prefix: String,
     instances_started: Cell<i64>,
 }
@@ -148,6 +150,7 @@ impl WorkflowBench<'_> {
             .deployment
             .and_then(|deployment| measurement::sync_cost(deployment.directory.as_deref()?));
         self.wait_until_ready().await?;
+
         let mut runs = Vec::new();
         let mut derived = Vec::new();
         for connections in self.args.connections.iter().copied().map(usize::from) {
@@ -156,11 +159,13 @@ impl WorkflowBench<'_> {
                 value,
                 unit: "",
             };
+
             let (workflows, commits) = self.measure_workflows(connections).await?;
             let steps = workflows.throughput * f64::from(STEPS);
             derived.push(figure("steps per second", steps));
             derived.extend(commits.map(|commits| figure("commits per instance", commits)));
             runs.push(workflows);
+
             if let Some(deployment) = self.deployment {
                 let turns = self.measure_durable_turns(deployment, connections).await?;
                 derived.push(figure(
@@ -170,6 +175,7 @@ impl WorkflowBench<'_> {
                 runs.push(turns);
             }
         }
+
         let version = env!("CARGO_PKG_VERSION");
         Ok(BenchReport {
             version,
@@ -181,8 +187,10 @@ impl WorkflowBench<'_> {
         })
     }
 
+    /// Retries an instance until one completes.
+    ///
     /// Dapr refuses a start until its placement service knows the worker, so only a whole instance
-    /// shows readiness.
+    /// proves readiness.
     async fn wait_until_ready(&self) -> anyhow::Result<()> {
         let started = Instant::now();
         while let Err(status) = self.run_instance(self.next_number()).await {
@@ -199,12 +207,13 @@ impl WorkflowBench<'_> {
         Ok(())
     }
 
-    /// One run, and the commits for each of its instances.
+    /// Measures one run, and returns it with the number of commits per instance, if known.
     async fn measure_workflows(
         &self,
         connections: usize,
     ) -> anyhow::Result<(ScenarioRun, Option<f64>)> {
         self.closed_loop(connections, self.args.warm_up).await?;
+
         let processes = self
             .deployment
             .map_or(&self.args.pid, |deployment| &deployment.processes);
@@ -212,6 +221,7 @@ impl WorkflowBench<'_> {
         let (outcome, cpu_usage) =
             usage::during(processes, self.closed_loop(connections, self.args.duration)).await;
         let outcome = outcome?;
+
         let instances = outcome.latencies.len().max(1) as f64;
         let commits = self
             .log_entries()
@@ -221,6 +231,7 @@ impl WorkflowBench<'_> {
         let cpu_us = cpu_usage
             .filter(|_| !processes.is_empty())
             .map(|cpu_usage| cpu_usage.time.as_secs_f64() * 1e6 / instances);
+
         let run = ScenarioRun {
             cpu_us,
             ..ScenarioRun::from_outcome(SUBCOMMAND, connections, ArrivalModel::Closed, &outcome)
@@ -229,6 +240,7 @@ impl WorkflowBench<'_> {
         Ok((run, commits))
     }
 
+    /// Measures actor turns that write state, as a baseline for workflow steps.
     async fn measure_durable_turns(
         &self,
         deployment: &BenchDeployment,
@@ -241,6 +253,7 @@ impl WorkflowBench<'_> {
             warm_up, duration, ..
         } = *self.args;
         let processes = &deployment.processes;
+
         let run = ServerRun {
             name: "durable-turn",
             address: target.dapr,
@@ -260,6 +273,7 @@ impl WorkflowBench<'_> {
         counters::log_entries(metrics).await.map(Some)
     }
 
+    /// Keeps `connections` instances running for `duration`, and checks the output of each.
     async fn closed_loop(
         &self,
         connections: usize,
@@ -268,6 +282,7 @@ impl WorkflowBench<'_> {
         let started = Instant::now();
         let mut outcome = LoadOutcome::default();
         let mut running = JoinSet::new();
+
         loop {
             while running.len() < connections && started.elapsed() < duration {
                 let number = self.next_number();
@@ -277,6 +292,7 @@ impl WorkflowBench<'_> {
                     instance.await.map(|state| (number, state, sent.elapsed()))
                 });
             }
+
             match running.join_next().await.transpose()? {
                 Some(Ok((number, state, latency))) => {
                     let expected = (number + i64::from(ACTIVITIES)).to_string();
@@ -321,6 +337,7 @@ impl WorkflowBench<'_> {
             input,
             ..Default::default()
         };
+
         let completion = tokio::time::timeout(MAX_WAIT, async move {
             client.start_instance(start).await?;
             Ok(client

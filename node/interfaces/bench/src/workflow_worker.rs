@@ -2,7 +2,7 @@
 //! and each adds one.
 //!
 //! It uses only what every version of Dapr has: whole histories, and the older method for the
-//! answer to a turn.
+//! response to a turn.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use tonic::transport::{Channel, Endpoint};
 pub const WORKFLOW_NAME: &str = "callboard-bench";
 /// How many activities an instance runs.
 pub const ACTIVITIES: i32 = 5;
-/// The pause before the next attempt to reach a sidecar.
+/// The delay before the next attempt to reach a sidecar.
 pub const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A client of a sidecar's workflow service.
@@ -46,7 +46,7 @@ impl Interceptor for SidecarToken {
     }
 }
 
-/// A client with a connection of its own, which it opens when a call needs it.
+/// Creates a client with its own connection, which is opened lazily.
 ///
 /// # Errors
 ///
@@ -64,8 +64,8 @@ pub fn connect(to: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient>
     ))
 }
 
-/// Works until it gets an item of another workflow. It leaves that item unanswered, for the app's
-/// own workers.
+/// Handles work items until one belongs to another workflow. That item is left to the app's own
+/// workers, and an error is returned.
 pub async fn serve(mut client: HubClient) -> anyhow::Error {
     loop {
         if let Ok(mut stream) = client.get_work_items(GetWorkItemsRequest::default()).await {
@@ -82,8 +82,10 @@ pub async fn serve(mut client: HubClient) -> anyhow::Error {
     }
 }
 
-/// `None`: the item belongs to another workflow. A lost answer shows as an instance that does not
-/// end.
+/// Handles a work item and sends the response in the background.
+///
+/// Returns `None` if the item belongs to another workflow. A lost response shows up as an instance
+/// that does not end.
 fn handle_work_item(mut client: HubClient, item: WorkItem) -> Option<()> {
     let completion_token = item.completion_token;
     match item.request {
@@ -106,6 +108,7 @@ fn handle_work_item(mut client: HubClient, item: WorkItem) -> Option<()> {
     Some(())
 }
 
+/// Replays the history and decides the next action. Returns `None` for another workflow.
 fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
     let mut number = None;
     let mut scheduled = 0;
@@ -122,6 +125,7 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
             Some(_) | None => {}
         }
     }
+
     let next = if completed == ACTIVITIES {
         let workflow_status = OrchestrationStatus::Completed.into();
         let end = CompleteWorkflowAction {
@@ -145,6 +149,8 @@ fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
         workflow_action_type: Some(next),
         router: None,
     };
+
+    // There is nothing to do while a scheduled activity is still running.
     let actions = if scheduled > completed {
         Vec::new()
     } else {

@@ -1,4 +1,4 @@
-//! `callboard backup URL`: one backup of the running cluster.
+//! `callboard backup URL`: makes one backup of the running cluster.
 //!
 //! The driver runs in this process, and reads the cluster over its API. So the directory and the
 //! credentials of the bucket are those of the operator, and no node sees the key.
@@ -24,8 +24,9 @@ use crate::operator_client::OperatorClient;
 use crate::progress_line::ProgressLine;
 use crate::table::printable;
 
-/// How many nodes may take the place of the chosen one, and how long each has to name its cluster.
+/// The maximum number of nodes to fall back to if the chosen one fails.
 const MAX_FALLBACK_NODES: usize = 4;
+/// How long a fallback node may take to report its cluster id.
 const FALLBACK_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
@@ -48,6 +49,7 @@ pub async fn run(
         .try_write()
         .await
         .map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
+
     let mut line = ProgressLine::new();
     let show_progress = |progress: &DriverProgress| {
         let base = progress.base.unwrap_or_default();
@@ -62,10 +64,12 @@ pub async fn run(
             &format!("{} rows{wait_reason}", base.rows),
         );
     };
+
     let result = driver::back_up_once(&source, &store, show_progress).await;
     line.end();
     let summary =
         result.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
+
     writeln!(
         out,
         "Backed up {} rows and {} changes ({}) to {}.\nThe backup is {}. It has the cluster as it was at {}.",
@@ -87,11 +91,14 @@ pub async fn run(
     Ok(0)
 }
 
-/// The chosen node, and then a few other nodes of its cluster on this machine, in case it fails. A
-/// wrong address or token fails here at once; the driver would try again for a minute.
+/// Returns clients for the chosen node and, as fallbacks, for a few other local nodes of its
+/// cluster.
+///
+/// A wrong address or token fails here immediately, whereas the driver would retry for a minute.
 async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClient>> {
     let first = context.client()?;
     let status = first.request(GetStatus {}).await?;
+
     let running = context.running_nodes();
     let others = running
         .iter()
@@ -99,9 +106,10 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
     let others = others
         .filter_map(|node| ApiEndpoint::parse(&node.http_address).ok())
         .filter(|other| *other != first.endpoint);
-    // A backup that begins over TLS never goes on in clear text.
+    // A backup that begins over TLS never continues in clear text.
     let others = others.filter(|other| other.is_tls == first.endpoint.is_tls);
-    // Several clusters may have one name, so each node must tell the id.
+
+    // Several clusters may share a name, so each node must confirm the cluster id.
     let probes = others
         .take(MAX_FALLBACK_NODES)
         .map(async |other: ApiEndpoint| {
@@ -114,13 +122,14 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
             (other_status.cluster == status.cluster).then_some(other)
         });
     let others = join_all(probes).await;
+
     Ok([first]
         .into_iter()
         .chain(others.into_iter().flatten())
         .collect())
 }
 
-/// The line of `callboard status` for one `--backup-to`.
+/// Formats the line of `callboard status` for one `--backup-to`.
 pub fn status_line(backup: &BackupAge) -> String {
     let age = match backup.age_seconds {
         None => "none yet".to_owned(),
@@ -135,6 +144,7 @@ pub fn status_line(backup: &BackupAge) -> String {
         .full_percent
         .map(|percent| format!("; a full one is {percent} % done"))
         .unwrap_or_default();
+
     printable(&format!(
         "{age}, in {} ({encryption}){full_progress}",
         backup.to

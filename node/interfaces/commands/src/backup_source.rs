@@ -1,5 +1,5 @@
-//! The source of `callboard backup`: a cluster behind its HTTP API.
-//! `node/interfaces/api/src/http/admin/backup.rs` answers.
+//! The source of `callboard backup`: a cluster read through its HTTP API. The server side is in
+//! `node/interfaces/api/src/http/admin/backup.rs`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,13 +19,14 @@ use serde::de::DeserializeOwned;
 
 use crate::operator_client::{ClusterApiError, OperatorClient};
 
-/// How long a node has for one response. It may ask several other nodes for it.
+/// How long a node may take to respond. It may have to query several other nodes first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks one node, and the next one when that does not answer.
+/// A backup source that reads from one node, and fails over to the next when that one is
+/// unavailable.
 pub struct ApiSource {
     nodes: Vec<OperatorClient>,
-    /// How often it has changed to the next node.
+    /// The number of failovers so far, which selects the current node.
     failures: AtomicUsize,
     /// The cluster of the first cut. A node of another cluster may get the port of a node that has
     /// stopped.
@@ -33,7 +34,7 @@ pub struct ApiSource {
 }
 
 impl ApiSource {
-    /// `nodes` belong to one cluster.
+    /// Creates a source from `nodes`, which must all belong to one cluster.
     pub fn new(nodes: Vec<OperatorClient>) -> Self {
         Self {
             nodes,
@@ -50,6 +51,7 @@ impl ApiSource {
         let failures = self.failures.load(Ordering::Relaxed);
         let node = self.nodes.get(failures % self.nodes.len().max(1));
         let node = node.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
+
         let response = match tokio::time::timeout(RESPONSE_TIMEOUT, node.send(request, body)).await
         {
             Ok(response) => decode_response(response),
@@ -59,9 +61,10 @@ impl ApiSource {
             ))),
         };
         if matches!(response, Err(SourceError::Unavailable(_))) {
-            // Requests that fail together change the node once.
+            // Concurrent requests that fail together cause only one failover.
             self.failures.fetch_max(failures + 1, Ordering::Relaxed);
         }
+
         response
     }
 }
@@ -107,6 +110,7 @@ fn decode_response<A: DeserializeOwned>(
             SourceError::Refused(error.to_string())
         }
     })?;
+
     body.parse()
         .map_err(|error| SourceError::Refused(format!("read the node's answer: {error}")))
 }

@@ -1,4 +1,4 @@
-//! `backups`: lists the backups under a URL, or reads one through. It needs no node.
+//! `backups`: lists the backups under a URL, or verifies one. It needs no node.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -44,17 +44,18 @@ pub struct BackupsArgs {
 }
 
 impl BackupPlaceArgs {
-    /// Reads the key. Sends no request.
+    /// Loads the encryption key and opens the store, without sending a request.
     pub(crate) fn open(&self, env: &ProcessEnv) -> anyhow::Result<BackupStore> {
         let file = self
             .key_file
             .clone()
             .or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
-        // An empty variable is an error of a script, and must not turn the encryption off.
+        // An empty variable indicates a bug in a script, and must not turn the encryption off.
         let blank = || env.is_blank(KEY_VARIABLE).then(String::new);
         let key = BackupKey::load(file.as_deref(), |name| {
             env.get(name).map(str::to_owned).or_else(blank)
         })?;
+
         Ok(BackupStore::open(&BackupUrl::parse(&self.url)?, key)?)
     }
 }
@@ -64,6 +65,7 @@ pub async fn run(env: &ProcessEnv, args: BackupsArgs, out: &mut impl Write) -> a
     if args.verify {
         return verify(&store, out).await;
     }
+
     let backups = store.list().await?;
     if args.json {
         writeln!(
@@ -85,6 +87,7 @@ pub async fn run(env: &ProcessEnv, args: BackupsArgs, out: &mut impl Write) -> a
     )
 }
 
+/// Reads the whole backup, and fails if an object is missing or corrupt.
 async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8> {
     let point = store.choose(BackupChoice::default()).await?;
     let BackupSummary {
@@ -97,16 +100,19 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
         bytes,
         ..
     } = &point.summary;
+
     let mut line = ProgressLine::new();
     let progress =
         |done: u64| line.show("Reading", done as f64 / (*bytes).max(1) as f64, &size(done));
     let report = store.verify(&point, progress).await;
     line.end();
     let report = report?;
+
     for note in point.notes.iter().chain(&report.notes) {
         writeln!(out, "{note}")?;
     }
     fail_if_any(report.problems, &format!("backup {id} is damaged"))?;
+
     let objects = pluralize(report.objects, "object", "objects");
     writeln!(
         out,
@@ -149,6 +155,7 @@ fn row(backup: &ListedBackup) -> Vec<String> {
         ]);
     }
     cells.resize(TITLES.len() - 1, "-".to_owned());
+
     let state = match &backup.summary {
         Ok(Some(summary)) if summary.is_encrypted => "whole, encrypted",
         Ok(Some(summary)) if summary.origin.has_secrets => "whole",

@@ -1,4 +1,4 @@
-//! `calls`: the turns and deliveries that run at this moment, the calls that wait for them, and
+//! `calls`: lists the running turns and deliveries, the calls that wait for them, and
 //! deadlocks.
 
 use std::io::Write;
@@ -52,6 +52,7 @@ pub async fn run(
     } = args;
     let context = &context.with_node(node);
     let limit = PageLimit(limit.try_into()?);
+
     if active {
         let request = ListActivations {
             namespace,
@@ -61,6 +62,7 @@ pub async fn run(
         };
         return list_activations(context, request, form, out).await;
     }
+
     let calls = context
         .request(ListCalls {
             namespace,
@@ -71,6 +73,7 @@ pub async fn run(
     if form == OutputForm::Json {
         return table::json(&calls, out);
     }
+
     let nodes = context.request(ListNodes::default()).await?;
     if !calls.turns.is_empty() {
         table::print(out, &TURN_TITLES, &turn_rows(&calls, &nodes))?;
@@ -80,6 +83,7 @@ pub async fn run(
         table::print(out, &DELIVERY_TITLES, &delivery_rows(&calls))?;
         writeln!(out)?;
     }
+
     writeln!(out, "{}", summary_line(&calls))?;
     for line in calls
         .cycles
@@ -103,6 +107,7 @@ async fn list_activations(
     if form == OutputForm::Json {
         return table::json(&pages.rows, out);
     }
+
     let nodes = context.request(ListNodes::default()).await?;
     let rows = pages.rows.into_iter().map(|actor| {
         [
@@ -116,6 +121,7 @@ async fn list_activations(
             actor.waiting.to_string(),
         ]
     });
+
     table::show(
         out,
         &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"],
@@ -127,7 +133,7 @@ async fn list_activations(
     Ok(0)
 }
 
-/// The rows for [`TURN_TITLES`].
+/// Builds the rows for [`TURN_TITLES`].
 pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> {
     let describe_waiter = |call: &CallSummary| {
         let caller = call
@@ -162,7 +168,7 @@ pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> 
     calls.turns.iter().map(row).collect()
 }
 
-/// The rows for [`DELIVERY_TITLES`].
+/// Builds the rows for [`DELIVERY_TITLES`].
 pub fn delivery_rows(calls: &RunningCalls) -> Vec<Vec<String>> {
     let row = |line: &DeliveryLine| {
         vec![
@@ -177,6 +183,7 @@ pub fn delivery_rows(calls: &RunningCalls) -> Vec<Vec<String>> {
     calls.deliveries.iter().map(row).collect()
 }
 
+/// Formats the numbers of running turns, running deliveries and waiting calls.
 pub fn summary_line(calls: &RunningCalls) -> String {
     let turns = human::pluralize(
         calls.running.saturating_sub(calls.delivering),
@@ -190,6 +197,7 @@ pub fn summary_line(calls: &RunningCalls) -> String {
             human::pluralize(count, "delivery runs", "deliveries run")
         ),
     };
+
     format!(
         "{running}, and {}.",
         human::pluralize(calls.waiting, "call waits", "calls wait")
@@ -208,7 +216,8 @@ pub fn cycle_line(cycle: &CallCycle) -> String {
     )
 }
 
-/// Names the nodes whose part a response lacks. They are given by id or by name.
+/// Formats a line that names the nodes whose data is missing from a response, if there are any.
+/// `unresponsive` holds node ids or names.
 pub fn unresponsive_line(unresponsive: &[String], nodes: &NodesAnswer) -> Option<String> {
     let names: Vec<_> = unresponsive
         .iter()
@@ -235,7 +244,7 @@ fn actor_name(namespace: &str, actor_type: &str, id: &str) -> String {
     qualified_name(namespace, &format!("{actor_type}/{id}"))
 }
 
-/// A name, with its namespace unless that is the usual one.
+/// Prefixes a name with its namespace, unless that is the default one.
 pub fn qualified_name(namespace: &str, name: &str) -> String {
     if matches!(namespace, "" | "default") {
         name.to_owned()

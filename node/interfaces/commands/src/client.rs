@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 
 use crate::tls;
 
-/// Longest time to open a connection.
+/// How long opening a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Most bytes of a response.
+/// The maximum size of a response body.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// The address of a node's HTTP API.
@@ -27,12 +27,12 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 pub struct ApiEndpoint {
     /// `host:port`, or `unix:/path`.
     pub authority: String,
-    /// The address begins with `https://`.
+    /// Whether the address begins with `https://`.
     pub is_tls: bool,
 }
 
 impl ApiEndpoint {
-    /// Takes `https://host:port`, `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    /// Parses `https://host:port`, `http://host:port`, `host:port`, a bare port, or `unix:/path`.
     ///
     /// # Errors
     ///
@@ -47,6 +47,7 @@ impl ApiEndpoint {
                 is_tls: false,
             });
         };
+
         let authority = tls::parse_authority(rest)
             .with_context(|| format!("{text}: write https://host:port"))?;
         Ok(Self {
@@ -55,11 +56,12 @@ impl ApiEndpoint {
         })
     }
 
-    /// As a user writes it.
+    /// Formats the endpoint as a user would write it.
     pub fn url(&self) -> String {
         if self.is_tls {
             return format!("https://{}", self.authority);
         }
+
         let scheme = if self.authority.starts_with(UNIX_SOCKET) {
             ""
         } else {
@@ -82,6 +84,7 @@ impl ApiEndpoint {
             let stream = self.connect_with_timeout(UnixStream::connect(path)).await?;
             return ApiConnection::handshake("localhost", stream).await;
         }
+
         let stream = self
             .connect_with_timeout(TcpStream::connect(&self.authority))
             .await?;
@@ -91,6 +94,7 @@ impl ApiEndpoint {
                 .with_context(|| self.url())?;
             return ApiConnection::handshake(&self.authority, stream).await;
         }
+
         tls::check_clear_text(&stream).with_context(|| self.url())?;
         ApiConnection::handshake(&self.authority, stream).await
     }
@@ -130,6 +134,7 @@ impl ApiConnection {
     {
         let (sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+
         let mut driver = JoinSet::new();
         // If the connection fails, the request that uses it gets the error.
         driver.spawn(async move { drop(connection.await) });
@@ -155,6 +160,7 @@ impl ApiConnection {
         let request = builder
             .body(Full::new(request.body))
             .context("not a valid HTTP request")?;
+
         let closed = || format!("{} closed the connection", self.authority);
         self.sender.send_request(request).await.with_context(closed)
     }
@@ -180,18 +186,18 @@ impl ApiConnection {
 /// An HTTP request with its whole body.
 #[derive(Debug, Clone, Default)]
 pub struct ApiRequest {
-    /// Such as `GET`.
+    /// The HTTP method, such as `GET`.
     pub method: String,
     /// Path and query.
     pub path: String,
-    /// Names and values. `host` and `user-agent` are added.
+    /// The header names and values. `host` and `user-agent` are added when the request is sent.
     pub headers: Vec<(String, String)>,
-    /// Empty if there is none.
+    /// The body, which may be empty.
     pub body: Bytes,
 }
 
 impl ApiRequest {
-    /// A `GET` of this path and query.
+    /// Creates a `GET` request for this path and query.
     pub fn get(path: impl Into<String>) -> Self {
         Self {
             method: "GET".into(),
@@ -200,7 +206,7 @@ impl ApiRequest {
         }
     }
 
-    /// With `dapr-api-token`, when there is one.
+    /// Adds the `dapr-api-token` header if there is a token.
     #[must_use]
     pub fn api_token(mut self, token: Option<&str>) -> Self {
         self.headers
@@ -208,7 +214,7 @@ impl ApiRequest {
         self
     }
 
-    /// With the token of an operator, when there is one, and with the user's name for the node's
+    /// Adds Basic authorization with the operator token, if any, and the user's name for the node's
     /// log.
     #[must_use]
     pub fn token(mut self, token: Option<&str>) -> Self {
@@ -224,14 +230,14 @@ impl ApiRequest {
 /// An HTTP response with its whole body.
 #[derive(Debug, Clone)]
 pub struct ApiResponse {
-    /// It may be that of an error.
+    /// The status code, which may indicate an error.
     pub status: http::StatusCode,
-    /// Empty if there is none.
+    /// The body, which may be empty.
     pub body: Bytes,
 }
 
 impl ApiResponse {
-    /// The body as text. Bytes that are not UTF-8 are replaced.
+    /// Returns the body as text. Bytes that are not UTF-8 are replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }

@@ -108,6 +108,7 @@ impl StateGetArgs {
             let missing = "the key is missing: give app||type||id||key, or --type, --id and --key";
             return usage_error(ErrorKind::MissingRequiredArgument, missing);
         };
+
         let problem = match (&self.actor_type, key.split("||").count()) {
             (Some(_), _) | (None, 4) => return Ok(()),
             (None, 2) => "a key of the state API. Ask for it there: GET /v1.0/state/<store>/<key>",
@@ -133,6 +134,7 @@ pub async fn actors(
         report: ReportArgs { form, node },
     } = args;
     let context = &context.with_node(node);
+
     let request = ListActors {
         namespace,
         actor_type: actor_type.clone(),
@@ -143,6 +145,7 @@ pub async fn actors(
     if form == OutputForm::Json {
         return table::json(&actors, out);
     }
+
     if actors.is_empty()
         && let Some(requested_type) = &actor_type
     {
@@ -158,6 +161,7 @@ pub async fn actors(
             );
         }
     }
+
     show_actors(actors, out)?;
     Ok(0)
 }
@@ -180,7 +184,8 @@ pub fn show_actors(actors: Vec<StoredActorLine>, out: &mut impl Write) -> io::Re
     table::show(out, &["NAMESPACE", "TYPE", "ID", "KEYS", "REMINDERS"], rows)
 }
 
-/// The actor types that apps host now, and those of the first actors with state or reminders.
+/// Fetches the actor types that apps host now, and those of the first actors with state or
+/// reminders.
 async fn fetch_actor_types(context: &ClientContext<'_>) -> anyhow::Result<BTreeSet<String>> {
     let stored = fetch_pages(
         context,
@@ -195,6 +200,7 @@ async fn fetch_actor_types(context: &ClientContext<'_>) -> anyhow::Result<BTreeS
         .nodes
         .into_iter()
         .flat_map(|node| node.types);
+
     Ok(stored
         .into_iter()
         .map(|actor| actor.actor_type)
@@ -214,6 +220,7 @@ pub async fn reminders(
         range,
         report: ReportArgs { form, node },
     } = args;
+
     let request = ListReminders {
         namespace,
         actor_type,
@@ -225,6 +232,7 @@ pub async fn reminders(
         reminders: pages.rows,
         ..pages.first.unwrap_or_default()
     };
+
     if form == OutputForm::Json {
         let listing = json!({ "reminders": listing.reminders, "givenUp": listing.given_up, "moreGivenUp": listing.more_given_up });
         return table::json(&listing, out);
@@ -267,6 +275,7 @@ pub fn show_reminders(listing: RemindersAnswer, out: &mut impl Write) -> io::Res
         ],
         rows,
     )?;
+
     if !listing.given_up.is_empty() {
         writeln!(out, "\nDropped firings:")?;
         let rows = listing.given_up.into_iter().map(|row| {
@@ -323,6 +332,7 @@ fn strip_zero_units(period: &str) -> String {
         }
         rest = &rest[end..];
     }
+
     if stripped.is_empty() {
         period.to_owned()
     } else {
@@ -349,6 +359,7 @@ pub async fn state_get(
         (Some(actor_type), Some(id)) => format!("key {key} of actor {actor_type}/{id}"),
         _ => key.clone(),
     };
+
     let request = GetState {
         namespace,
         key: Some(key),
@@ -366,6 +377,7 @@ pub async fn state_get(
     let StateResponse::One(row) = response? else {
         bail!("the node's answer is not one row")
     };
+
     match serde_json::from_str::<Value>(row.value.get()) {
         Ok(value) if !json => writeln!(out, "{value}")?,
         Ok(_) | Err(_) => writeln!(out, "{}", serde_json::to_string(&row)?)?,
@@ -373,7 +385,8 @@ pub async fn state_get(
     Ok(0)
 }
 
-/// Writes each page as it arrives, because an export may be larger than memory.
+/// Runs `state export`. Each page is written as it arrives, because an export may be larger than
+/// memory.
 pub async fn state_export(
     context: ClientContext<'_>,
     args: StateExportArgs,
@@ -387,6 +400,7 @@ pub async fn state_export(
         after: args.range.after.clone(),
         ..Default::default()
     };
+
     let mut printed = 0;
     let mut warning = Some(NO_SNAPSHOT_WARNING);
     while let Some(limit) = args.range.next_limit(printed) {
@@ -402,12 +416,14 @@ pub async fn state_export(
             0 => error,
             _ => error.context("the export broke off; what was printed is incomplete"),
         })?;
+
         let mut page = PageProgress::default();
         page.write_rows(&lines.0, out)?;
         printed += page.rows;
         if let Some(warning) = warning.take_if(|_| page.has_workflows) {
             writeln!(io::stderr(), "{warning}")?;
         }
+
         request.after = page.next_cursor(limit.0, request.after.as_deref());
         if request.after.is_none() {
             break;
@@ -416,7 +432,7 @@ pub async fn state_export(
     Ok(0)
 }
 
-/// One page of the rows that have the request's prefix.
+/// Fetches one page of the rows that have the request's prefix.
 pub async fn fetch_state_page(
     client: &OperatorClient,
     request: GetState,
@@ -431,17 +447,18 @@ pub async fn fetch_state_page(
     }
 }
 
-/// The progress of one page.
+/// What an export has seen so far in one page.
 #[derive(Default)]
 pub struct PageProgress {
     rows: usize,
     /// Rows of the page that were not written.
     skipped: usize,
-    /// Ended instances count, too: one may have ended between two pages.
+    /// Whether the page has rows of workflows. Ended instances count too, because one may have
+    /// ended between two pages.
     has_workflows: bool,
     /// The cursor of the last line.
     cursor: Option<String>,
-    /// The node ended the page before it was full, and sent the cursor for the next one.
+    /// Whether the node ended the page before it was full, and sent the cursor for the next one.
     more: bool,
 }
 
@@ -460,10 +477,12 @@ impl PageProgress {
             );
             let tail: ListingTail =
                 serde_json::from_slice(line).context("a line of the export is not a row")?;
+
             self.more = tail.key.is_none() && tail.more;
             self.cursor = tail.cursor;
             self.has_workflows |= tail.actor_type.as_deref().is_some_and(is_workflow_type);
-            // The marks of imports are about this cluster, and are no data of an app.
+
+            // Import marks describe this cluster and are not app data.
             if tail.store.as_deref() == Some(import_mark::STORE) {
                 self.skipped += 1;
             } else if !self.more {
@@ -474,7 +493,7 @@ impl PageProgress {
         Ok(())
     }
 
-    /// The cursor of the next page. `None` at the end.
+    /// Returns the cursor of the next page, or `None` after the last page.
     pub fn next_cursor(self, limit: usize, after: Option<&str>) -> Option<String> {
         let continues = self.more || self.rows + self.skipped >= limit;
         self.cursor

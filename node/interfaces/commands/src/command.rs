@@ -126,8 +126,8 @@ pub enum StateCommand {
 }
 
 impl ClientCommand {
-    /// Checks what clap's grammar cannot express, and takes the app ids of the run file of `stop`
-    /// from `read_app_ids`.
+    /// Checks what clap's grammar cannot express, and calls `read_app_ids` for the run file of
+    /// `stop`.
     ///
     /// # Errors
     ///
@@ -148,7 +148,7 @@ impl ClientCommand {
     ///
     /// # Errors
     ///
-    /// If the command fails. The text is for the user.
+    /// The command failed. The error text is meant for the user.
     pub fn run(
         self,
         env: &ProcessEnv,

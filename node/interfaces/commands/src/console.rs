@@ -39,6 +39,7 @@ pub async fn run(
             "--port has no effect: the node serves the console, at its --console-port.".to_owned(),
         );
     }
+
     writeln!(out, "{link}")?;
     for remark in remarks {
         // The line may be lost if stderr is closed.
@@ -47,7 +48,7 @@ pub async fn run(
     Ok(0)
 }
 
-/// The link to the console of the node whose API is at `url`, and what the user must know about it.
+/// Returns the link to the console of the node whose API is at `url`, and remarks for the user.
 fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<String>)> {
     let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
     let host_and_port = authority
@@ -59,6 +60,7 @@ fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<
             .trim_matches(['[', ']'])
             .parse::<IpAddr>()
             .is_ok_and(|ip| ip.is_loopback());
+
     let mut remarks = Vec::new();
     if let Some(port) = entry.port.filter(|_| entry.local_only && !is_local) {
         remarks.push(format!(
@@ -70,6 +72,7 @@ fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<
     if entry.ticket.is_some() {
         remarks.push("The link logs in once, within five minutes.".to_owned());
     }
+
     // Few certificates name loopback, and the console needs no TLS there.
     let wants_tls = if is_local {
         scheme == "https"
@@ -80,6 +83,7 @@ fn console_link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<
         tls: entry.tls && wants_tls,
         ..entry.clone()
     };
+
     let link = entry.link(host).with_context(|| {
         format!(
             "node {} has no console: start it with --console-port, and without \

@@ -59,11 +59,12 @@ impl OutputForm {
     }
 }
 
-/// What a command is about.
+/// Whether a command concerns the whole cluster or one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommandScope {
-    /// The cluster: any of its nodes can answer.
+    /// The cluster: any of its nodes can respond.
     Cluster,
+    /// One particular node, which the user must choose if there are several.
     Node,
 }
 
@@ -74,12 +75,12 @@ pub struct ClientContext<'a> {
     pub program: ProgramName,
     pub selector: NodeSelector,
     pub scope: CommandScope,
-    /// The user has been told which node the command asks.
+    /// Ensures that the chosen node is announced to the user only once.
     pub announce_node: Once,
     cached_token: OnceLock<String>,
-    /// The realm of the node that was chosen first. The command stays in it, so that it does not go
-    /// on with real data when an ephemeral node ends, and sends the token of one user to no node of
-    /// another.
+    /// The realm of the first node chosen. The command stays in this realm, so it neither continues
+    /// on real data when an ephemeral node exits, nor sends one user's token to another user's
+    /// node.
     realm: OnceLock<NodeRealm>,
 }
 
@@ -97,7 +98,7 @@ impl<'a> ClientContext<'a> {
         }
     }
 
-    /// Sends the requests to the node that the user has named.
+    /// Returns a context that sends its requests to the node named by `selector`.
     pub fn with_node(self, selector: NodeSelector) -> Self {
         Self { selector, ..self }
     }
@@ -132,7 +133,8 @@ impl<'a> ClientContext<'a> {
         self.env.get("DAPR_API_TOKEN")
     }
 
-    /// The token for the cluster API: from the environment, or from a storage node of this machine.
+    /// Returns the token for the cluster API: from the environment, or from a storage node of this
+    /// machine.
     pub fn token(&self) -> Option<&str> {
         let of_node = || {
             let endpoint = self.endpoint().ok()?;
@@ -156,7 +158,7 @@ impl<'a> ClientContext<'a> {
         Ok(OperatorClient::new(self.endpoint()?, self.token()))
     }
 
-    /// A node that can reach `app_id`: the app's own node, or another.
+    /// Chooses a node that can reach `app_id`: the app's own node, or another.
     pub fn endpoint_for_app(&self, app_id: &str) -> anyhow::Result<ApiEndpoint> {
         let running = self.running_nodes();
         let app_nodes: Vec<_> = running
@@ -196,7 +198,7 @@ impl<'a> ClientContext<'a> {
         }
     }
 
-    /// The node for the command. Prints a message if the user did not name it.
+    /// Chooses the node for the command. Prints a message if the user did not name it.
     pub fn endpoint(&self) -> anyhow::Result<ApiEndpoint> {
         let running = self.running_nodes();
         let chosen = choose_node(
@@ -267,7 +269,7 @@ struct ChosenNode {
     reason: Option<String>,
 }
 
-/// Chooses by flag, then by environment, then the only running node.
+/// Chooses a node: by flag, then by environment, then the only running node.
 fn choose_node(
     selector: &NodeSelector,
     scope: CommandScope,
@@ -283,6 +285,7 @@ fn choose_node(
             .context("--address")
             .map(explicit_choice);
     }
+
     if let Some(app_id) = &selector.app_id {
         let app_nodes: Vec<_> = running
             .iter()
@@ -304,6 +307,7 @@ fn choose_node(
             },
         };
     }
+
     match (running, port) {
         (_, Some(port)) => {
             let endpoint = ApiEndpoint::parse(port).context("DAPR_HTTP_PORT")?;
@@ -329,7 +333,8 @@ fn choose_node(
     }
 }
 
-/// One of several nodes, if the command is about their common cluster.
+/// Chooses the first of `candidates` if they all share a cluster and the command concerns that
+/// cluster.
 fn choose_any_in_cluster(
     candidates: &[RunningNode],
     scope: CommandScope,
@@ -353,7 +358,7 @@ fn choose_any_in_cluster(
         })
 }
 
-/// An error with one line for each node, and the flag that selects only that node.
+/// Formats an error with one line for each node, and the flag that selects only that node.
 fn ambiguity_message(candidates: &[RunningNode]) -> String {
     let line = |entry: &RunningNode| {
         let has_unique_app_id = candidates
@@ -374,6 +379,7 @@ fn ambiguity_message(candidates: &[RunningNode]) -> String {
             false => format!("\n  --address {address}  ({kind} {node} of app id {id})"),
         }
     };
+
     format!(
         "{} nodes run here; say which one is meant:{}",
         candidates.len(),
@@ -381,7 +387,7 @@ fn ambiguity_message(candidates: &[RunningNode]) -> String {
     )
 }
 
-/// A list of the running nodes for error messages.
+/// Formats the running nodes as a suffix for an error message.
 pub fn running_nodes_hint(running: &[RunningNode]) -> String {
     if running.is_empty() {
         return String::new();

@@ -1,6 +1,6 @@
-//! The text of an error, for the user.
+//! Formats errors for the user.
 
-/// An error and its causes as one text. Skips a cause that the text already contains.
+/// Formats an error and its causes as one string. Skips a cause that the text already contains.
 pub fn describe_error(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {

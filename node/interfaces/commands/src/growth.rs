@@ -1,8 +1,8 @@
-//! `remove`, `replicas` and `partitions split`: commands that change where the copies of a running
-//! cluster are.
+//! `remove`, `replicas` and `partitions split`: commands that change where the replicas of a
+//! running cluster are.
 //!
-//! The cluster continues by itself. The commands only show the progress, and may be interrupted and
-//! repeated.
+//! The cluster carries out each change by itself. The commands only show the progress, and may be
+//! interrupted and repeated.
 
 use std::io::Write;
 
@@ -73,6 +73,7 @@ pub async fn partitions(
         return operate::partitions(&context.with_node(args.report.node), args.report.form, out)
             .await;
     };
+
     let context = &context.with_node(report.node);
     let mut status = send_with_retries(context, &GetStatus {}).await?;
     // A repeat of an interrupted command waits for the same number.
@@ -82,6 +83,7 @@ pub async fn partitions(
         .unwrap_or(2 * status.partitions.total);
     let count = to.map_or_else(|| u32::try_from(next), Ok)?;
     send_with_retries(context, &SplitPartitions { count }).await?;
+
     let mut last_printed = String::new();
     while status.partitions.total < count as usize {
         let wait_hint = if status.nodes.down > 0 {
@@ -99,6 +101,7 @@ pub async fn partitions(
         tokio::time::sleep(RETRY_DELAY).await;
         status = send_with_retries(context, &GetStatus {}).await?;
     }
+
     let tally = status.partitions;
     if report.form == OutputForm::Json {
         return table::json(&tally, out);
@@ -120,6 +123,7 @@ pub async fn remove(
         node: id.clone().try_into()?,
         wait: WAIT_SECONDS,
     };
+
     let mut last_printed = String::new();
     loop {
         match send_with_retries(context, &request).await {
@@ -134,6 +138,7 @@ pub async fn remove(
             Err(error) => return Err(error.into()),
         }
     }
+
     if args.report.form == OutputForm::Json {
         return table::json(&serde_json::json!({ "removed": id }), out);
     }
@@ -145,8 +150,9 @@ pub async fn remove(
     .await
 }
 
-/// The id of the node that the user means. A replacement may have the same name or address, so a
-/// node that is down comes first.
+/// Finds the id of the node whose id, name or address is `query`.
+///
+/// A replacement may have the same name or address, so a node that is down takes precedence.
 fn find_node_id(nodes: &[ListedNode], query: &str) -> anyhow::Result<String> {
     let is_match = |node: &ListedNode| {
         node.id == query
@@ -161,6 +167,7 @@ fn find_node_id(nodes: &[ListedNode], query: &str) -> anyhow::Result<String> {
     {
         matches.retain(|node| node.state == ListedNodeState::Down);
     }
+
     match matches.as_slice() {
         [] => bail!("the cluster has no node {query}; `callboard nodes` lists them"),
         [node] => Ok(node.id.clone()),
@@ -188,13 +195,14 @@ pub async fn replicas(
         }
         None => context.request(GetReplicas {}).await?,
     };
+
     if args.report.form == OutputForm::Json {
         return table::json(&replication, out);
     }
     print_result(context, &describe(&replication), out).await
 }
 
-/// Sets the number, and waits until all partitions have their copies.
+/// Sets the replica count, and waits until all partitions have their replicas.
 async fn set_replica_count(
     context: &ClientContext<'_>,
     count: u32,
@@ -208,6 +216,7 @@ async fn set_replica_count(
         },
     )
     .await?;
+
     let mut last_printed = String::new();
     loop {
         ensure!(
@@ -218,6 +227,7 @@ async fn set_replica_count(
         if replication.changing == 0 {
             return Ok(replication);
         }
+
         let ReplicasAnswer {
             changing: remaining,
             partitions: total,
@@ -241,6 +251,7 @@ fn describe(replication: &ReplicasAnswer) -> String {
         partitions,
         changing,
     } = *replication;
+
     let mut text = format!("Copies of each partition: {possible}.");
     if possible < replicas as usize {
         text.push_str(&format!(
@@ -255,8 +266,7 @@ fn describe(replication: &ReplicasAnswer) -> String {
     text
 }
 
-/// Sends a request that may be repeated. It is sent again while the cluster is busy, a limited
-/// number of times.
+/// Sends an idempotent request, retrying a limited number of times while the cluster is busy.
 async fn send_with_retries<R>(
     context: &ClientContext<'_>,
     request: &R,
@@ -286,13 +296,14 @@ fn print_progress(last_printed: &mut String, progress: String) {
     }
 }
 
-/// Prints the result, and what may fail from now on.
+/// Prints the result, how many nodes may now fail, and the cluster's problems.
 async fn print_result(
     context: &ClientContext<'_>,
     result: &str,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     writeln!(out, "{result}")?;
+
     let response = context.request(ListNodes::default()).await?;
     writeln!(
         out,

@@ -7,12 +7,13 @@
 //!   progress   which requests an interrupted import has done
 //! ```
 //!
-//! Several directories may have copies of the same partition, if their nodes were in one cluster.
-//! Only the latest copy is read. The others lack the latest writes and still have deleted values.
+//! Several directories may hold replicas of the same partition if their nodes were in one cluster.
+//! Only the latest replica is read: the others are missing the latest writes and still have deleted
+//! values.
 //!
-//! An import restores data: what the cluster lacks is there again, even if it was deleted or has
-//! fired. So no import must do that twice by mistake. A directory is marked when all of it is
-//! imported, and an import that was interrupted continues where it was.
+//! An import restores whatever is missing from the cluster, even values that were deleted and
+//! reminders that have fired, so it must not run twice by accident. A directory is marked once it
+//! is fully imported, and an interrupted import resumes where it stopped.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -62,14 +63,14 @@ pub struct ImportArgs {
     node: NodeSelector,
 }
 
-/// The running cluster, and the number of imported rows.
+/// The cluster that receives an import, and the state of that import.
 struct ImportTarget<'a> {
     client: ImportClient,
     cluster: &'a str,
     overwrite: bool,
-    /// When the import began, before all interruptions.
+    /// The start time of the first attempt, which a resumed import keeps.
     started_at: Timestamp,
-    /// `None` if its file cannot be written.
+    /// The record of completed requests, or `None` if its file cannot be written.
     progress: Option<ImportProgress>,
     totals: LoadTotals,
 }
@@ -78,8 +79,8 @@ struct ImportTarget<'a> {
 #[derive(Default)]
 struct ImportRound {
     actors: Vec<LoadedActor>,
-    /// For each of them: what the list of the progress gets, and whether it counts as one more
-    /// actor.
+    /// One entry per element of `actors`: the digest to record in the progress file, and whether it
+    /// adds to the actor count.
     receipts: Vec<(RequestDigest, bool)>,
     size: RoundSize,
 }
@@ -107,6 +108,7 @@ pub async fn run(
         )
         .await;
     }
+
     let context = context.with_node(args.node);
     let node = context.client()?;
     let status = node.request(GetStatus {}).await?;
@@ -130,6 +132,7 @@ pub async fn run(
         )?;
         return Ok(0);
     }
+
     let now = clock::wall();
     let progress = sources
         .values()
@@ -146,6 +149,7 @@ pub async fn run(
         progress,
         totals,
     };
+
     let mut copies = Vec::new();
     let result = import_sources(&context, &mut target, sources.values(), &mut copies).await;
     for copy in copies {
@@ -166,11 +170,13 @@ pub async fn run(
             "The list of what is imported cannot be removed: {error}"
         ));
     }
+
     writeln!(out, "Read {}.\n", target.totals)?;
     target.totals.print(out)?;
     Ok(0)
 }
 
+/// Opens the progress file of `source`. If that fails, warns and returns `None`.
 fn open_progress(source: &ImportSource, now: Timestamp) -> Option<ImportProgress> {
     match ImportProgress::open(&source.path, now) {
         Ok(progress) => {
@@ -202,6 +208,7 @@ async fn import_sources(
     // From now on a signal does not end the process, so that the copies can be removed.
     let shutdown = ShutdownSignal::default();
     let _signals = signals::watch(&shutdown)?;
+
     let mut latest = LatestReplicas::default();
     for source in sources {
         let copy = source.open().await?;
@@ -213,6 +220,8 @@ async fn import_sources(
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
     }
     latest.print_missing();
+
+    // Check all layouts first, so that a conflict stops the import before it writes anything.
     let partitions = latest.readers();
     for batch in partitions
         .iter()
@@ -221,6 +230,7 @@ async fn import_sources(
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
         check_layout(context, batch.context("read the copy of the store")?).await?;
     }
+
     let imported = tokio::select! {
         biased;
         () = shutdown.graceful.cancelled() => Err(anyhow::anyhow!("interrupted")),
@@ -234,9 +244,11 @@ async fn import_sources(
     })
 }
 
+/// Fails if the batch belongs to a state store whose layout conflicts with the cluster's.
 async fn check_layout(context: &ClientContext<'_>, batch: ImportBatch) -> anyhow::Result<()> {
-    // The task that watches for signals must get its turn.
+    // Yield, so that the task that watches for signals can run.
     tokio::task::consume_budget().await;
+
     if let Some(ActorOp::Upsert { key, .. }) = batch.ops.first().filter(|_| batch.is_first)
         && let Some(layout) = SourceLayout::from_row(&batch.actor, key)
         && !layout.fits(context).await?
@@ -251,21 +263,21 @@ fn print_note(text: impl Display) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// The latest copy of each partition.
+/// The latest replica of each partition.
 #[derive(Default)]
 struct LatestReplicas {
     replicas: BTreeMap<(ClusterId, PartitionId), (SourcePosition, PartitionReader, bool)>,
-    /// The most partitions that a copy of each cluster knows of.
+    /// The largest partition map that any store of each cluster knows of.
     partitions: BTreeMap<ClusterId, PartitionMap>,
 }
 
-/// How recent a copy is: the recovery generation of its cluster, and the revision of its last
+/// How recent a replica is: the recovery generation of its cluster, and the revision of its last
 /// entry.
 type SourcePosition = (u64, u64);
 
 impl LatestReplicas {
-    /// Adds the partitions of a copy. If `should_import` is false, its partitions are only compared
-    /// with others and not imported.
+    /// Adds the partitions of a store copy. If `should_import` is false, its partitions are only
+    /// compared with others and not imported.
     fn add(&mut self, copy: &StoreCopy, should_import: bool) {
         let state = copy.cluster();
         let cluster = state.cluster.unwrap_or(ClusterId(0));
@@ -274,6 +286,7 @@ impl LatestReplicas {
             .entry(cluster)
             .or_insert_with(|| state.partition_map());
         *map = map.with_count(map.count().max(state.partition_map().count()));
+
         for partition in copy.partitions() {
             *map = map.with_count(map.count().max(partition.id().0 + 1));
             let reader = partition.reader();
@@ -361,6 +374,7 @@ impl ImportTarget<'_> {
                     is_first,
                     ops,
                 } = batch.context("read the copy of the store")?;
+
                 // The time must be the same in each run, since the digest covers it.
                 let digest = progress::digest(
                     self.cluster,
@@ -374,12 +388,14 @@ impl ImportTarget<'_> {
                 {
                     continue;
                 }
+
                 ops.iter().for_each(|op| round.size.add(&actor, op));
                 round.receipts.push((
                     digest,
                     is_first && !bucket::is_bucket_namespace(&actor.namespace),
                 ));
                 round.actors.push(LoadedActor { actor, ops });
+
                 if round.size.is_full() {
                     self.send(std::mem::take(&mut round)).await?;
                     line.show(
@@ -390,9 +406,11 @@ impl ImportTarget<'_> {
                 }
             }
         }
+
         self.send(round).await
     }
 
+    /// Sends one round, and records each committed part in the progress file.
     async fn send(
         &mut self,
         ImportRound {
@@ -410,6 +428,7 @@ impl ImportTarget<'_> {
                 *progress = None;
             }
         };
+
         let result = self
             .client
             .load(&actors, self.overwrite, &mut self.totals, on_commit)

@@ -47,6 +47,7 @@ pub struct InvokeArgs {
     address: Option<String>,
 }
 
+/// Invokes the method and prints the response body.
 pub async fn run(
     context: ClientContext<'_>,
     args: InvokeArgs,
@@ -67,6 +68,7 @@ pub async fn run(
         }
         (None, None) => Vec::new(),
     };
+
     // Any node can reach every app, so an app on another machine is invoked through a node of this
     // one.
     let endpoint = context.endpoint_for_app(&args.app_id)?;
@@ -99,6 +101,7 @@ pub async fn run(
             .headers
             .push(("content-type".into(), "application/json".into()));
     }
+
     let response = endpoint.fetch(request).await?;
     if !response.status.is_success() {
         bail!(
@@ -108,6 +111,7 @@ pub async fn run(
             response.text().trim()
         );
     }
+
     out.write_all(&response.body)?;
     if !response.body.is_empty() && !response.body.ends_with(b"\n") {
         writeln!(out)?;

@@ -1,7 +1,7 @@
-//! The status of a cluster in which one node stores the data, as on a laptop. Pure.
+//! Formats the status of a cluster with a single storage node, as on a laptop. Does no I/O.
 //!
-//! Partitions, majorities and roles mean nothing to such a user. So it has three lines: whether all
-//! is well, the apps, and the data.
+//! Partitions, majorities and roles do not matter in such a cluster, so the status has just three
+//! lines: overall health, the apps, and the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,10 @@ use callboard_util::human::pluralize;
 
 use crate::table::printable;
 
-/// The most names in one list.
+/// The maximum number of names printed in one list.
 const MAX_NAMES: usize = 8;
 
+/// Returns the lines about health, apps and data.
 pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
     let live_nodes: Vec<_> = nodes
         .iter()
@@ -24,6 +25,7 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
         pluralize(live_nodes.len(), "node runs", "nodes run"),
         status.name.as_deref().unwrap_or_default(),
     );
+
     let data = match status.ephemeral {
         true => "Data: temporary (--ephemeral). It is gone when its node ends.",
         false => "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
@@ -33,6 +35,7 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
         .partitions
         .splitting_to
         .map(|target| format!(" It splits: {total} of {target} partitions."));
+
     [
         printable(&headline),
         printable(&format_apps(&live_nodes)),
@@ -40,7 +43,7 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
     ]
 }
 
-/// How the status of any cluster says whether its list of problems is empty.
+/// Returns the phrase that sums up the health of a cluster of any size.
 pub fn verdict(problems: &[ListedProblem]) -> &'static str {
     if problems.is_empty() {
         "All is well"
@@ -58,6 +61,7 @@ fn format_apps(nodes: &[&ListedNode]) -> String {
                 .extend(node.types.iter().cloned());
         }
     }
+
     let app_list = apps.into_iter().map(|(app, types)| match types.is_empty() {
         true => app.to_owned(),
         false => format!(

@@ -1,9 +1,9 @@
-//! The subcommands that talk to running nodes: [`ClientCommand`] lists them, and their files have
-//! their flags.
+//! The subcommands that talk to running nodes. [`ClientCommand`] lists them, and each command's
+//! module defines its flags.
 //!
 //! They find the address of a node in the registry of this user's nodes, unless the user gives
 //! `--address`. The operator's token comes from `CALLBOARD_OPERATOR_TOKEN`, or from its file at a
-//! storage node of this machine. No command opens the store of a running node; they ask the node
+//! storage node of this machine. No command opens the store of a running node; they query the node
 //! instead.
 
 mod backup;

@@ -1,5 +1,4 @@
-//! The one way by which rows get into a running cluster: for `restore`, and for every kind of
-//! `import`.
+//! Loads rows into a running cluster. Shared by `restore` and every kind of `import`.
 //!
 //! ```text
 //!   RowLoader   takes rows one by one, and decides their order
@@ -9,11 +8,12 @@
 //!   totals      counts
 //! ```
 //!
-//! Reminders come last, so that none fires at an actor whose state is still missing. So do the
-//! heads of shards, without which no event is delivered. Most rows of the registry come after those
-//! that they point to. All of these wait in a temporary file without a name. Only one request is
-//! under way at a time, so the cluster always has a beginning of the sequence, and one number says
-//! where to continue.
+//! Reminders are loaded last, so that none fires at an actor whose state is still missing. So are
+//! the heads of shards, without which no event is delivered. Most registry rows come after the rows
+//! that they point to. All these deferred rows wait in an unnamed temporary file.
+//!
+//! Only one request is in flight at a time, so the cluster always has a prefix of the sequence, and
+//! a single number says where to resume.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
@@ -41,23 +41,23 @@ mod reminders;
 mod round;
 mod totals;
 
-/// The most bytes of registry rows in one commit, unless one row has more. The leader holds other
-/// writes meanwhile.
+/// The maximum bytes of registry rows in one commit, unless a single row is larger. The leader
+/// holds back other writes during the commit.
 const MAX_REGISTRY_BYTES: usize = 256 << 10;
 
-/// What becomes of rows that the cluster has.
+/// What happens to rows that already exist in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadMode {
-    /// They stay.
+    /// Existing rows are kept.
     Keep,
     /// A loaded row replaces the one of the same name.
     Overwrite,
-    /// As `Overwrite`, and an actor loses all rows that are not loaded. The rows of each actor must
-    /// be adjacent.
+    /// Loaded rows overwrite existing ones, and an actor loses all rows that are not loaded. The
+    /// rows of each actor must be adjacent.
     Replace,
 }
 
-/// Loads rows in bounded memory. Rows are certainly in the cluster only after
+/// Loads rows in bounded memory. Rows are guaranteed to be in the cluster only after
 /// [`RowLoader::finish`].
 pub struct RowLoader {
     client: ImportClient,
@@ -65,18 +65,18 @@ pub struct RowLoader {
     round: LoadRound,
     /// The table of the registry rows for the next request, and their bytes.
     registry: (Option<u8>, Vec<u8>),
-    /// The rows that come last, as JSON lines, and how many there are.
+    /// The rows that are loaded last, as JSON lines.
     deferred: Option<BufWriter<File>>,
     deferred_rows: u64,
     /// The actor of the last row that was pushed.
     last_actor: Option<ActorKey>,
-    /// How many steps were taken or left out. A step is a row, or the deletion of an actor.
+    /// How many steps were taken or skipped. A step is a row, or the deletion of an actor.
     steps: u64,
-    /// The highest revision that the source is known to have given out.
+    /// The highest revision that the source is known to have issued.
     highest_revision: u64,
-    /// The cluster's revisions were raised above this one.
+    /// The revision above which the cluster's revisions have been raised.
     raised_above: Option<u64>,
-    /// How many steps of a restore the cluster has counted.
+    /// The number of restore steps that the cluster has recorded as complete.
     recorded_steps: u64,
     totals: LoadTotals,
 }
@@ -99,8 +99,8 @@ impl RowLoader {
         }
     }
 
-    /// Loads for a run of a restore. It leaves out the first `steps`, and tells the cluster of the
-    /// later ones.
+    /// Creates a loader for one run of a restore. It skips the first `steps` steps, and records
+    /// further progress in the cluster.
     pub fn for_restore(node: OperatorClient, run: u64, steps: u64) -> Self {
         let mut loader = Self {
             recorded_steps: steps,
@@ -110,7 +110,7 @@ impl RowLoader {
         loader
     }
 
-    /// Takes a row. Sends a request if it has enough rows for one.
+    /// Adds a row, and sends a request once there are enough rows for one.
     pub async fn push(&mut self, record: BackupRecord) -> anyhow::Result<()> {
         let is_deferred = match &record {
             BackupRecord::ActorType { .. } => false,
@@ -131,10 +131,11 @@ impl RowLoader {
                 self.begin_actor(actor).await?;
                 &*actor.namespace == SHARDS_NAMESPACE && key.as_str() == HEAD_KEY
             }
-            // An export has them far behind the rows of their instance.
+            // In an export, these reminders come long after the rows of their instance.
             BackupRecord::Reminder { actor, .. } if actor.is_workflow_instance() => true,
             BackupRecord::Reminder { actor, .. } => self.begin_actor(actor).await.map(|()| true)?,
         };
+
         if is_deferred {
             self.defer(&record).context("write a temporary file")
         } else {
@@ -142,22 +143,24 @@ impl RowLoader {
         }
     }
 
-    /// What the cluster has taken so far.
+    /// Returns the counts of what has been loaded so far.
     pub fn totals(&self) -> LoadTotals {
         self.totals
     }
 
-    /// Sends all that is left.
+    /// Sends all remaining rows.
     pub async fn finish(self) -> anyhow::Result<LoadTotals> {
         self.finish_with_progress(|_| {}).await
     }
 
-    /// As [`Self::finish`]. `progress` gets the fraction of the rows that come last, from 0 to 1.
+    /// Sends all remaining rows, and calls `progress` with the fraction of deferred rows processed,
+    /// from 0 to 1.
     pub async fn finish_with_progress(
         mut self,
         mut progress: impl FnMut(f64),
     ) -> anyhow::Result<LoadTotals> {
         self.flush().await?;
+
         if let Some(deferred) = self.deferred.take() {
             let mut file = deferred
                 .into_inner()
@@ -170,6 +173,7 @@ impl RowLoader {
             }
             self.flush().await?;
         }
+
         Ok(self.totals)
     }
 
@@ -184,6 +188,7 @@ impl RowLoader {
         if job::parse_app_id(&actor.actor_type).is_some() {
             return Ok(());
         }
+
         self.totals.actors += 1;
         // In an import, too, a workflow instance is replaced or kept as a whole.
         if self.mode == LoadMode::Replace || actor.is_workflow_instance() {
@@ -195,11 +200,13 @@ impl RowLoader {
         Ok(())
     }
 
+    /// Appends a row to the temporary file of rows that are loaded last.
     fn defer(&mut self, record: &BackupRecord) -> std::io::Result<()> {
         let file = match self.deferred.take() {
             Some(file) => file,
             None => BufWriter::new(tempfile::tempfile()?),
         };
+
         let mut line = Vec::new();
         record.write_line(&mut line);
         self.deferred_rows += 1;
@@ -251,6 +258,7 @@ impl RowLoader {
                 }
             }
         }
+
         self.steps += 1;
         Ok(())
     }
@@ -260,6 +268,7 @@ impl RowLoader {
         self.steps < self.recorded_steps
     }
 
+    /// Adds an operation to the current round, flushing first if it does not fit.
     async fn add(&mut self, actor: &ActorKey, op: ActorOp) -> anyhow::Result<()> {
         let mut pending = Some(op);
         while let Some(op) = pending.take().and_then(|op| self.round.add(actor, op)) {
@@ -269,6 +278,7 @@ impl RowLoader {
         Ok(())
     }
 
+    /// Buffers a registry row, flushing first if it is for another table or does not fit.
     async fn add_to_registry(&mut self, key: &[u8], value: &[u8]) -> anyhow::Result<()> {
         let table = key.first().copied();
         if self.registry.0 != table
@@ -276,19 +286,21 @@ impl RowLoader {
         {
             self.flush().await?;
         }
+
         self.registry.0 = table;
         append_row(&mut self.registry.1, key, value);
         self.totals.registry += 1;
         Ok(())
     }
 
-    /// Sends all steps that were counted, and then tells the cluster their number.
+    /// Sends all buffered steps. In a restore, then records the step count in the cluster.
     async fn flush(&mut self) -> anyhow::Result<()> {
         // A restore has raised the revisions at its beginning.
         if self.client.run.is_none() && self.raised_above < Some(self.highest_revision) {
             self.client.raise_revisions(self.highest_revision).await?;
             self.raised_above = Some(self.highest_revision);
         }
+
         let rows = std::mem::take(&mut self.registry.1);
         if let Some(run) = self.client.run.filter(|_| !rows.is_empty()) {
             self.client
@@ -296,6 +308,7 @@ impl RowLoader {
                 .await
                 .context("restore the registry")?;
         }
+
         let actors = self.round.take();
         self.client
             .load(
@@ -305,6 +318,7 @@ impl RowLoader {
                 |_| {},
             )
             .await?;
+
         if let Some(run) = self.client.run.filter(|_| self.recorded_steps < self.steps) {
             self.client
                 .request(RecordRestoreProgress {

@@ -37,7 +37,7 @@ pub struct StopArgs {
 }
 
 impl StopArgs {
-    /// Adds the apps of the other two arguments to `app_ids`.
+    /// Adds the positional ids and the apps in the run file to `app_ids`.
     pub fn collect_app_ids(
         &mut self,
         read_app_ids: impl Fn(&std::path::Path) -> anyhow::Result<Vec<String>>,
@@ -49,6 +49,7 @@ impl StopArgs {
             self.app_ids
                 .extend(read_app_ids(file.as_ref()).map_err(read_error)?);
         }
+
         if self.app_ids.is_empty() {
             let missing = "--app-id: missing: say which app to stop\n";
             return Err(clap::Error::raw(
@@ -107,6 +108,7 @@ const DAPR_COLUMNS: &[(&str, &str)] = &[
     ("DAPRD LOG PATH", "daprdLogPath"),
 ];
 
+/// Lists the nodes that run on this machine.
 pub fn list(
     context: &ClientContext<'_>,
     args: &ListArgs,
@@ -122,6 +124,7 @@ pub fn list(
     } else {
         args.output
     };
+
     match form {
         ListForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&rows)?)?,
         ListForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(&rows)?)?,
@@ -141,13 +144,14 @@ pub fn list(
     Ok(0)
 }
 
-/// The fields of `dapr list -o json`, and some more.
+/// Describes a node with a superset of the fields of `dapr list -o json`.
 fn to_json(entry: &RunningNode) -> Value {
     let format_path = |path: Option<&PathBuf>| {
         path.map(|path| path.display().to_string())
             .unwrap_or_default()
     };
-    // Between a program and the one that has started it, there is a supervisor.
+
+    // A supervisor process sits between each program and the process that started it.
     let app_pid = port_holder::children(entry.pid)
         .flat_map(port_holder::children)
         .next();
@@ -155,6 +159,7 @@ fn to_json(entry: &RunningNode) -> Value {
         .template
         .as_ref()
         .and_then(|_| port_holder::parent(port_holder::parent(entry.pid)?));
+
     json!({
         "appId": entry.app_id,
         "httpPort": entry.http_port,
@@ -183,7 +188,7 @@ fn to_json(entry: &RunningNode) -> Value {
     })
 }
 
-/// A time of this machine's clock, in the unusual form that Dapr's launcher prints.
+/// Formats a Unix time as local time, in the unusual format of the Dapr CLI.
 fn format_local_time(seconds: u64) -> String {
     let time = i64::try_from(seconds)
         .ok()
@@ -194,7 +199,7 @@ fn format_local_time(seconds: u64) -> String {
         .to_string()
 }
 
-/// `45s`, `12m`, `3h`, `2d`.
+/// Formats the time since `created`, such as `45s`, `12m`, `3h` or `2d`.
 fn format_age(created: u64) -> String {
     let seconds = std::time::UNIX_EPOCH
         .elapsed()
@@ -261,6 +266,7 @@ pub async fn stop(
                 }
             }
         }
+
         total_stopped += stopped;
         if stopped > 0 {
             writeln!(out, "✅  app stopped successfully: {app_id}")?;
@@ -272,7 +278,8 @@ pub async fn stop(
             )?;
         }
     }
-    // Of several apps, some may have ended by themselves.
+
+    // A missing app is not a failure if another was stopped: it may have exited by itself.
     Ok(if total_stopped == 0 { 1 } else { exit_code })
 }
 
@@ -281,8 +288,9 @@ fn is_running(entry: &RunningNode) -> bool {
     port_holder::start_ticks(entry.pid) == Some(entry.started_ticks)
 }
 
+/// Sends SIGTERM to a node and waits for it to exit.
 async fn stop_node(entry: &RunningNode) -> anyhow::Result<()> {
-    // A service may name any pid in its entry.
+    // A systemd service writes its own entry, so the pid in it cannot be trusted.
     ensure!(
         entry.realm.service_user.is_none(),
         "systemd runs this node: use `systemctl stop callboard@{}`",
@@ -293,6 +301,7 @@ async fn stop_node(entry: &RunningNode) -> anyhow::Result<()> {
     let Some(pid) = pid.filter(|_| is_running(entry)) else {
         return Ok(());
     };
+
     kill_process(pid, Signal::TERM)?;
     let signalled_at = Instant::now();
     while is_running(entry) {

@@ -11,8 +11,9 @@ use callboard_os::discovery::{NodeRegistry, RunningNode};
 use crate::client::ApiEndpoint;
 use crate::table::printable;
 
-/// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of its
-/// user on this machine.
+/// Reads the token for `role` in the cluster of `node`.
+///
+/// For a gateway, the token comes from a local storage node of the same user.
 pub fn read(
     registry: &NodeRegistry,
     node: &RunningNode,
@@ -26,17 +27,17 @@ pub fn read(
             Err(error) => return Err(error).with_context(|| format!("read {}", file.display())),
         }
     }
+
     bail!(
         "no node here has that token. Only storage nodes have it, and only if their cluster asks \
          for tokens"
     )
 }
 
-/// The node of this machine that answers at `endpoint`. It may listen at more addresses than the
-/// one that it has registered.
+/// Finds the local node that listens at `endpoint`, which need not be its registered address.
 ///
-/// Returns `None` if nodes of several users claim the address: a service writes its own entry, and
-/// may lie.
+/// Returns `None` if nodes of several users claim the address: a service writes its own entry, so
+/// the entry cannot be trusted.
 pub fn node_at<'a>(endpoint: &ApiEndpoint, running: &'a [RunningNode]) -> Option<&'a RunningNode> {
     let is_registered = |entry: &&RunningNode| {
         ApiEndpoint::parse(&entry.http_address)

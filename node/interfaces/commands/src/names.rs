@@ -154,6 +154,7 @@ pub async fn run(
     }
 }
 
+/// Prints names with their owners, and warns if the cluster does not enforce ownership.
 async fn print(
     context: &ClientContext<'_>,
     names: Vec<NameOwnership>,

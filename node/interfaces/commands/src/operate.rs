@@ -1,6 +1,6 @@
 //! `status`, `nodes`, `partitions`, `drain` and `leave`: commands about the cluster and its nodes.
 //!
-//! `drain` and `leave` are about the node that gets the request. The node continues by itself. The
+//! `drain` and `leave` act on the node that receives the request. The node continues by itself. The
 //! command only shows the progress, and may be interrupted and repeated.
 
 use std::io::Write;
@@ -26,9 +26,9 @@ use crate::table::{self, json, optional};
 
 /// How long one request waits for the end of a drain. Then the command prints the progress.
 pub const WAIT_SECONDS: WaitSeconds = WaitSeconds(2);
-/// Pause between two attempts to reach a node that has answered before.
+/// The delay between attempts to reach a node that has responded before.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Most failed attempts in a row.
+/// The maximum number of consecutive failed attempts.
 pub const MAX_ATTEMPTS: u32 = 20;
 
 #[derive(Debug, Args)]
@@ -43,6 +43,7 @@ pub struct StatusArgs {
     report: ReportArgs,
 }
 
+/// Prints the status of the cluster, in a short form if it has a single storage node.
 pub async fn status(
     context: ClientContext<'_>,
     args: StatusArgs,
@@ -51,10 +52,11 @@ pub async fn status(
     let ReportArgs { form, node } = args.report;
     let context = &context.with_node(node);
     if context.env.get("DAPR_HTTP_PORT").is_none() {
-        // The status names its cluster, and no other one runs here. So the user needs no message
-        // about the choice.
+        // Suppress the notice about which node was chosen: the status names its cluster, and no
+        // other cluster runs here.
         context.announce_node.call_once(|| ());
     }
+
     let response = if args.wait {
         wait_until_may_stop(context, args.timeout).await?
     } else {
@@ -63,6 +65,7 @@ pub async fn status(
     if form == OutputForm::Json {
         return json(&response, out);
     }
+
     let backups = response.backups.iter().map(backup::status_line);
     let mut lines: Vec<String> = Vec::new();
     if response.nodes.storage == 1 {
@@ -76,6 +79,7 @@ pub async fn status(
         lines.extend(backups.map(|line| format!("Backup      {line}")));
         lines.push(format!("{}.", verdict(&response.problems)));
     }
+
     for line in lines {
         writeln!(out, "{line}")?;
     }
@@ -83,8 +87,9 @@ pub async fn status(
     Ok(0)
 }
 
-/// Asks until the status allows the next stop, and prints what it waits for. The node may still be
-/// starting.
+/// Polls the status until a node may be stopped, and prints the reason for waiting.
+///
+/// Most errors are retried, because the node may still be starting.
 async fn wait_until_may_stop(
     context: &ClientContext<'_>,
     seconds: u32,
@@ -97,7 +102,7 @@ async fn wait_until_may_stop(
                     Some(reason) => reason,
                     None => return Ok(response),
                 },
-                // No wait mends a wrong token.
+                // Retrying cannot fix a wrong token.
                 Err(error)
                     if error.has_status(StatusCode::UNAUTHORIZED)
                         || error.has_status(StatusCode::FORBIDDEN) =>
@@ -106,6 +111,7 @@ async fn wait_until_may_stop(
                 }
                 Err(error) => format!("{:#}", anyhow::Error::new(error)),
             };
+
             if reason != last_reason {
                 // The line may be lost if stderr is closed.
                 let _ = writeln!(std::io::stderr(), "Waiting: {reason}");
@@ -114,13 +120,14 @@ async fn wait_until_may_stop(
             tokio::time::sleep(RETRY_DELAY).await;
         }
     };
+
     let response = tokio::time::timeout(Duration::from_secs(seconds.into()), poll).await;
     response
         .ok()
         .with_context(|| format!("after {seconds} s, no node may be stopped yet: {last_reason}"))?
 }
 
-/// Why no node may be stopped. `None`: one may.
+/// Returns why no node may be stopped, or `None` if one may.
 fn stop_blockers(status: &StatusAnswer) -> Option<String> {
     (!status.may_stop).then(|| match status.problems.as_slice() {
         [] => "a node stops, or copies are moving".to_owned(),
@@ -132,6 +139,7 @@ fn stop_blockers(status: &StatusAnswer) -> Option<String> {
     })
 }
 
+/// Lists the nodes of the cluster, followed by its problems.
 pub async fn nodes(
     context: &ClientContext<'_>,
     form: OutputForm,
@@ -141,12 +149,14 @@ pub async fn nodes(
     if form == OutputForm::Json {
         return json(&response, out);
     }
+
     let titles = [
         "NAME", "ID", "STATE", "ROLE", "ZONE", "ADDRESS", "APP", "TYPES", "LEADS", "HOLDS",
         "VERSION",
     ];
     let rows: Vec<_> = response.nodes.into_iter().map(node_row).collect();
     table::print(out, &titles, &rows)?;
+
     writeln!(
         out,
         "\n* the node that answers. {}",
@@ -156,6 +166,7 @@ pub async fn nodes(
     Ok(0)
 }
 
+/// Lists the Raft groups: the partitions, the meta group and the registry group.
 pub async fn partitions(
     context: &ClientContext<'_>,
     form: OutputForm,
@@ -165,6 +176,7 @@ pub async fn partitions(
     if form == OutputForm::Json {
         return json(&response, out);
     }
+
     let titles = [
         "PARTITION",
         "OWNER",
@@ -183,6 +195,7 @@ pub async fn partitions(
         .chain(&response.registry);
     let rows: Vec<_> = groups.map(partition_row).collect();
     table::print(out, &titles, &rows)?;
+
     let unresponsive: Vec<_> = response
         .silent
         .iter()
@@ -198,7 +211,7 @@ pub async fn partitions(
     Ok(0)
 }
 
-/// An operation of a node on itself.
+/// An operation that a node performs on itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeOperation {
     Drain,
@@ -247,6 +260,7 @@ pub async fn run(
     let mut context = context.with_node(args.node);
     context.scope = CommandScope::Node;
     let client = context.client()?;
+
     let mut last_line = None;
     loop {
         let response = send_with_retries(&client, operation, last_line.is_some()).await?;
@@ -259,6 +273,7 @@ pub async fn run(
             };
             return Ok(0);
         }
+
         let line = format_progress(&response);
         if last_line.as_ref() != Some(&line) {
             // The line may be lost if stderr is closed.
@@ -268,7 +283,7 @@ pub async fn run(
     }
 }
 
-/// Sends one request. Repeats it if the node is busy, or has answered before.
+/// Sends one request. Retries if the node is busy, or is unreachable after having responded before.
 async fn send_with_retries(
     client: &OperatorClient,
     operation: NodeOperation,
@@ -312,6 +327,7 @@ pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyho
         } else {
             String::new()
         };
+
         writeln!(out, "\nProblem: {}.", table::printable(what))?;
         writeln!(out, "  Since: {since}{count} ({kind}, {severity})")?;
         writeln!(out, "  To do: {}.", table::printable(advice))?;
@@ -342,6 +358,7 @@ fn status_lines(status: &StatusAnswer) -> Vec<String> {
         .map(|target| format!("; splitting into {target}"))
         .unwrap_or_default();
     let owned = partitions.total.saturating_sub(partitions.unowned.len());
+
     vec![
         format!(
             "Cluster     {} ({}), generation {generation}",
@@ -380,6 +397,7 @@ fn transfer_line(transfer: &ListedTransfer) -> String {
         .seconds_left
         .map(|seconds| format!(", {} left", human::seconds(seconds)))
         .unwrap_or_default();
+
     let line = format!(
         "partition {partition} from {} to {}: {}{time_left}",
         from.name,
@@ -389,7 +407,7 @@ fn transfer_line(transfer: &ListedTransfer) -> String {
     format!("Transfer    {}", table::printable(&line))
 }
 
-/// Says that `spare` of the storage nodes may fail.
+/// Returns a sentence saying that `spare` of the storage nodes may fail.
 pub fn fault_tolerance_line(storage_nodes: usize, spare: usize) -> String {
     if storage_nodes == 1 {
         return "One node stores the data, so it has the only copy.".to_owned();
@@ -404,7 +422,7 @@ pub fn fault_tolerance_line(storage_nodes: usize, spare: usize) -> String {
     }
 }
 
-/// `None`: the storage nodes have no zones.
+/// Returns a sentence on whether a zone may fail, or `None` if the storage nodes have no zones.
 fn zone_line(status: &StatusAnswer) -> Option<String> {
     let needed = status.needed_zones.as_ref()?.iter().map(String::as_str);
     let needed: Vec<_> = needed
@@ -416,6 +434,7 @@ fn zone_line(status: &StatusAnswer) -> Option<String> {
             }
         })
         .collect();
+
     Some(match needed.is_empty() {
         true => {
             "One zone may fail at this moment without loss of service, whichever it is.".to_owned()
@@ -445,6 +464,7 @@ fn node_row(node: ListedNode) -> Vec<String> {
             format!("{} (unhealthy)", app.id)
         }
     });
+
     vec![
         format!("{}{mark}", node.name),
         node.id,
@@ -471,6 +491,7 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
             .collect::<Vec<_>>()
             .join(", ")
     };
+
     vec![
         group.partition.to_string(),
         optional(group.owner.as_ref().map(|node| &node.name)),

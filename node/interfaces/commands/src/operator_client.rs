@@ -1,4 +1,4 @@
-//! The transport of the cluster API for commands, and the ways in which a request can fail.
+//! The client through which commands call the cluster API, and its errors.
 
 use bytes::Bytes;
 use callboard_admin::body::InvalidBody;
@@ -9,7 +9,7 @@ use http::StatusCode;
 use crate::client::{ApiEndpoint, ApiRequest, ApiResponse};
 use crate::table::printable;
 
-/// The cluster API of one node. Each request has a connection of its own.
+/// A client for one node's cluster API. Opens a new connection for each request.
 #[derive(Clone)]
 pub struct OperatorClient {
     pub endpoint: ApiEndpoint,
@@ -24,7 +24,7 @@ impl OperatorClient {
         }
     }
 
-    /// Adds the operator's credentials.
+    /// Converts `request` to an HTTP request with the operator's credentials.
     pub fn authorize(&self, request: EncodedRequest) -> ApiRequest {
         let EncodedRequest {
             method,
@@ -34,6 +34,7 @@ impl OperatorClient {
         } = request;
         let headers =
             Vec::from_iter(content_type.map(|kind| ("content-type".to_owned(), kind.to_owned())));
+
         ApiRequest {
             method: method.to_string(),
             path: target,
@@ -67,7 +68,7 @@ impl From<ApiResponse> for http::Response<Bytes> {
     }
 }
 
-/// Why a request has no result. The texts are for the user.
+/// An error from a cluster API request. The messages are written for the user.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterApiError {
     #[error(transparent)]
@@ -101,7 +102,7 @@ impl From<AdminCallError> for ClusterApiError {
     }
 }
 
-/// The refusal without control characters, and with a hint if the token is missing or wrong.
+/// Formats a refusal without control characters, and with a hint if the token is missing or wrong.
 pub fn refusal_text(refusal: &AdminRefusal) -> String {
     let hint = match refusal.status {
         StatusCode::UNAUTHORIZED => {
@@ -110,6 +111,7 @@ pub fn refusal_text(refusal: &AdminRefusal) -> String {
         }
         _ => "",
     };
+
     if refusal.code.is_none() && refusal.message.starts_with('<') {
         return format!(
             "the server answered {} with a web page: name the HTTP port of a node",

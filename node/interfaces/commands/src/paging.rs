@@ -1,4 +1,4 @@
-//! Reads a list of the cluster API, page after page.
+//! Reads paginated lists from the cluster API.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
@@ -19,7 +19,7 @@ pub struct RowRange {
 }
 
 impl RowRange {
-    /// The first `limit` rows.
+    /// Returns the range of the first `limit` rows.
     pub fn first(limit: usize) -> Self {
         Self {
             limit: Some(limit),
@@ -27,7 +27,7 @@ impl RowRange {
         }
     }
 
-    /// The size of the next page after `read` rows. `None`: the user wants no more.
+    /// Returns the size of the next page after `read` rows, or `None` once the limit is reached.
     pub fn next_limit(&self, read: usize) -> Option<PageLimit> {
         let remaining = self
             .limit
@@ -40,7 +40,7 @@ impl RowRange {
 pub trait PagedRequest: AdminRequest<Body = ()> {
     type Row;
 
-    /// The same request for another page.
+    /// Returns a copy of this request for another page.
     fn page(&self, limit: PageLimit, after: Option<String>) -> Self;
 
     /// Takes the rows and the cursor of the next page out of a response.
@@ -63,7 +63,7 @@ macro_rules! paged {
     )*};
 }
 
-// Request => the field of its response that has the rows: their type.
+// Each line is `request type => response field with the rows: row type`.
 paged! {
     GetWorkflow => events: workflows::WorkflowEventLine;
     ListActivations => actors: calls::ActiveActor;
@@ -82,11 +82,11 @@ paged! {
 /// The rows of several pages.
 pub struct RowPages<R: PagedRequest> {
     pub rows: Vec<R::Row>,
-    /// The first response, without its rows. `None`: the limit is 0.
+    /// The first response, without its rows. `None` if the limit is 0.
     pub first: Option<R::Response>,
 }
 
-/// Reads all rows of `range`. It replaces the request's own `limit` and `after`.
+/// Fetches all rows in `range`, overriding the request's `limit` and `after`.
 pub async fn fetch_pages<R: PagedRequest>(
     context: &ClientContext<'_>,
     request: R,
@@ -97,6 +97,7 @@ pub async fn fetch_pages<R: PagedRequest>(
         rows: Vec::new(),
         first: None,
     };
+
     let mut after = range.after.clone();
     while let Some(limit) = range.next_limit(pages.rows.len()) {
         let response = client.request(request.page(limit, after.clone())).await?;

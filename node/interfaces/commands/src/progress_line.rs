@@ -1,4 +1,4 @@
-//! Tells the user of a long command how far it is, and how long the rest may take.
+//! Displays the progress of a long command, with an estimate of the remaining time.
 //!
 //! The text goes to stderr. A terminal gets one line that changes, and a log gets a line from time
 //! to time. A command that ends within a second prints nothing.
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use callboard_util::human;
 
-/// The pause before the first line, and between two lines on a terminal.
+/// The delay before the first line, and between two lines on a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two lines in a log.
+/// The interval between two lines in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Erases the line of the cursor (ECMA-48, EL).
 const ERASE: &str = "\r\x1b[2K";
@@ -38,12 +38,14 @@ impl ProgressLine {
         }
     }
 
-    /// `fraction`: from 0 to 1. Another `title` begins another phase, with an estimate of its own.
+    /// Reports progress as a `fraction` from 0 to 1. A different `title` starts a new phase with
+    /// its own estimate.
     pub fn show(&mut self, title: &str, fraction: f64, detail: &str) {
         let now = Instant::now();
         if self.title != title || fraction < self.phase_start.1 {
             (self.title, self.phase_start) = (title.to_owned(), (now, fraction));
         }
+
         if now < self.next_update {
             return;
         }
@@ -81,7 +83,8 @@ impl Drop for ProgressLine {
     }
 }
 
-/// Assumes that the work goes on as fast as it has. `None`: nothing was done in `elapsed`.
+/// Estimates the remaining time at the rate so far. Returns `None` if there was no progress during
+/// `elapsed`.
 fn time_left(elapsed: Duration, from: f64, to: f64) -> Option<Duration> {
     let seconds = elapsed.as_secs_f64() * (1.0 - to) / (to - from);
     Duration::try_from_secs_f64(seconds)

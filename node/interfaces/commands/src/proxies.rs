@@ -153,9 +153,9 @@ pub async fn run(
             .await
         }
         ProxyCommand::Environment { file, node } => {
-            // The cluster gets the texts of certificates and keys, not the names of files on this
-            // machine. `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads them
-            // itself.
+            // The cluster gets the contents of certificates and keys, not the names of files on
+            // this machine. `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads
+            // them itself.
             let environment = read_environment(Some(&file))?;
             let text = serde_json::to_vec_pretty(&environment.settings)?;
             context
@@ -173,7 +173,7 @@ fn encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Sends a request to Apigee's management API, which is no part of the cluster API.
+/// Sends a request to Apigee's management API, which is not part of the cluster API.
 async fn call_management_api(
     context: &ClientContext<'_>,
     method: &str,
@@ -190,6 +190,7 @@ async fn call_management_api(
         .endpoint()?
         .fetch(request.token(context.token()))
         .await?;
+
     if response.status.is_success() {
         return Ok(response);
     }
@@ -198,7 +199,7 @@ async fn call_management_api(
     ))
 }
 
-/// Shows a refusal of the cluster API like one of the management API.
+/// Reduces a refusal of the cluster API to its message, like an error of the management API.
 fn simplify_error(error: ClusterApiError) -> anyhow::Error {
     if let ClusterApiError::Refused(refusal) = error {
         anyhow!(refusal.message)
@@ -227,6 +228,7 @@ async fn list(
         )?;
         return Ok(0);
     }
+
     let row = |proxy: DeployedProxyRow| {
         let state = proxy.error.unwrap_or_else(|| "served".to_owned());
         vec![
@@ -247,7 +249,7 @@ async fn list(
     Ok(0)
 }
 
-/// The environment that the user names, or that the node serves.
+/// Returns the requested environment, or else the one that the node serves.
 async fn resolve_environment(
     context: &ClientContext<'_>,
     requested: Option<String>,
@@ -262,6 +264,7 @@ async fn resolve_environment(
         .environment)
 }
 
+/// Imports the bundle at `path` as a revision, and deploys that revision.
 async fn deploy(
     context: &ClientContext<'_>,
     path: &Path,
@@ -275,6 +278,7 @@ async fn deploy(
         BundleKind::Proxy => "apis",
         BundleKind::SharedFlow => "sharedflows",
     };
+
     let import = format!(
         "/v1/o/callboard/{kind}?action=import&name={}",
         encode(&name)
@@ -285,6 +289,7 @@ async fn deploy(
         .as_str()
         .and_then(|number| number.parse().ok())
         .unwrap_or_default();
+
     let warnings = match deploy_revision(context, kind, (&name, revision), environment).await {
         Ok(warnings) => warnings,
         Err(error) => {
@@ -297,6 +302,7 @@ async fn deploy(
             return Err(error);
         }
     };
+
     for warning in warnings {
         writeln!(out, "note: {warning}")?;
     }
@@ -307,6 +313,7 @@ async fn deploy(
     Ok(0)
 }
 
+/// Deploys an imported revision and returns the node's warnings.
 async fn deploy_revision(
     context: &ClientContext<'_>,
     kind: &str,
@@ -326,8 +333,8 @@ async fn deploy_revision(
 
 /// Prints a line for each bundle, with its errors and warnings, and then the counts.
 ///
-/// Bundles that the user names must be able to run together. Those that are found in a directory are
-/// checked one by one, because unrelated bundles often have the same path.
+/// Bundles that the user names must be able to run together. Those that are found in a directory
+/// are checked one by one, because unrelated bundles often have the same path.
 fn check(
     paths: &[PathBuf],
     environment: Option<&Path>,
@@ -391,6 +398,7 @@ fn check(
                 }
             }
         };
+
         match (failure, bundle) {
             (None, Ok(bundle)) => writeln!(out, "ok      {} ({})", bundle.name, path.display())?,
             (failure, _) => {
@@ -403,6 +411,7 @@ fn check(
             writeln!(out, "    note: {warning}")?;
         }
     }
+
     if bundles.len() > 1 {
         writeln!(
             out,
@@ -417,6 +426,7 @@ fn check(
     Ok(0)
 }
 
+/// Waits up to `wait` seconds for a request to the proxy, and prints its steps.
 async fn trace(
     context: &ClientContext<'_>,
     name: &str,
@@ -434,11 +444,13 @@ async fn trace(
     if form == OutputForm::Json {
         return table::json(&response, out);
     }
+
     writeln!(
         out,
         "{}: {} in {} ms",
         response.request, response.status, response.took
     )?;
+
     for step in &response.steps {
         let skipped = if step.skipped { " (skipped)" } else { "" };
         writeln!(
@@ -462,7 +474,7 @@ async fn trace(
     Ok(0)
 }
 
-/// A value as one short line.
+/// Formats a value as one short line.
 fn one_line(value: &str) -> String {
     const MAX_LENGTH: usize = 100;
     human::ellipsize(&value.replace(['\n', '\r'], " "), MAX_LENGTH)

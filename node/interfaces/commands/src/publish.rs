@@ -65,6 +65,7 @@ pub async fn run(
         headers: vec![("content-type".to_owned(), content_type(&body).to_owned())],
         body: body.into(),
     };
+
     // The app's id decides the event's source and its scopes, so no other node may take its place.
     let context = context.with_node(NodeSelector {
         app_id: args.publish_app_id,
@@ -74,6 +75,7 @@ pub async fn run(
         .endpoint()?
         .fetch(request.api_token(context.api_token()))
         .await?;
+
     anyhow::ensure!(
         response.status != http::StatusCode::UNAUTHORIZED,
         "the node needs its token in DAPR_API_TOKEN"
@@ -86,6 +88,7 @@ pub async fn run(
             &response.body
         ))
     );
+
     match context.program {
         ProgramName::Dapr => writeln!(out, "✅  Event published successfully")?,
         ProgramName::Callboard | ProgramName::Daprd => {}
@@ -93,7 +96,7 @@ pub async fn run(
     Ok(0)
 }
 
-/// Data with the main fields of a CloudEvent is sent as one.
+/// Returns the content type for `body`. Data with the main fields of a CloudEvent is sent as one.
 fn content_type(body: &[u8]) -> &'static str {
     let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
     let is_envelope = ["id", "source", "specversion", "type", "data"]
@@ -106,9 +109,11 @@ fn content_type(body: &[u8]) -> &'static str {
     }
 }
 
+/// Converts the JSON object of `--metadata` to a query string.
 fn metadata_query(metadata: &str) -> anyhow::Result<String> {
     let entries: Map<String, Value> =
         serde_json::from_str(metadata).context("--metadata is no JSON object")?;
+
     let mut query = String::new();
     for (name, value) in &entries {
         let text = value

@@ -1,7 +1,7 @@
-//! `recover`: makes the cluster work again after nodes were lost for good.
+//! `recover`: makes the cluster work again after nodes were permanently lost.
 //!
-//! Without its flag it only prints what would be lost. With the flag the remaining nodes restart,
-//! and the command waits until they serve.
+//! Without `--accept-data-loss` it only prints what would be lost. With the flag the remaining
+//! nodes restart, and the command waits until they serve.
 
 use std::io::Write;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use clap::Args;
 use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::table::{json, optional};
 
-/// Pause between two checks of the restarting cluster.
+/// The interval between status checks while the cluster restarts.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of checks before the command stops waiting.
 const MAX_POLLS: u32 = 240;
@@ -42,12 +42,14 @@ pub async fn run(
             accept: args.accept_data_loss.then_some(AcceptedLoss::DataLoss),
         })
         .await?;
+
     match form {
         OutputForm::Json => drop(json(&response, out)?),
         OutputForm::Table => report_lines(&response)
             .iter()
             .try_for_each(|line| writeln!(out, "{line}"))?,
     }
+
     if !args.accept_data_loss {
         if form == OutputForm::Table {
             let node_flag = match (&context.selector.address, &context.selector.app_id) {
@@ -62,6 +64,7 @@ pub async fn run(
         }
         return Ok(0);
     }
+
     wait_until_serving(context, response.generation).await?;
     if form == OutputForm::Table {
         writeln!(
@@ -76,7 +79,7 @@ pub async fn run(
 async fn wait_until_serving(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<()> {
     for _ in 0..MAX_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // The node does not answer while it restarts.
+        // The node does not respond while it restarts.
         let Ok(status) = context.request(GetStatus {}).await else {
             continue;
         };
@@ -90,6 +93,7 @@ async fn wait_until_serving(context: &ClientContext<'_>, generation: u64) -> any
     )
 }
 
+/// Describes the nodes and data that the recovery gives up.
 fn report_lines(response: &RecoveryAnswer) -> Vec<String> {
     let node = |node: &RecoveryNode| {
         format!(
@@ -100,6 +104,7 @@ fn report_lines(response: &RecoveryAnswer) -> Vec<String> {
     };
     let mut lines = vec!["These nodes do not answer, and are given up for good:".to_owned()];
     lines.extend(response.lost.iter().map(node));
+
     if !response.alone.is_empty() {
         lines.push(
             "Groups that have lost their majority continue with the latest copy that is left:"
@@ -120,6 +125,7 @@ fn report_lines(response: &RecoveryAnswer) -> Vec<String> {
                 .map(|(name, groups)| format!("  on {name}: {}", groups.join(", "))),
         );
     }
+
     let lost_partitions = response
         .gone
         .iter()
@@ -131,6 +137,7 @@ fn report_lines(response: &RecoveryAnswer) -> Vec<String> {
             "Nothing is left of these partitions, and they begin empty: {lost_partitions}"
         ));
     }
+
     lines.extend(
         [
             "What was acknowledged and had not reached those copies is lost: mostly the last \

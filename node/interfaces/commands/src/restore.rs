@@ -1,4 +1,4 @@
-//! `restore`: brings a backup into a running cluster, or only some actors of it.
+//! `restore`: loads a backup, or selected actors from it, into a running cluster.
 //!
 //! 1. Ask the cluster what it has. A whole backup needs an empty one, `--overwrite`, or the mark of
 //!    the same restore.
@@ -44,12 +44,14 @@ use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
 use crate::table::printable;
 
-/// The progress is shown again after this many rows.
+/// The number of rows between progress updates.
 const PROGRESS_INTERVAL_ROWS: usize = 256;
 const INCOMPLETE: &str = "the restore is not complete. While `callboard status` names it, its \
                           data answers 503. Run the same command again, or `callboard restore \
                           --abandon`";
-/// The shard of such an event is `PartitionMap::colocated_shard`, and events keep their order only
+/// The warning that events from outboxes and actors may be reordered.
+///
+/// Their shard is chosen by `PartitionMap::colocated_shard`, and events keep their order only
 /// within one shard.
 const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to other shards than in \
      the backup, so their new events can overtake their restored ones. To keep the order, let \
@@ -103,22 +105,23 @@ struct RestoredRows {
     without_topics: bool,
 }
 
-/// The values of `--type` and `--id` of which no row has come yet.
+/// The values of `--type` and `--id` that no row has matched yet.
 struct UnseenNames {
     types: BTreeSet<String>,
     ids: BTreeSet<String>,
 }
 
-/// What the names of the wanted rows show. Rows that were deleted before the restored moment count,
-/// too.
+/// A summary of the selected rows, derived from their names. Includes rows that were deleted before
+/// the restore point.
 #[derive(Default)]
 struct BackupContents {
-    /// Those of the actors that `--type` names.
+    /// The namespaces of the actors selected by `--type`.
     namespaces: BTreeSet<String>,
     layouts: BTreeSet<SourceLayout>,
     has_topics: bool,
 }
 
+/// Runs, resumes or abandons a restore.
 pub async fn run(
     context: ClientContext<'_>,
     args: RestoreArgs,
@@ -142,6 +145,7 @@ pub async fn run(
     let Some(store) = store else {
         return abandon_restore(&client, out).await;
     };
+
     let target: RestoreTarget = parse_response(client.request(InspectRestoreTarget {}).await)?;
     let point = choose_point(&store, at, &selection, overwrite, &target).await?;
     let mut request = RestoreRequest {
@@ -167,6 +171,7 @@ pub async fn run(
         request.plan.namespace = contents.only_namespace()?;
         check_not_half_done(&mut rows, &request.plan)?;
     }
+
     let response = client
         .send(BeginRestore {}, RawJson::from_value(&request)?)
         .await;
@@ -185,6 +190,7 @@ pub async fn run(
     if target.open.is_some() {
         writeln!(out, "Continuing the restore that was interrupted.")?;
     }
+
     let completed_steps = if open.phase == RestorePhase::Completing {
         u64::MAX
     } else {
@@ -247,10 +253,12 @@ async fn abandon_restore(client: &ImportClient, out: &mut impl Write) -> anyhow:
             )?;
         }
     }
+
     describe_successor(&mark, out)?;
     Ok(0)
 }
 
+/// Reports a restore that was unfinished when the backup was taken, and so is open here too.
 fn describe_successor(mark: &RestoreMark, out: &mut impl Write) -> std::io::Result<()> {
     let Some(OpenRestore { plan, .. }) = mark.successor() else {
         return Ok(());
@@ -262,8 +270,8 @@ fn describe_successor(mark: &RestoreMark, out: &mut impl Write) -> std::io::Resu
     )
 }
 
-/// Refuses a moment at which another restore had written only a part of these actors. The mark of
-/// the backup sorts before all actors, and is taken out of `rows`.
+/// Refuses a restore point at which another restore had written only a part of these actors. The
+/// mark of the backup sorts before all actors, and is taken out of `rows`.
 fn check_not_half_done(rows: &mut FoldedRows, plan: &RestorePlan) -> anyhow::Result<()> {
     let mark = rows.next_if(|row| matches!(row, BackupRecord::Registry { .. }))?;
     if let Some(BackupRecord::Registry { value, .. }) = mark
@@ -278,6 +286,7 @@ fn check_not_half_done(rows: &mut FoldedRows, plan: &RestorePlan) -> anyhow::Res
     Ok(())
 }
 
+/// Prints which backup is being restored, and the warnings that apply to it.
 fn describe_backup(
     point: &RestorePoint,
     at: Option<Timestamp>,
@@ -294,6 +303,7 @@ fn describe_backup(
     for note in &point.notes {
         writeln!(out, "{note}")?;
     }
+
     if at.is_some_and(|at| at > point.time) {
         writeln!(out, "The backup ends before the moment of --at.")?;
     }
@@ -313,14 +323,14 @@ fn describe_backup(
     Ok(())
 }
 
-/// Whose backup is meant, if the URL has those of several clusters. `target_cluster` is the id of the target.
+/// Decides which cluster's backup to use if the URL holds backups of several clusters.
 fn cluster_choice(
     selection: &RestoredRows,
     overwrite: bool,
     target_cluster: String,
 ) -> ClusterChoice {
     match (selection.is_whole(), overwrite) {
-        // An error is undone from the cluster's own backup.
+        // A partial restore undoes a mistake, using the cluster's own backup.
         (false, _) => ClusterChoice::Prefer(target_cluster),
         // A new cluster may already back itself up to the same URL.
         (true, false) => ClusterChoice::Avoid(target_cluster),
@@ -330,7 +340,7 @@ fn cluster_choice(
     }
 }
 
-/// What to restore.
+/// Chooses the backup and the point in time to restore.
 async fn choose_point(
     store: &BackupStore,
     at: Option<Timestamp>,
@@ -338,8 +348,8 @@ async fn choose_point(
     overwrite: bool,
     target: &RestoreTarget,
 ) -> anyhow::Result<RestorePoint> {
-    // The backup may have grown since the interruption. The rest must be of the same moment as the
-    // beginning.
+    // The backup may have grown since the interruption. The rest must come from the same restore
+    // point as the rows already loaded.
     if let Some(OpenRestore { plan, .. }) = &target.open
         && let Some(point) = store
             .find(&plan.manifest, Timestamp::from_micros(plan.time))
@@ -347,6 +357,7 @@ async fn choose_point(
     {
         return Ok(point);
     }
+
     let cluster = cluster_choice(selection, overwrite, target.cluster.clone());
     Ok(store.choose(BackupChoice { at, cluster }).await?)
 }
@@ -388,8 +399,10 @@ fn layout_for(name: &RecordName) -> Option<SourceLayout> {
     SourceLayout::from_row(actor, key)
 }
 
-/// If a layout does not fit the cluster, this reads the backup again: its rows may be gone at the
-/// restored moment.
+/// Fails if a state store has a different layout in the backup than in the cluster.
+///
+/// On a mismatch the backup is read again, because the rows with that layout may have been deleted
+/// before the restore point.
 async fn check_layouts(
     context: &ClientContext<'_>,
     store: &BackupStore,
@@ -400,6 +413,7 @@ async fn check_layouts(
         if layout.fits(context).await? {
             continue;
         }
+
         let conflicting = Some(layout.clone());
         let mut rows = store
             .fold(
@@ -416,6 +430,7 @@ async fn check_layouts(
     Ok(())
 }
 
+/// Passes the rows to the loader and displays the progress.
 async fn load(
     mut rows: FoldedRows,
     mut loader: RowLoader,
@@ -432,12 +447,14 @@ async fn load(
         {
             continue;
         }
+
         unseen.mark_seen(&row);
         loader.push(row).await?;
         if index.is_multiple_of(PROGRESS_INTERVAL_ROWS) {
             line.show("Restoring", rows.fraction(), &loader.totals().to_string());
         }
     }
+
     loader
         .finish_with_progress(|fraction| {
             line.show("Restoring reminders and the registry", fraction, "")
@@ -464,6 +481,7 @@ impl BackupContents {
         let (RecordName::State { actor, .. } | RecordName::Reminder { actor, .. }) = name else {
             return;
         };
+
         if selection.is_whole() {
             self.layouts.extend(layout_for(name));
             // The shard without a topic has only consumer groups.
@@ -476,7 +494,7 @@ impl BackupContents {
         }
     }
 
-    /// Fails unless the named actors are in exactly one namespace.
+    /// Returns the namespace of the selected actors. Fails unless there is exactly one.
     fn only_namespace(&self) -> anyhow::Result<String> {
         let names: Vec<String> = self.namespaces.iter().map(|name| printable(name)).collect();
         ensure!(
@@ -506,7 +524,7 @@ impl UnseenNames {
         }
     }
 
-    /// The names with their flags. Empty if there are none.
+    /// Formats the names as command-line flags. The result is empty if there are none.
     fn flags(&self) -> String {
         let types = self.types.iter().map(|name| format!("--type {name}"));
         types
@@ -521,8 +539,10 @@ impl RestoredRows {
         self.types.is_empty()
     }
 
-    /// Without `--namespace`, only the backup can tell the namespace. Until it is read, that of
-    /// `open` stands for it.
+    /// Builds the plan for restoring these rows from `point`.
+    ///
+    /// Without `--namespace`, the namespace is unknown until the backup is read. The namespace of
+    /// `open` is used until then.
     fn plan(
         &self,
         point: &RestorePoint,

@@ -1,7 +1,7 @@
 //! `jobs`, and `fire` and `delete` for reminders and jobs.
 //!
-//! The node takes a missing name for "all". So the user must say `--all`, and an empty value is
-//! refused: it is most often a variable that a script has not set.
+//! The node treats a missing name as "all". The user must therefore pass `--all` explicitly, and an
+//! empty value is refused, since it usually comes from an unset variable in a script.
 
 use std::io::Write;
 
@@ -119,14 +119,14 @@ struct ScheduleNames {
     all: bool,
 }
 
-/// What is done to the chosen reminders or jobs.
+/// The action to apply to the selected reminders or jobs.
 #[derive(Debug, Clone, Copy)]
 enum ScheduleVerb {
     Fire { dropped: bool },
     Delete,
 }
 
-/// Whose reminders or jobs are meant.
+/// Selects reminders or jobs by the actor or app that they belong to.
 #[derive(Debug, Clone)]
 struct ScheduleOwnerFilter {
     actor_type: Option<String>,
@@ -134,6 +134,7 @@ struct ScheduleOwnerFilter {
     app: Option<String>,
 }
 
+/// Lists, fires or deletes reminders.
 pub async fn reminders(
     context: ClientContext<'_>,
     args: RemindersCommand,
@@ -151,6 +152,7 @@ pub async fn reminders(
             chosen: selection,
         }) => (ScheduleVerb::Delete, actors, selection),
     };
+
     let owner = ScheduleOwnerFilter {
         actor_type: Some(actors.actor_type),
         id: actors.id,
@@ -159,6 +161,7 @@ pub async fn reminders(
     fire_or_delete(context, verb, &owner, selection, out).await
 }
 
+/// Lists, fires or deletes jobs.
 pub async fn jobs(
     context: ClientContext<'_>,
     args: JobsCommand,
@@ -171,6 +174,7 @@ pub async fn jobs(
         range,
         report,
     } = args;
+
     let (verb, app, selection) = match action {
         None => {
             let request = ListJobs {
@@ -211,6 +215,7 @@ pub async fn jobs(
     .await
 }
 
+/// Prints the jobs and their most recent dropped firings.
 async fn list_jobs(
     context: &ClientContext<'_>,
     request: ListJobs,
@@ -227,11 +232,13 @@ async fn list_jobs(
         ..Default::default()
     };
     let mut dropped_firings = context.request(dropped_request).await?.rows;
-    // The others are those of reminders.
+    // Rows without an app belong to reminders.
     dropped_firings.retain(|row| row.app.is_some());
+
     if form == OutputForm::Json {
         return table::json(&json!({ "jobs": jobs, "givenUp": dropped_firings }), out);
     }
+
     let rows = jobs.into_iter().map(|row| {
         let app = row.app.unwrap_or_default();
         [
@@ -257,6 +264,7 @@ async fn list_jobs(
         ],
         rows,
     )?;
+
     if !dropped_firings.is_empty() {
         writeln!(out, "\nThe latest dropped firings:")?;
         let rows = dropped_firings.into_iter().map(|row| {
@@ -288,8 +296,8 @@ async fn list_jobs(
     Ok(0)
 }
 
-/// Repeats the request until the node has handled all pages. Returns 1 if it has failed for any of
-/// them.
+/// Fires or deletes the selected reminders or jobs, page by page. Returns exit code 1 if any of
+/// them failed.
 async fn fire_or_delete(
     context: ClientContext<'_>,
     verb: ScheduleVerb,
@@ -307,6 +315,7 @@ async fn fire_or_delete(
         ScheduleVerb::Fire { .. } => "Fired",
         ScheduleVerb::Delete => "Deleted",
     };
+
     let change_page = async |after: Option<String>| {
         let ScheduleOwnerFilter {
             actor_type,
@@ -343,6 +352,7 @@ async fn fire_or_delete(
             }
         }
     };
+
     let mut done = 0;
     let mut failed = 0;
     let mut after: Option<String> = None;
@@ -354,17 +364,20 @@ async fn fire_or_delete(
                 0 => error,
                 _ => error.context(format!("{past_tense} {done}, but not the rest")),
             })?;
+
         for failure in &page.failed {
             // The line may be lost if stderr is closed.
             let _ = writeln!(std::io::stderr(), "{}", table::printable(failure));
         }
         done += page.done;
         failed += page.failed.len();
+
         if page.next.is_none() || page.next == after {
             break;
         }
         after = page.next;
     }
+
     match failed {
         0 => writeln!(out, "{past_tense} {done}.")?,
         _ => writeln!(out, "{past_tense} {done}; {failed} failed.")?,

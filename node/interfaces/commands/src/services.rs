@@ -56,6 +56,7 @@ pub async fn services(
             ],
         )
     };
+
     let request = args.services_request(None);
     list(context, args, None, request, titles, cells, out).await
 }
@@ -80,6 +81,7 @@ pub async fn instances(
         limit,
         after,
     };
+
     let cells = |row: ServiceInstanceRow| {
         (
             row.service,
@@ -118,6 +120,7 @@ pub async fn schemas(
         limit,
         after,
     };
+
     let cells = |row: ServiceSchemaRow| {
         (
             row.service,
@@ -164,6 +167,8 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
     if report.form == OutputForm::Json {
         return table::json(&found, out);
     }
+
+    // Distinguish an unknown service from one that has no rows.
     if let Some(service) = service.filter(|_| found.is_empty() && range.after.is_none())
         && fetch_pages(context, service_request, &range)
             .await?
@@ -172,6 +177,7 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
     {
         bail!("there is no service {service}; `callboard services` lists them");
     }
+
     let rows = found.into_iter().map(cells).map(|(label, row_cells)| {
         let ServiceLabel {
             domain,
@@ -191,7 +197,9 @@ async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
     Ok(0)
 }
 
-/// The password is no argument, because other users can read the arguments of a process.
+/// Sets the registry's root password, read from the environment or from standard input.
+///
+/// It is not a command-line argument, because other users can read the arguments of a process.
 pub async fn reset_root_password(
     context: &ClientContext<'_>,
     out: &mut impl Write,
@@ -208,6 +216,7 @@ pub async fn reset_root_password(
         std::io::stdin().read_line(&mut password)?;
     }
     let password = password.trim_end_matches(['\r', '\n']).to_owned();
+
     context
         .send(SetRootPassword {}, NewRootPassword { password })
         .await?;

@@ -94,6 +94,7 @@ impl SettingPlace {
             store,
             ..
         } = self;
+
         match kie {
             true => {
                 context
@@ -132,6 +133,7 @@ impl SettingPlace {
             store,
             ..
         } = self;
+
         match kie {
             true => {
                 context
@@ -171,6 +173,7 @@ impl SettingPlace {
             store,
             ..
         } = self;
+
         match kie {
             true => {
                 context
@@ -194,7 +197,9 @@ impl SettingPlace {
         }
     }
 
-    /// One key of kie is the item that `set` would change. A list covers all that the flags allow.
+    /// Fetches the items with `key`, or all items that match the flags.
+    ///
+    /// For kie, a key selects exactly the item that `set` would change.
     async fn fetch_items(
         &self,
         context: &ClientContext<'_>,
@@ -211,6 +216,7 @@ impl SettingPlace {
                 .await?
                 .rows);
         }
+
         let default_scope = key.is_some().then_some("default");
         let domain = self.domain.as_deref().or(default_scope).map(str::to_owned);
         let project = self.project.as_deref().or(default_scope).map(str::to_owned);
@@ -223,6 +229,7 @@ impl SettingPlace {
         let mut items = fetch_pages(context, request, &RowRange::default())
             .await?
             .rows;
+
         if let Some(labels) = self.labels.as_deref().or(default_scope.map(|_| "")) {
             items.retain(|item| label_set(&item.labels) == label_set(labels));
         }
@@ -246,6 +253,7 @@ pub async fn run(
     | SettingCommand::Set { place, .. }
     | SettingCommand::Delete { place, .. }) = &mut command;
     let context = &context.with_node(std::mem::take(&mut place.node));
+
     match command {
         SettingCommand::Get {
             key: Some(key),
@@ -317,7 +325,7 @@ pub async fn run(
             let namespace = place.namespace.clone().unwrap_or_default();
             place.set(context, key.clone(), value).await?;
             writeln!(out, "Set {key}.")?;
-            // The item is set, so the command succeeds also if the node does not list the stores.
+            // The item is set, so the command succeeds even if the node does not list the stores.
             if let Some(store) = &store
                 && let Ok(stores) = context.request(ListSettingStores::default()).await
                 && let Some(warning) = stores.warning(&namespace, store)
@@ -334,7 +342,8 @@ pub async fn run(
     Ok(0)
 }
 
-/// A pipe gets the exact value. A terminal gets its lines without control characters.
+/// Formats a value for output: unchanged for a pipe, and with each line's control characters
+/// replaced for a terminal.
 fn format_value(value: String, is_terminal: bool) -> String {
     if is_terminal {
         value
@@ -347,7 +356,7 @@ fn format_value(value: String, is_terminal: bool) -> String {
     }
 }
 
-/// The one item with this key.
+/// Returns the only item found for `key`. Fails if there are none or several.
 fn single_item<'a>(items: &'a [SettingLine], key: &str) -> anyhow::Result<&'a SettingLine> {
     match items {
         [item] => Ok(item),

@@ -1,5 +1,5 @@
-//! Imports and restores do not mix the two layouts of a state store (`partitionBy`). The nodes
-//! would refuse such a store with either setting.
+//! Prevents imports and restores from mixing the two layouts of a state store (`partitionBy`). The
+//! nodes would refuse such a store with either setting.
 //!
 //! The *common bucket* of a store, the one without a partition key, shows its layout: it has the
 //! values, or only a mark.
@@ -23,7 +23,8 @@ pub struct SourceLayout {
 }
 
 impl SourceLayout {
-    /// What a row shows. `None`: it is in no common bucket of an app.
+    /// Infers the layout from a row. Returns `None` unless the row is in the common bucket of an
+    /// app's store.
     pub fn from_row(bucket_key: &ActorKey, key: &str) -> Option<Self> {
         let bucket = StateBucket::from_storage_key(bucket_key)?;
         let is_common =
@@ -50,6 +51,7 @@ impl SourceLayout {
             limit: PageLimit(1),
             after: None,
         };
+
         // The common bucket comes first.
         let first = context
             .request(request)
@@ -60,7 +62,7 @@ impl SourceLayout {
         Ok(first.is_none_or(|first| infer_partition_by(&first.line.key) == self.partition_by))
     }
 
-    /// The error for a layout that does not [fit](Self::fits).
+    /// Returns the error for a layout that does not [fit](Self::fits).
     pub fn conflict(&self) -> anyhow::Error {
         anyhow!(
             "the store {} has another partitionBy in the cluster than in this data; nothing was \
@@ -71,6 +73,7 @@ impl SourceLayout {
     }
 }
 
+/// Returns the layout that a key in the common bucket implies.
 fn infer_partition_by(key: &str) -> PartitionBy {
     if key == BY_KEY_MARK {
         PartitionBy::Key

@@ -6,7 +6,7 @@ use callboard_util::human;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Longest cell. The rest is cut off; the JSON output has the whole text.
+/// The maximum width of a cell. Longer text is truncated; JSON output has the whole text.
 const MAX_CELL_WIDTH: usize = 60;
 
 /// Prints `rows` under `titles`, each column as wide as its widest cell.
@@ -14,7 +14,7 @@ pub fn print(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>]) -> io:
     print_with_max_width(out, titles, rows, MAX_CELL_WIDTH)
 }
 
-/// As [`print()`], with another length of the longest cell.
+/// Prints a table like [`print()`], with a custom maximum cell width.
 pub fn print_with_max_width(
     out: &mut impl Write,
     titles: &[&str],
@@ -25,6 +25,7 @@ pub fn print_with_max_width(
         .iter()
         .map(|row| row.iter().map(|cell| fit(cell, max_width)).collect())
         .collect();
+
     let width = |column: usize| {
         let cells = rows
             .iter()
@@ -36,6 +37,7 @@ pub fn print_with_max_width(
             .unwrap_or(0)
     };
     let widths: Vec<_> = (0..titles.len()).map(width).collect();
+
     let mut write_line = |cells: &mut dyn Iterator<Item = &str>| {
         let padded: Vec<_> = cells
             .zip(&widths)
@@ -48,7 +50,7 @@ pub fn print_with_max_width(
         .try_for_each(|row| write_line(&mut row.iter().map(String::as_str)))
 }
 
-/// As [`print()`], but prints `None.` if there are no rows.
+/// Prints a table like [`print()`], or `None.` if there are no rows.
 pub fn show<R: Into<Vec<String>>>(
     out: &mut impl Write,
     titles: &[&str],
@@ -68,12 +70,13 @@ pub fn json(response: &impl Serialize, out: &mut impl Write) -> anyhow::Result<u
     Ok(0)
 }
 
-/// A cell that is empty if the value is not known.
+/// Formats an optional value as a cell, which is empty for `None`.
 pub fn optional(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// A value as text for a cell: strings without quotes, lists with commas, everything else as JSON.
+/// Formats a JSON value as a cell: strings without quotes, lists with commas, everything else as
+/// JSON.
 pub fn cell(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
@@ -87,8 +90,9 @@ pub fn cell(value: Option<&Value>) -> String {
     }
 }
 
-/// The text without control characters. Callers choose ids and names, and must not control the
-/// operator's terminal.
+/// Replaces control characters with spaces.
+///
+/// Ids and names come from API clients, which must not be able to control the operator's terminal.
 pub fn printable(text: &str) -> String {
     text.chars()
         .map(|c| {
@@ -101,8 +105,8 @@ pub fn printable(text: &str) -> String {
         .collect()
 }
 
-/// Unicode's property `Bidi_Control`. These characters change the order in which a terminal shows
-/// the text.
+/// Returns whether `c` has the Unicode property `Bidi_Control`. These characters change the order
+/// in which a terminal shows the text.
 const fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,4 +1,4 @@
-//! What the standard output can show: how many columns and rows, and whether it takes styles.
+//! Detects the size of the terminal on standard output, and whether styles may be used.
 
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use callboard_os::env::ProcessEnv;
 
-/// Columns and rows of a terminal that does not tell its size.
+/// The columns and rows assumed for a terminal that does not report its size.
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
 
 /// The terminal at the standard output.
@@ -16,16 +16,18 @@ pub struct TerminalScreen {
     pub columns: usize,
     /// The height, in lines.
     pub rows: usize,
-    /// The user has not set `NO_COLOR`.
+    /// Whether styles may be used, which they may unless `NO_COLOR` is set.
     pub has_styles: bool,
 }
 
 impl TerminalScreen {
-    /// `None`: the output is a pipe, a file, or a terminal that knows no escape sequences.
+    /// Detects the terminal. Returns `None` for a pipe, a file, or a terminal without escape
+    /// sequences.
     pub fn detect(env: &ProcessEnv) -> Option<Self> {
         if !std::io::stdout().is_terminal() || env.get("TERM") == Some("dumb") {
             return None;
         }
+
         let (columns, rows) = query_size().unwrap_or(DEFAULT_SIZE);
         let size_from_env = |name: &str| {
             env.get(name)?
@@ -41,7 +43,7 @@ impl TerminalScreen {
     }
 }
 
-/// Asks `stty` for the columns and rows.
+/// Queries `stty` for the columns and rows.
 fn query_size() -> Option<(usize, usize)> {
     let terminal = std::io::stdout().as_fd().try_clone_to_owned().ok()?;
     let output = Command::new("stty")
@@ -50,6 +52,7 @@ fn query_size() -> Option<(usize, usize)> {
         .stderr(Stdio::null())
         .output()
         .ok()?;
+
     let (rows, columns) = std::str::from_utf8(&output.stdout)
         .ok()?
         .trim()

@@ -1,5 +1,5 @@
-//! TLS for the client of the commands: which authorities it trusts, and what a failed handshake
-//! tells the user.
+//! TLS for the command-line client: the trusted certificate authorities, and advice for failed
+//! handshakes.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -15,13 +15,15 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
 
-/// Names a PEM file with the only authorities to trust. Without it, those of the machine count.
+/// The environment variable that names a PEM file with the only authorities to trust. If it is
+/// unset, the system's authorities are trusted.
 const CA_FILE: &str = "CALLBOARD_CA_FILE";
-/// A node that is starting lets a connection wait for some seconds.
+/// The handshake timeout. A starting node may keep a connection waiting for several seconds.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const HTTPS_PORT: u16 = 443;
 
-/// The `host:port` of the text behind `https://`. `None`: it is no host with an optional port.
+/// Parses the text after `https://` into `host:port`. Returns `None` unless it is a host with an
+/// optional port.
 pub fn parse_authority(text: &str) -> Option<String> {
     let text = text.trim_end_matches('/');
     let has_port = text.contains(':') && !text.ends_with(']');
@@ -40,10 +42,11 @@ fn server_name(authority: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok()
 }
 
-/// Begins TLS, and verifies that the certificate is for the host of `authority`.
+/// Performs the TLS handshake, and verifies that the certificate is for the host of `authority`.
 pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
     let name = server_name(authority).context("the host is not valid")?;
     stream.set_nodelay(true)?;
+
     let handshake = TlsConnector::from(client_config()?).connect(name, stream);
     let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
         .await
@@ -54,21 +57,26 @@ pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<Tls
     })
 }
 
-/// A user who names an authority wants TLS. If he forgets `https://`, the node's refusal would come
-/// too late: the token has then crossed the network. Other users get one warning, because a cluster
-/// need not have TLS.
+/// Refuses or warns about a clear-text connection to another machine.
+///
+/// A user who sets a CA file expects TLS. If they forget `https://`, the node's refusal would come
+/// after the token has crossed the network, so this fails first. Other users get one warning,
+/// because a cluster need not use TLS.
 pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
     static WARNED: Once = Once::new();
+
     let peer = stream.peer_addr()?;
     if is_local_connection(stream.local_addr()?.ip(), peer.ip()) {
         return Ok(());
     }
+
     if ca_file().is_some() {
         bail!(
             "{CA_FILE} is set, so nothing goes to another machine in clear text; write https:// \
              in the address"
         );
     }
+
     WARNED.call_once(|| {
         // The line may be lost if stderr is closed.
         let _ = writeln!(
@@ -89,6 +97,7 @@ fn client_config() -> anyhow::Result<Arc<ClientConfig>> {
     let Some(path) = ca_file() else {
         return Ok(tls::public());
     };
+
     let pem = std::fs::read_to_string(&path)
         .with_context(|| format!("{CA_FILE}: cannot read {}", path.display()))?;
     let config = tls::endpoint(&ClientTls {
@@ -103,6 +112,7 @@ fn client_config() -> anyhow::Result<Arc<ClientConfig>> {
     })
 }
 
+/// Explains a failed handshake and, where possible, how to fix it.
 fn advice(error: &io::Error) -> &'static str {
     use CertificateError::{
         BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer,

@@ -1,4 +1,4 @@
-//! `token`: prints the join token of a cluster with encrypted links, or a token of operators.
+//! `token`: prints the join token of a cluster with encrypted links, or an operator token.
 //!
 //! The node's API does not return tokens, because the API may be open to more people than the
 //! cluster. The command reads a token from the data directory of a node of this machine. So only
@@ -20,7 +20,7 @@ use clap::Args;
 use crate::context::{ClientContext, NodeSelector};
 use crate::local_tokens::{node_at, read};
 
-/// A storage node has written replaced tokens within this time.
+/// How long to wait for a storage node to write rotated tokens to disk.
 const TOKEN_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -54,6 +54,7 @@ pub async fn run(
         writeln!(out, "{}", token::encode(&token::generate()))?;
         return Ok(0);
     }
+
     let context = context.with_node(args.node);
     let endpoint = context.endpoint()?;
     let running = context.running_nodes();
@@ -75,6 +76,7 @@ pub async fn run(
         writeln!(out, "{}", read(&context.registry, node, role)?)?;
         return Ok(0);
     }
+
     if args.rotate {
         context.request(RotateKeys {}).await?;
     }
@@ -93,8 +95,8 @@ pub async fn run(
     Ok(0)
 }
 
-/// Replaces the tokens of operators. A gateway may answer before the storage node has written them,
-/// so this waits.
+/// Rotates the operator tokens and waits until the new one is on disk. A gateway may respond before
+/// the storage node has written it.
 async fn rotate(
     context: &ClientContext<'_>,
     node: &RunningNode,
@@ -102,6 +104,7 @@ async fn rotate(
 ) -> anyhow::Result<()> {
     let old_token = read(&context.registry, node, role)?;
     context.request(RotateTokens {}).await?;
+
     let written = async {
         while read(&context.registry, node, role)? == old_token {
             tokio::time::sleep(POLL_INTERVAL).await;

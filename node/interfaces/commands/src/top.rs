@@ -1,7 +1,7 @@
 //! `top`: rates, errors and latencies of the cluster, and its longest turns.
 //!
-//! A terminal gets one frame after another, and a pipe gets one. The command changes no mode of the
-//! terminal, so any signal may end it.
+//! On a terminal the frame is refreshed continuously; a pipe gets a single frame. The command
+//! changes no terminal modes, so any signal can safely end it.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -23,9 +23,9 @@ use crate::table;
 use crate::terminal::TerminalScreen;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest wait for the responses of one frame.
+/// The timeout for the responses of one frame.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most rows of each table.
+/// The maximum number of rows in each table.
 const MAX_ROWS: usize = 50;
 
 #[derive(Debug, Args)]
@@ -62,14 +62,17 @@ pub async fn run(
         actor_type,
         seconds,
     };
+
     if form == OutputForm::Json {
         return table::json(&context.request(request).await?, out);
     }
+
     let first = TopFrame::fetch(context, &request).await?;
     if !is_live {
         out.write_all(first.render(MAX_ROWS)?.as_bytes())?;
         return Ok(0);
     }
+
     write!(out, "\x1b[2J")?;
     let mut frame: anyhow::Result<TopFrame> = Ok(first);
     // The user may resize the window.
@@ -80,14 +83,15 @@ pub async fn run(
         };
         out.write_all(paint(&text, screen).as_bytes())?;
         out.flush()?;
+
         tokio::time::sleep(REFRESH_INTERVAL).await;
         frame = TopFrame::fetch(context, &request).await;
     }
     Ok(0)
 }
 
-/// Writes over the last frame. The last row and the last column stay empty, so the terminal does
-/// not scroll.
+/// Adds the escape sequences that draw `text` over the previous frame. The last row and the last
+/// column stay empty, so the terminal does not scroll.
 fn paint(text: &str, screen: TerminalScreen) -> String {
     let mut painted = "\x1b[H".to_owned();
     for line in text.lines().take(screen.rows.saturating_sub(1)) {
@@ -119,6 +123,7 @@ impl TopFrame {
             ..Default::default()
         });
         let nodes = context.request(ListNodes::default());
+
         let responses = tokio::time::timeout(
             RESPONSE_TIMEOUT,
             futures_util::future::try_join3(stats, calls, nodes),
@@ -131,7 +136,7 @@ impl TopFrame {
         })
     }
 
-    /// The text with the longest tables that leave one row of the screen empty.
+    /// Renders the frame with the longest tables that still leave one of the screen's `rows` empty.
     fn render_to_fit(&self, rows: usize) -> io::Result<String> {
         for limit in (2..=MAX_ROWS.min(rows)).rev() {
             let text = self.render(limit)?;
@@ -142,12 +147,13 @@ impl TopFrame {
         self.render(1)
     }
 
-    /// `limit`: the most rows of each table.
+    /// Renders the frame with at most `limit` rows in each table.
     fn render(&self, limit: usize) -> io::Result<String> {
         let mut out = Vec::new();
         for line in self.heading(limit) {
             writeln!(out, "{}", table::printable(&line))?;
         }
+
         let stats = &self.stats;
         let methods = stats.methods.iter().map(|row| {
             figure_row(
@@ -173,6 +179,7 @@ impl TopFrame {
             .nodes
             .iter()
             .map(|row| figure_row(row.node.clone(), &row.figures));
+
         let titles = |first: &'static str| [first, "CALLS", "CALLS/S", "ERRORS", "P50", "P99"];
         let tables: [(_, Vec<Vec<String>>); 6] = [
             (titles("METHOD"), methods.collect()),
@@ -185,6 +192,7 @@ impl TopFrame {
             ),
             (calls::DELIVERY_TITLES, calls::delivery_rows(&self.calls)),
         ];
+
         for (titles, rows) in tables.iter().filter(|(_, rows)| !rows.is_empty()) {
             writeln!(out)?;
             table::print(&mut out, titles, &rows[..rows.len().min(limit)])?;
@@ -213,6 +221,7 @@ impl TopFrame {
                 format!("{rate} calls a second, {errors} of {calls} failed, p50 {p50}, p99 {p99}")
             }
         };
+
         let mut lines = vec![
             format!(
                 "{}. {}",
@@ -253,6 +262,7 @@ fn figure_row(name: String, figures: &CallFigures) -> Vec<String> {
         p99_ms,
         ..
     } = figures;
+
     vec![
         name,
         calls.to_string(),

@@ -1,8 +1,8 @@
 //! `topics`: lists topics, groups and events; delivers failed events again, moves groups, and
 //! deletes events.
 //!
-//! The node takes a missing event for "all". So the user must say `--all`, and an empty value is
-//! refused: it is most often a variable that a script has not set.
+//! The node treats a missing event as "all". The user must therefore pass `--all` explicitly, and
+//! an empty value is refused, since it usually comes from an unset variable in a script.
 
 use std::io::Write;
 
@@ -47,9 +47,9 @@ const EVENT_COLUMNS: [&str; 9] = [
     "GROUP",
     "SENT BACK",
 ];
-/// How many of these columns a parked event has. A dead letter has all.
+/// The number of `EVENT_COLUMNS` shown for a parked event. A dead letter uses all of them.
 const PARKED_COLUMNS: usize = 6;
-/// How many of these columns an event has if it is not parked.
+/// The number of `EVENT_COLUMNS` shown for an event that is not parked.
 const KEPT_COLUMNS: usize = 4;
 const DELAYED_TOPIC_COLUMNS: [&str; 5] = ["NAMESPACE", "PUBSUB", "TOPIC", "DELAYED", "NEXT DUE"];
 const DELAYED_EVENT_COLUMNS: [&str; 4] = ["EVENT", "DUE", "KEY", "BYTES"];
@@ -188,7 +188,7 @@ struct OneOrAllEvents {
 }
 
 impl OneOrAllEvents {
-    /// `None`: all of them.
+    /// Returns the selected event, or `None` for all events.
     fn into_event(self) -> Option<String> {
         self.event.filter(|_| !self.all)
     }
@@ -451,12 +451,12 @@ pub async fn run(
     Ok(0)
 }
 
-/// How many events the node has changed, such as `2 events`.
+/// Formats the number of changed events, such as `2 events`.
 fn format_event_count(change: TopicChange) -> String {
     human::pluralize(change.done, "event", "events")
 }
 
-/// One row for each group. A topic without a group has one row, too.
+/// Returns one table row for each consumer group, or a single row if the topic has none.
 fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
     let TopicLine {
         namespace,
@@ -471,6 +471,7 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
     topic_cells.extend(
         [events.saturating_sub(*retained), *retained, *dropped].map(|count| count.to_string()),
     );
+
     let with_group = |line: &ConsumerGroupLine| {
         let mut row = topic_cells.clone();
         row.push(line.group.clone());
@@ -480,6 +481,7 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
         row.extend(line.oldest_at.clone());
         row
     };
+
     if groups.is_empty() {
         vec![topic_cells.clone()]
     } else {
@@ -487,7 +489,7 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
     }
 }
 
-/// A second table, if a topic has delayed events.
+/// Prints a table of the topics that have delayed events, if there are any.
 fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<()> {
     let row = |line: &TopicLine| {
         let TopicLine {
@@ -509,6 +511,7 @@ fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<
     if rows.is_empty() {
         return Ok(());
     }
+
     writeln!(out)?;
     table::print(out, &DELAYED_TOPIC_COLUMNS, &rows)
 }
@@ -521,6 +524,7 @@ fn print_seek(out: &mut impl Write, counts: &SeekCounts) -> std::io::Result<()> 
         events(counts.replayed),
         events(counts.skipped)
     )?;
+
     if counts.withheld > 0 {
         writeln!(
             out,
@@ -540,6 +544,7 @@ fn print_events(
     if form == OutputForm::Json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(page)?)?);
     }
+
     let row = |line: &EventLine| {
         let EventLine {
             event,
@@ -569,6 +574,7 @@ fn print_events(
         }
         row
     };
+
     let columns = if page.events.iter().any(|line| line.dead_letter.is_some()) {
         &EVENT_COLUMNS[..]
     } else {
@@ -581,13 +587,16 @@ fn print_events(
     Ok(())
 }
 
+/// Prints the content of an event to `out`, and remarks about it to stderr.
 fn print_event(out: &mut impl Write, event: &EventContent, form: OutputForm) -> anyhow::Result<()> {
     if form == OutputForm::Json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(event)?)?);
     }
+
     for line in event.content.lines() {
         writeln!(out, "{}", table::printable(line))?;
     }
+
     if let EventLine {
         dead_letter: Some(letter),
         attempts,
@@ -603,6 +612,7 @@ fn print_event(out: &mut impl Write, event: &EventContent, form: OutputForm) -> 
         // Scripts read the event from stdout. The line may be lost if stderr is closed.
         let _ = writeln!(std::io::stderr(), "{}", table::printable(&note));
     }
+
     if event.is_partial {
         // The line may be lost if stderr is closed.
         let _ = writeln!(

@@ -35,6 +35,7 @@ pub async fn run(
         writeln!(out, "{}", serde_json::to_string(&progress)?)?;
         return Ok(0);
     }
+
     let row = |node: &NodeVersion| {
         let (version, protocol) = (
             node.version.as_deref().unwrap_or("no answer"),
@@ -49,6 +50,7 @@ pub async fn run(
         &["NAME", "ID", "ADDRESS", "VERSION", "PROTOCOL"],
         &rows,
     )?;
+
     writeln!(
         out,
         "\nThe cluster uses protocol {}. {}",
@@ -58,6 +60,7 @@ pub async fn run(
     Ok(0)
 }
 
+/// Describes what the operator must do next to complete the upgrade.
 fn next_step(progress: &UpgradeProgress) -> String {
     let latest = progress
         .nodes

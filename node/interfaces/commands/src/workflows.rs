@@ -1,7 +1,7 @@
 //! `workflows`: searches instances, shows what one waits for, and changes them. `dapr workflow` is
 //! the same command.
 //!
-//! Scripts read the lines that confirm a change, so these have Dapr's words.
+//! Scripts read the lines that confirm a change, so these use Dapr's wording.
 
 use std::io::Write;
 
@@ -26,7 +26,7 @@ use crate::table::{self, printable};
 mod args;
 mod print;
 
-/// The most instances of a table, unless the user says otherwise.
+/// The maximum number of instances in a table, unless `--limit` is given.
 const DEFAULT_TABLE_ROWS: usize = 1_000;
 
 pub async fn run(
@@ -52,6 +52,7 @@ pub async fn run(
         "--kubernetes: forward the HTTP port of a node with `kubectl port-forward`, and give \
          --address"
     );
+
     // Any node reaches the instances of an app that does not run here.
     let local_app = app_id.clone().filter(|app| {
         context
@@ -68,6 +69,7 @@ pub async fn run(
         namespace,
         app: app_id,
     };
+
     match action.unwrap_or(WorkflowSubcommand::List(list)) {
         WorkflowSubcommand::List(args) => scope.list(args, out).await?,
         WorkflowSubcommand::Show { id, json: true } => {
@@ -87,7 +89,7 @@ pub async fn run(
     Ok(0)
 }
 
-/// The node to ask, and the app that the user has named.
+/// The node to query, and the namespace and app that the user selected.
 struct WorkflowScope<'a> {
     context: ClientContext<'a>,
     namespace: Option<String>,
@@ -118,6 +120,7 @@ impl WorkflowScope<'_> {
             before,
             ..Default::default()
         };
+
         let is_capped =
             limit.is_none() && matches!(output, WorkflowForm::Short | WorkflowForm::Wide);
         let range = if is_capped {
@@ -125,6 +128,7 @@ impl WorkflowScope<'_> {
         } else {
             RowRange { limit, after: None }
         };
+
         let mut lines = fetch_pages(&self.context, request, &range).await?.rows;
         lines.reverse();
         print::instances(out, &lines, output)?;
@@ -134,7 +138,7 @@ impl WorkflowScope<'_> {
         Ok(())
     }
 
-    /// The instance with its whole history.
+    /// Fetches an instance with its whole history.
     async fn fetch_details(&self, id: String) -> anyhow::Result<WorkflowDetails> {
         let (namespace, app) = self.resolve_app().await?;
         let request = GetWorkflow {
@@ -143,6 +147,7 @@ impl WorkflowScope<'_> {
             id,
             ..Default::default()
         };
+
         let pages = fetch_pages(&self.context, request, &RowRange::default()).await?;
         Ok(WorkflowDetails {
             events: pages.rows,
@@ -150,10 +155,11 @@ impl WorkflowScope<'_> {
         })
     }
 
-    /// Returns the line that confirms the change.
+    /// Applies a change to an instance, and returns the line that confirms it.
     async fn change(&self, args: WorkflowChangeArgs) -> anyhow::Result<String> {
         let (namespace, app) = self.resolve_app().await?;
         let node = &self.context;
+
         Ok(match args {
             WorkflowChangeArgs::Run {
                 name,
@@ -253,6 +259,7 @@ impl WorkflowScope<'_> {
         })
     }
 
+    /// Purges the instances with the given ids or, without ids, all that match the filters.
     async fn purge(&self, args: WorkflowPurgeArgs, out: &mut impl Write) -> anyhow::Result<()> {
         let WorkflowPurgeArgs {
             ids,
@@ -263,6 +270,7 @@ impl WorkflowScope<'_> {
             ..
         } = args;
         let (namespace, app) = self.resolve_app().await?;
+
         for id in &ids {
             let request = PurgeWorkflow {
                 namespace: namespace.clone(),
@@ -276,6 +284,7 @@ impl WorkflowScope<'_> {
                 .with_context(|| printable(id))?;
             print::purged(out, id)?;
         }
+
         if ids.is_empty() {
             let request = PurgeWorkflows {
                 namespace,
@@ -291,6 +300,7 @@ impl WorkflowScope<'_> {
         Ok(())
     }
 
+    /// Purges all matching instances, page by page. Fails at the end if any could not be purged.
     async fn purge_all(
         &self,
         mut request: PurgeWorkflows,
@@ -306,11 +316,13 @@ impl WorkflowScope<'_> {
             page.failed.iter().for_each(|failure| warn(failure));
             purged += page.purged.len();
             failed += page.failed.len();
+
             request.after = page.next;
             if request.after.is_none() {
                 break;
             }
         }
+
         writeln!(
             out,
             "Purged {}.",
@@ -324,17 +336,19 @@ impl WorkflowScope<'_> {
         Ok(())
     }
 
-    /// The namespace and the app that the user has named, or else the only app that runs.
+    /// Returns the namespace and app that the user selected, or else those of the only running app.
     async fn resolve_app(&self) -> anyhow::Result<(Option<String>, String)> {
         if let Some(app) = &self.app {
             return Ok((self.namespace.clone(), app.clone()));
         }
+
         let mut apps = self.context.request(ListApps {}).await?.apps;
         apps.retain(|app| {
             self.namespace
                 .as_ref()
                 .is_none_or(|namespace| *namespace == app.namespace)
         });
+
         let [app] = apps.as_slice() else {
             bail!(
                 "{}: name the app with --app-id",

@@ -1,8 +1,9 @@
-//! The POSTs below `/do/`. Each is one route of the cluster API, which checks the user's right.
+//! Handles form submissions under `/do/`. Each action maps to one route of the cluster API, which
+//! checks the user's permissions.
 //!
-//! The query of the form's address and its fields become the parameters of the route. The field
-//! `body` is its body. An unknown or empty parameter stops the action here, because a missing one
-//! may mean "all".
+//! The query string and the form's fields become the parameters of the route, and the field `body`
+//! becomes its body. An unknown or empty parameter is refused here, because a missing one may mean
+//! "all".
 
 use askama::Template;
 use callboard_admin::body::RawJson;
@@ -27,12 +28,13 @@ use crate::view::{ConsolePage, Markup, Tone, code, inline, markup, notice, plain
 use crate::visit::{ApiResult, PageVisit};
 use crate::words;
 
-/// One action on many reminders or workflows handles at most this many pages.
+/// The maximum number of pages that a bulk action on reminders or workflows processes.
 const MAX_PAGES: usize = 200;
-/// How many failures an action lists.
+/// The maximum number of failures that an action lists.
 const MAX_LISTED_FAILURES: usize = 5;
 
-/// The script takes this element out of the page, and shows it where the user is.
+/// The rendered result of an action. The script extracts it from the response and shows it on the
+/// current page.
 #[derive(Template)]
 #[template(path = "outcome.html")]
 struct ActionOutcome {
@@ -56,15 +58,18 @@ impl ActionOutcome {
     }
 }
 
-/// Runs the action that the path names. The status is that of the page: it is 200 also if the page
-/// tells of a failure, unless the user lacks the right.
+/// Runs the action that the path names, and returns the result page with its HTTP status.
+///
+/// The status is 200 even if the page reports a failure, unless the user lacks permission.
 pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, ConsolePage) {
     let action = visit.path.strip_prefix("/do/").unwrap_or_default();
+    // A query parameter overrides the form field of the same name, unless it is empty.
     for (name, value) in &visit.query.0 {
         if !value.is_empty() || !form.0.contains_key(name) {
             form.0.insert(name.clone(), value.clone());
         }
     }
+
     let (status, outcome) = match perform(visit, action, form).await {
         Ok(Some(outcome)) => (StatusCode::OK, outcome),
         Ok(None) => return (StatusCode::NOT_FOUND, pages::not_found()),
@@ -83,6 +88,7 @@ pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, Consol
             )
         }
     };
+
     (
         status,
         ConsolePage::new("outcome", "", "Result")
@@ -91,7 +97,7 @@ pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, Consol
     )
 }
 
-/// `None`: there is no such action.
+/// Dispatches an action by name. Returns `None` if there is no such action.
 async fn perform(
     visit: &PageVisit,
     action: &str,
@@ -103,6 +109,7 @@ async fn perform(
         .remove("body")
         .unwrap_or_default()
         .replace("\r\n", "\n");
+
     Ok(Some(match action {
         DrainNode::NAME => run_simple::<DrainNode>(visit, form, (), "The drain has begun.").await?,
         SetActorValue::NAME => {
@@ -204,6 +211,7 @@ async fn perform(
     }))
 }
 
+/// Builds a request from form fields. Empty optional fields count as absent.
 fn parse_request<R: ConsoleAction>(mut form: FormValues) -> Result<R, InvalidParameter> {
     form.0
         .retain(|name, value| !value.is_empty() || !R::OPTIONAL.contains(&name.as_str()));
@@ -221,9 +229,10 @@ async fn run_simple<R: ConsoleAction>(
     Ok(ActionOutcome::success(sentence, Markup::default()))
 }
 
-/// The outcome has a warning if no running app defines the store.
+/// Saves a configuration item, with a warning if no running app defines its store.
 async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResult<ActionOutcome> {
     visit.send(item.clone(), value).await?;
+
     let stores = visit.request(ListSettingStores::default()).await.ok();
     let warning = stores.and_then(|stores| {
         stores.warning(
@@ -231,6 +240,7 @@ async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResu
             &item.store.unwrap_or_default(),
         )
     });
+
     let tone = if warning.is_some() {
         Tone::Warn
     } else {
@@ -283,7 +293,7 @@ fn topic_outcome(label: &str, change: TopicChange) -> ActionOutcome {
     )
 }
 
-/// What an action has done with one page.
+/// The result of a bulk action on one page of items.
 struct ChangedPage {
     done: u64,
     failed: Vec<String>,
@@ -310,7 +320,8 @@ impl From<PurgedWorkflows> for ChangedPage {
     }
 }
 
-/// `page_after` makes the request for the page behind a cursor.
+/// Runs a bulk action over at most `MAX_PAGES` pages. `page_after` builds the request for the page
+/// that follows a cursor.
 async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
     visit: &PageVisit,
     verb: &str,
@@ -326,11 +337,13 @@ async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
         failed += page.failed.len();
         failures.extend(page.failed);
         failures.truncate(MAX_LISTED_FAILURES);
+
         next = page.next;
         if next.is_none() {
             break;
         }
     }
+
     let title = format!("{verb}: {}.", human::count(done));
     let truncation_note = if next.is_some() {
         "There are more. The command line handles all of them."
@@ -342,6 +355,7 @@ async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
         .map(|failure| inline("item", failure))
         .collect::<Markup>()
         .note(truncation_note);
+
     Ok(match failed {
         0 => ActionOutcome::success(&title, details),
         _ => ActionOutcome::failure(

@@ -14,11 +14,11 @@ use crate::view::{Markup, markup};
 #[template(path = "drawing.html")]
 struct SvgDrawing {
     class: &'static str,
-    /// What a screen reader says.
+    /// The label for screen readers.
     label: String,
     width: f64,
     height: f64,
-    /// It fills its box, whatever the box's shape is.
+    /// Whether the drawing fills its box regardless of aspect ratio.
     is_stretched: bool,
     shapes: Vec<SvgShape>,
     texts: Vec<SvgText>,
@@ -68,18 +68,22 @@ impl SvgDrawing {
     }
 }
 
+/// Returns the SVG path of a rectangle.
 fn rectangle(x: f64, y: f64, width: f64, height: f64) -> String {
     format!("M{x:.1} {y:.1}h{width:.1}v{height:.1}H{x:.1}z")
 }
 
-/// A line over time, from zero up. Each point has its value and its tooltip.
+/// Draws a line chart over time, with the y axis starting at zero. Each point is a value and its
+/// tooltip.
 pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
     const WIDTH: f64 = 300.0;
     const HEIGHT: f64 = 64.0;
+
     let mut drawing = SvgDrawing {
         is_stretched: true,
         ..SvgDrawing::new("chart", label, WIDTH, HEIGHT)
     };
+
     let max_value = points
         .iter()
         .map(|(value, _)| *value)
@@ -98,10 +102,12 @@ pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
         .map(vertex)
         .collect::<Vec<_>>()
         .join("L");
+
     if !line.is_empty() {
         drawing.shape("area", format!("M{line}V{HEIGHT}H0z"), "");
         drawing.shape("line", format!("M{line}"), "");
     }
+
     for (index, (_, tooltip)) in points.iter().enumerate() {
         drawing.shape(
             "probe",
@@ -112,13 +118,15 @@ pub fn chart(label: &str, points: &[(f64, String)]) -> Markup {
     markup(&drawing)
 }
 
-/// One bar of a waterfall: a part of the time from zero to `total`.
+/// Draws one bar of a waterfall chart whose time axis runs from zero to `total`.
 pub fn bar(class: &str, start: f64, length: f64, total: f64) -> Markup {
     const WIDTH: f64 = 1_000.0;
     const MIN_WIDTH: f64 = 4.0;
+
     let scale = WIDTH / total.max(0.001);
     let x = (start * scale).clamp(0.0, WIDTH - MIN_WIDTH);
     let label = format!("{} from {}", human::millis(length), human::millis(start));
+
     let mut drawing = SvgDrawing {
         is_stretched: true,
         ..SvgDrawing::new("bar", &label, WIDTH, 12.0)
@@ -135,15 +143,16 @@ pub fn bar(class: &str, start: f64, length: f64, total: f64) -> Markup {
 pub struct RingSector {
     pub name: String,
     pub tooltip: String,
-    /// The classes of its bands: first the owner's, then one for each other copy.
+    /// The CSS classes of its bands: first the owner's, then one for each other replica.
     pub bands: Vec<String>,
 }
 
-/// The partitions in a circle. The wide outer band has the owner's colour, and each thin one that
-/// of a copy.
+/// Draws the partitions as a ring. The wide outer band has the owner's colour, and each thin band
+/// has the colour of another replica.
 pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
     const CENTRE: f64 = 180.0;
     const MAX_BANDS: usize = 7;
+
     let mut drawing = SvgDrawing::new(
         "ring",
         "The partitions, with their owners and copies",
@@ -156,6 +165,7 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
         let (x, y) = point(radius, angle);
         format!("{x:.1} {y:.1}")
     };
+
     let sector_angle = TAU / sectors.len().max(1) as f64;
     let gap = (sector_angle * 0.08).min(0.016);
     for (index, sector) in sectors.iter().enumerate() {
@@ -180,6 +190,8 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
             );
             drawing.shape(format!("band {class}"), path, &sector.tooltip);
         }
+
+        // Label at most 32 sectors.
         if index.is_multiple_of(sectors.len().div_ceil(32)) {
             drawing.text(
                 "tick",
@@ -189,6 +201,7 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
             );
         }
     }
+
     drawing.text(
         "total",
         (CENTRE, CENTRE - 8.0),

@@ -1,4 +1,4 @@
-//! The fields of queries and forms, and the requests of the cluster API that a form can stand for.
+//! Parses the fields of queries and forms, and lists the cluster API requests that forms can send.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use callboard_admin::{AdminRequest, requests};
 pub struct FormValues(pub BTreeMap<String, String>);
 
 impl FormValues {
-    /// `None`: an escape is not valid.
+    /// Parses URL-encoded fields. Returns `None` if an escape is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         has_valid_escapes(text).then(|| {
             Self(
@@ -21,12 +21,12 @@ impl FormValues {
         })
     }
 
-    /// Empty if the field is missing.
+    /// Returns the value of a field, or an empty string if it is missing.
     pub fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// `None` if the field is missing or empty.
+    /// Returns the value of a field, or `None` if it is missing or empty.
     pub fn non_empty(&self, name: &str) -> Option<String> {
         non_empty(self.get(name))
     }

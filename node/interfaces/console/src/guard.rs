@@ -1,9 +1,9 @@
-//! Which requests the console refuses because a page of another origin may have sent them.
+//! Refuses requests that a page of another origin may have sent.
 //!
-//! On a laptop the console asks for no login, so these rules are all that keeps other pages out.
-//! They are stricter than those of the API port: `--allowed-origins` does not count, a reverse
-//! proxy needs its name in `--allowed-hosts`, and a page on another port of this machine may change
-//! nothing.
+//! On a laptop the console requires no login, so these rules are all that keeps other pages out.
+//! They are stricter than those of the API port: `--allowed-origins` is ignored, a reverse proxy
+//! must be listed in `--allowed-hosts`, and a page on another port of this machine cannot make
+//! changes.
 
 use std::net::IpAddr;
 
@@ -13,9 +13,10 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use subtle::ConstantTimeEq;
 
+/// Protects the console against cross-site request forgery (CSRF) and DNS rebinding.
 pub struct OriginGuard {
     sites: SiteRules,
-    /// Each form has it. A page of another origin cannot read it.
+    /// The CSRF token embedded in every form. A page of another origin cannot read it.
     page_token: String,
 }
 
@@ -31,7 +32,8 @@ impl OriginGuard {
         &self.page_token
     }
 
-    /// Why a request is refused, whatever it asks for.
+    /// Strips the proxy headers from a request, and returns the reason to refuse it, if any. This
+    /// applies to every route.
     pub fn refusal(&self, client: IpAddr, head: &mut Parts) -> Option<String> {
         // With DNS rebinding, a page can add these headers itself.
         let is_proxy_header =
@@ -45,16 +47,19 @@ impl OriginGuard {
         for name in proxy_headers {
             head.headers.remove(name);
         }
+
         self.sites.refusal(client, head, LinkUse::Allowed)
     }
 
-    /// Whether a POST comes from a page of this console. `token`: the page token in its form.
+    /// Whether a POST comes from a page of this console. `token` is the page token in its form.
     pub fn admits_change(&self, headers: &HeaderMap, token: &str) -> bool {
         let has_token = bool::from(token.as_bytes().ct_eq(self.page_token.as_bytes()));
         has_token && is_same_origin(headers)
     }
 }
 
+/// Returns `false` if `Sec-Fetch-Site` or, failing that, `Origin` indicates another origin.
+///
 /// Browsers send `Sec-Fetch-Site` only over TLS and to this machine. Other programs send neither
 /// header.
 fn is_same_origin(headers: &HeaderMap) -> bool {
@@ -63,6 +68,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
             .get(name)
             .map(|value| value.to_str().unwrap_or_default())
     };
+
     match (header("sec-fetch-site"), header("origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin

@@ -1,5 +1,5 @@
-//! The pages. Each asks the cluster API, and arranges the responses. If one response is missing, its
-//! panel says why, and the others are shown.
+//! The pages of the console. Each queries the cluster API and lays out the responses. If a request
+//! fails, its panel shows the reason and the other panels still render.
 //!
 //! | path | `data-page` | panels |
 //! |---|---|---|
@@ -41,13 +41,14 @@ pub mod workflows;
 use crate::view::ConsolePage;
 use crate::visit::PageVisit;
 
+/// An entry of the navigation menu.
 #[derive(Clone, Copy)]
 pub struct NavigationLink {
-    /// The heading of the links that begin with this one, or empty.
+    /// The heading of the group that starts at this link, or empty.
     pub group: &'static str,
     pub label: &'static str,
     pub path: &'static str,
-    /// An SVG path in a square of 16.
+    /// An SVG path in a 16 by 16 box.
     pub icon: &'static str,
     pub is_current: bool,
 }
@@ -67,6 +68,7 @@ const fn section(
     }
 }
 
+/// The navigation menu, in display order.
 pub const SECTIONS: [NavigationLink; 12] = [
     section("", "Overview", "/", "M1.5 8h3l2-5 3 10 2-5h3"),
     section(
@@ -117,7 +119,7 @@ pub const SECTIONS: [NavigationLink; 12] = [
     ),
 ];
 
-/// `None`: there is no page at this path.
+/// Builds the page for the visited path, or returns `None` if there is no such page.
 pub async fn build_page(visit: &PageVisit) -> Option<ConsolePage> {
     Some(match visit.path.as_str() {
         "/" => overview::page(visit).await,

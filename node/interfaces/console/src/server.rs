@@ -1,5 +1,5 @@
-//! The port of the console: the headers of every response, the files, the login, and the frame around
-//! each page.
+//! The console's HTTP server: security headers, static files, login, and the frame around each
+//! page.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::view::{ConsolePage, markup};
 use crate::visit::{ACTION_TIMEOUT, ConsoleBackend, PageVisit, READ_TIMEOUT};
 use crate::{actions, words};
 
-/// The largest form.
+/// The maximum size of a form's body.
 const MAX_FORM_BYTES: u64 = 4 << 20;
 
-/// Every response has these headers. The policy allows only the console's own files: no inline script
-/// or style.
+/// The headers of every response. The content security policy allows only the console's own files:
+/// no inline script or style.
 const HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",
@@ -43,7 +43,7 @@ const HEADERS: [(&str, &str); 7] = [
     ("vary", "authorization"),
 ];
 
-/// Path, content type and content.
+/// The static files, as path, content type and content.
 const STATIC_FILES: [(&str, &str, &str); 3] = [
     (
         "/console.css",
@@ -62,7 +62,7 @@ const STATIC_FILES: [(&str, &str, &str); 3] = [
     ),
 ];
 
-/// Answers the requests at the port of the console. Clones share it.
+/// Handles the requests on the console's port. Clones share their state.
 #[derive(Clone)]
 pub struct ConsoleServer {
     backend: Arc<dyn ConsoleBackend>,
@@ -89,13 +89,16 @@ impl RequestHandler for ConsoleServer {
 }
 
 impl ConsoleServer {
-    /// With the box, the pages compile in this crate, and not in the one that serves them.
+    /// Boxes the response future, so that the pages are compiled in this crate and not in the one
+    /// that serves them.
     fn boxed_response(&self, head: Parts, body: Body) -> BoxFuture<'_, Response<Body>> {
         Box::pin(self.respond(head, body))
     }
 
-    /// `allowed_hosts`: the names by which a browser on this machine may ask for the console,
-    /// beside the machine's own.
+    /// Creates a server with a random page token.
+    ///
+    /// `allowed_hosts` lists the host names, besides the machine's own, under which a browser on
+    /// this machine may reach the console.
     pub fn new(backend: Arc<dyn ConsoleBackend>, allowed_hosts: &[String]) -> Self {
         let guard = OriginGuard::new(allowed_hosts, format!("{:032x}", rand::random::<u128>()));
         Self {
@@ -121,6 +124,7 @@ impl ConsoleServer {
                 "the console takes GET and POST",
             ),
         };
+
         for (name, value) in HEADERS {
             response
                 .headers_mut()
@@ -129,6 +133,7 @@ impl ConsoleServer {
         response
     }
 
+    /// Builds the context of a request. Returns `None` if the query has an invalid escape.
     fn parse_visit(&self, head: &Parts) -> Option<PageVisit> {
         let names = [AUTHORIZATION, HeaderName::from_static("dapr-api-token")];
         let credentials = names
@@ -146,6 +151,7 @@ impl ConsoleServer {
         })
     }
 
+    /// Checks the origin of a submitted form, then logs the user in or runs the form's action.
     async fn handle_post(
         &self,
         mut visit: PageVisit,
@@ -159,6 +165,7 @@ impl ConsoleServer {
         let Some(mut form) = std::str::from_utf8(&body).ok().and_then(FormValues::parse) else {
             return text(StatusCode::BAD_REQUEST, "the form is not valid");
         };
+
         let token = form.0.remove("page-token").unwrap_or_default();
         if !self.guard.admits_change(headers, &token) {
             return text(
@@ -166,22 +173,26 @@ impl ConsoleServer {
                 "This page is too old, or is not of this console. Load it again.",
             );
         }
+
         if visit.path == "/login" {
             return match self.backend.log_in(form.get("secret").trim()) {
                 Some(session) => json(serde_json::json!({ "session": session }).to_string()),
                 None => text(StatusCode::UNAUTHORIZED, "this token or link is not valid"),
             };
         }
+
         match visit.request(GetConsole::default()).await {
             Ok(entry) => visit.entry = entry,
             Err(refusal) => return text(refusal.status, words::sentence(&refusal.message)),
         }
+
         visit.time_limit = ACTION_TIMEOUT;
         let (status, page) = actions::run(&visit, form).await;
         page_response(status, &visit, &page)
     }
 }
 
+/// Serves a static file or a page. A user whom the cluster API does not accept gets the login page.
 async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
     if let Some((_, content_type, content)) = STATIC_FILES
         .into_iter()
@@ -192,14 +203,15 @@ async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body>
     if visit.path == "/favicon.ico" {
         return no_content();
     }
+
     match visit.request(GetConsole::default()).await {
         Ok(entry) => visit.entry = entry,
         Err(refusal)
             if refusal.status == StatusCode::UNAUTHORIZED
                 || refusal.status == StatusCode::FORBIDDEN =>
         {
-            // For a browser this is no error: it comes here before each page, and its script goes
-            // on.
+            // This is not an error for a browser: it gets the login page before every page, and the
+            // script continues from there.
             let accepted = headers
                 .get(ACCEPT)
                 .and_then(|value| value.to_str().ok())
@@ -218,6 +230,7 @@ async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body>
         }
         Err(refusal) => return text(refusal.status, refusal.message),
     }
+
     if visit.path == "/login" {
         let mut response = text(StatusCode::SEE_OTHER, "no login is needed");
         response
@@ -225,6 +238,7 @@ async fn handle_get(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body>
             .insert(LOCATION, HeaderValue::from_static("/"));
         return response;
     }
+
     match pages::build_page(&visit).await {
         Some(page) => page_response(StatusCode::OK, &visit, &page),
         None => page_response(StatusCode::NOT_FOUND, &visit, &pages::not_found()),
@@ -243,11 +257,12 @@ struct PageDocument<'a> {
     page_token: &'a str,
     page: &'a ConsolePage,
     entry: &'a ConsoleEntry,
-    /// Empty: the cluster asks for no tokens.
+    /// The user's role, or empty if the cluster requires no tokens.
     role: &'static str,
     links: Vec<NavigationLink>,
 }
 
+/// Renders a page inside the frame that holds the navigation.
 fn page_response(status: StatusCode, visit: &PageVisit, page: &ConsolePage) -> Response<Body> {
     let role = match visit.entry.role {
         Some(ConsoleRole::Operator) => "Operator",
@@ -260,6 +275,7 @@ fn page_response(status: StatusCode, visit: &PageVisit, page: &ConsolePage) -> R
             ..link
         })
         .to_vec();
+
     html(
         status,
         &PageDocument {

@@ -1,16 +1,16 @@
-//! The parts of which pages are made. [`Markup`] comes only from a template, so each text in it is
-//! escaped.
+//! The components that pages are built from. Only templates produce [`Markup`], so all text in it
+//! is escaped.
 
 use std::fmt;
 
 use askama::Template;
 
-/// HTML that a template has written.
+/// HTML rendered by a template.
 #[derive(Debug, Clone, Default)]
 pub struct Markup(String);
 
 impl Markup {
-    /// Both, with a space between them.
+    /// Appends `other`, separated by a space.
     pub fn and(mut self, other: Self) -> Self {
         if !self.is_empty() && !other.is_empty() {
             self.0.push(' ');
@@ -19,7 +19,7 @@ impl Markup {
         self
     }
 
-    /// With a second line in small letters, unless that is empty.
+    /// Appends `note` as a second line in small type, unless it is empty.
     pub fn note(self, note: impl ToString) -> Self {
         let note = note.to_string();
         if note.is_empty() {
@@ -29,7 +29,7 @@ impl Markup {
         }
     }
 
-    /// In a block of this class, unless it is empty.
+    /// Wraps the markup in a block of this CSS class. Empty markup stays empty.
     pub fn within(self, class: &str) -> Self {
         if self.is_empty() {
             self
@@ -38,7 +38,7 @@ impl Markup {
         }
     }
 
-    /// Hidden until the user opens `summary`, unless it is empty.
+    /// Hides the markup until the user expands `summary`. Empty markup stays empty.
     pub fn collapsed(self, summary: &str) -> Self {
         if self.is_empty() {
             self
@@ -67,12 +67,13 @@ impl FromIterator<Markup> for Markup {
     }
 }
 
-/// Writing to a string does not fail.
+/// Renders a template. Writing to a string cannot fail.
 pub fn markup(template: &impl Template) -> Markup {
     Markup(template.render().unwrap_or_default())
 }
 
-/// How a fact is judged. Its text always says the same, for users who do not see the colour.
+/// The severity of a value, displayed as a colour. The text always conveys it too, for users who
+/// cannot see the colour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Tone {
     #[default]
@@ -93,7 +94,7 @@ impl fmt::Display for Tone {
     }
 }
 
-/// What a page puts into the frame.
+/// The content of a page, without the surrounding frame.
 #[derive(Default)]
 pub struct ConsolePage {
     pub name: &'static str,
@@ -102,10 +103,10 @@ pub struct ConsolePage {
     pub title: String,
     /// One line below the title.
     pub lead: Markup,
-    /// Beside the title.
+    /// The controls beside the title.
     pub tools: Markup,
     pub body: Markup,
-    /// The script does not fetch it again.
+    /// Whether automatic refresh is disabled.
     pub is_still: bool,
 }
 
@@ -130,6 +131,7 @@ impl ConsolePage {
         Self { tools, ..self }
     }
 
+    /// Stops the browser script from refreshing the page.
     pub fn without_refresh(self) -> Self {
         Self {
             is_still: true,
@@ -137,6 +139,7 @@ impl ConsolePage {
         }
     }
 
+    /// Appends `part` to the body.
     pub fn with(self, part: Markup) -> Self {
         Self {
             body: self.body.and(part),
@@ -176,7 +179,7 @@ struct InlineText<'a> {
 }
 
 impl InlineText<'_> {
-    /// A table that lacks room may break such a text at any letter. Shorter ones stay whole.
+    /// Whether a narrow table may break the text at any character. Shorter texts stay whole.
     fn is_long(&self) -> bool {
         self.text.chars().count() > 16
     }
@@ -186,7 +189,7 @@ pub fn plain(text: impl ToString) -> Markup {
     inline("", text)
 }
 
-/// A text with classes of the style sheet, such as `mono` or `dim`.
+/// Renders text with CSS classes, such as `mono` or `dim`.
 pub fn inline(class: &str, text: impl ToString) -> Markup {
     inline_with_tooltip(class, text, "")
 }
@@ -200,7 +203,7 @@ pub fn inline_with_tooltip(class: &str, text: impl ToString, tooltip: &str) -> M
     })
 }
 
-/// `href` must be a path of the console.
+/// Renders a link. `href` must be a path within the console.
 pub fn link(class: &str, text: impl ToString, href: String) -> Markup {
     markup(&InlineText {
         class,
@@ -219,7 +222,7 @@ pub fn badge(tone: Tone, text: impl ToString) -> Markup {
     })
 }
 
-/// Stands for a value that does not exist, or is not known.
+/// Renders the placeholder for a missing or unknown value.
 pub fn dash() -> Markup {
     inline("dim", "\u{2013}")
 }
@@ -246,7 +249,7 @@ pub fn notice(tone: Tone, title: &str, body: Markup) -> Markup {
     markup(&NoticeBox { tone, title, body })
 }
 
-/// What a list shows if it has no rows: that it is empty, and how it gets some.
+/// Renders the placeholder for a list without rows. `hint` explains how rows get there.
 pub fn empty(title: &str, hint: &str) -> Markup {
     inline("empty-title", title).note(hint).within("empty")
 }
@@ -257,7 +260,7 @@ struct FactList {
     facts: Vec<(&'static str, Markup)>,
 }
 
-/// A row of labelled values.
+/// Renders a row of labelled values.
 pub fn facts(facts: Vec<(&'static str, Markup)>) -> Markup {
     markup(&FactList { facts })
 }
@@ -274,7 +277,7 @@ pub struct PagePanel {
     body: Markup,
 }
 
-/// An empty `title` leaves out the heading.
+/// Starts building a panel. An empty `title` omits the heading.
 pub fn panel(id: &'static str, title: &'static str) -> PagePanel {
     PagePanel {
         id,
@@ -302,7 +305,7 @@ impl PagePanel {
         Self { tools, ..self }
     }
 
-    /// A panel without a body is left out.
+    /// Renders the panel around `body`, or nothing if `body` is empty.
     pub fn body(self, body: Markup) -> Markup {
         if body.is_empty() {
             body
@@ -312,6 +315,7 @@ impl PagePanel {
     }
 }
 
+/// A builder for an HTML table.
 #[derive(Template)]
 #[template(path = "table.html")]
 pub struct DataTable {
@@ -327,12 +331,14 @@ struct DataColumn {
 struct DataRow {
     key: String,
     tone: Tone,
-    /// Each with the class of its column.
+    /// The cells, each with the CSS class of its column.
     cells: Vec<(&'static str, Markup)>,
 }
 
 impl DataTable {
-    /// A name that begins with `>` is that of a column of numbers or buttons. `*` marks the widest
+    /// Creates a table with these column names.
+    ///
+    /// The prefix `>` marks a right-aligned column of numbers or buttons, and `*` marks the widest
     /// column.
     pub fn new(names: &[&'static str]) -> Self {
         let column = |name: &'static str| match (name.strip_prefix('>'), name.strip_prefix('*')) {
@@ -346,13 +352,14 @@ impl DataTable {
             },
             (None, None) => DataColumn { name, class: "" },
         };
+
         Self {
             columns: names.iter().copied().map(column).collect(),
             rows: Vec::new(),
         }
     }
 
-    /// By `key`, the script finds the row again when the rows have another order.
+    /// Appends a row. The browser script uses `key` to find the row again after the order changes.
     pub fn row(&mut self, key: impl ToString, tone: Tone, cells: impl IntoIterator<Item = Markup>) {
         let cells = self
             .columns
@@ -367,7 +374,7 @@ impl DataTable {
         });
     }
 
-    /// The table, or the texts of [`empty`] if it has no rows.
+    /// Renders the table, or the [`empty`] placeholder if it has no rows.
     pub fn or_empty(self, title: &str, hint: &str) -> Markup {
         if self.rows.is_empty() {
             empty(title, hint)
@@ -376,7 +383,7 @@ impl DataTable {
         }
     }
 
-    /// Nothing if it has no rows.
+    /// Renders the table, or nothing if it has no rows.
     pub fn unless_empty(self) -> Markup {
         if self.rows.is_empty() {
             Markup::default()
@@ -386,6 +393,7 @@ impl DataTable {
     }
 }
 
+/// A builder for an HTML form that runs an action or filters a page.
 #[derive(Template, Default)]
 #[template(path = "form.html")]
 pub struct ActionForm {
@@ -398,7 +406,7 @@ pub struct ActionForm {
     button_class: &'static str,
     /// The question that the user must confirm.
     question: String,
-    /// The result stays below the form, and is not a short message.
+    /// Whether the result stays below the form instead of appearing as a short message.
     has_output: bool,
     is_left_out: bool,
 }
@@ -408,12 +416,13 @@ struct FormField {
     label: &'static str,
     value: String,
     example: &'static str,
-    /// 0: one line, which cannot have a line break.
+    /// The height of a text area in lines, or 0 for a single-line input.
     rows: usize,
     is_required: bool,
 }
 
 impl ActionForm {
+    /// Creates a form that posts its fields and the page token to `target`.
     pub fn post(name: &'static str, target: String, page_token: &str, button: &str) -> Self {
         let hidden = vec![("page-token", page_token.to_owned())];
         Self {
@@ -426,7 +435,8 @@ impl ActionForm {
         }
     }
 
-    /// A form that leads to a page. `hidden`: parameters of that page which have no field.
+    /// Creates a form that navigates to `path`. `hidden` holds the page's parameters that have no
+    /// visible field.
     pub fn filter(path: &str, hidden: Vec<(&'static str, String)>, button: &str) -> Self {
         let (target, button) = (path.to_owned(), button.to_owned());
         Self {
@@ -439,6 +449,7 @@ impl ActionForm {
         }
     }
 
+    /// Adds a single-line field.
     pub fn field(
         mut self,
         name: &'static str,
@@ -457,7 +468,7 @@ impl ActionForm {
         self
     }
 
-    /// The last field must not be empty.
+    /// Marks the most recently added field as required.
     pub fn required(mut self) -> Self {
         if let Some(field) = self.fields.last_mut() {
             field.is_required = true;
@@ -465,7 +476,7 @@ impl ActionForm {
         self
     }
 
-    /// A field of several lines. It becomes the body of the request to the cluster API.
+    /// Adds a multi-line field. It becomes the body of the request to the cluster API.
     pub fn text_area(mut self, label: &'static str, value: &str, example: &'static str) -> Self {
         let (rows, value) = (value.lines().count().clamp(3, 16), value.to_owned());
         self.fields.push(FormField {
@@ -504,6 +515,7 @@ impl ActionForm {
         }
     }
 
+    /// Omits the form unless `is_shown` is true. A later call cannot bring it back.
     pub fn only_if(self, is_shown: bool) -> Self {
         Self {
             is_left_out: self.is_left_out || !is_shown,
@@ -511,6 +523,7 @@ impl ActionForm {
         }
     }
 
+    /// Renders the form, or nothing if it is omitted.
     pub fn done(self) -> Markup {
         if self.is_left_out {
             Markup::default()
@@ -520,7 +533,7 @@ impl ActionForm {
     }
 }
 
-/// Links to the views of a page: label, address, and whether it is the current one.
+/// Renders tabs for the views of a page, each given as label, URL, and whether it is current.
 pub fn tabs(views: impl IntoIterator<Item = (&'static str, String, bool)>) -> Markup {
     let tab = |(label, href, is_current): (&str, String, bool)| {
         link(if is_current { "current" } else { "" }, label, href)

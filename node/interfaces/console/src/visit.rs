@@ -1,4 +1,4 @@
-//! One request of a user, and the requests to the cluster API that it causes.
+//! The context of one console request, through which pages call the cluster API as the user.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -21,31 +21,33 @@ use crate::words;
 
 /// How long a page waits for one response.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an action waits: longer than a call of an actor may wait and run by default.
+/// How long an action waits for its response. This exceeds the default time that an actor call may
+/// wait and run.
 pub const ACTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// The largest response of the cluster API.
+/// The maximum size of a response from the cluster API.
 const MAX_RESPONSE_BYTES: u64 = 64 << 20;
-/// All but the unreserved characters of RFC 3986.
+/// The characters to percent-encode: all but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-/// The response of the cluster API, when it comes.
+/// A future that resolves to the response of the cluster API.
 pub type BackendResponse<'a> = Pin<Box<dyn Future<Output = Response<Body>> + Send + 'a>>;
 
 /// The node behind a console.
 pub trait ConsoleBackend: Send + Sync + 'static {
-    /// Answers a request below `/cluster/v1/` with the rights of its token or session, as if
+    /// Handles a request under `/cluster/v1/` with the rights of its token or session, as if
     /// `client` had sent it.
     fn send(&self, client: IpAddr, request: Request<Body>) -> BackendResponse<'_>;
 
-    /// Exchanges a token or the ticket of a login link for a session. `None`: it is not valid.
+    /// Exchanges a token or the ticket of a login link for a session. Returns `None` if the secret
+    /// is invalid.
     fn log_in(&self, secret: &str) -> Option<String>;
 }
 
-/// Why the cluster API has not done what was asked.
+/// The reason why a request to the cluster API failed.
 #[derive(Debug, Clone)]
 pub struct ApiRefusal {
     pub status: StatusCode,
@@ -60,7 +62,7 @@ impl ApiRefusal {
         }
     }
 
-    /// What a page shows in place of the part that is missing.
+    /// Renders the notice that replaces the missing part of a page.
     pub fn notice(&self) -> Markup {
         notice(
             Tone::Warn,
@@ -95,7 +97,7 @@ impl From<InvalidParameter> for ApiRefusal {
 
 pub type ApiResult<T> = Result<T, ApiRefusal>;
 
-/// The address of a page. Parameters without a value are left out.
+/// Builds the URL of a page, omitting parameters with empty values.
 pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     let non_empty = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query: Vec<String> = non_empty
@@ -112,12 +114,13 @@ pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
+/// One request to the console. It also acts as a cluster API client with the user's credentials.
 pub struct PageVisit {
     pub backend: Arc<dyn ConsoleBackend>,
     pub client: IpAddr,
     /// The headers with the user's token or session.
     pub credentials: HeaderMap,
-    /// For each request to the cluster API.
+    /// The timeout of each request to the cluster API.
     pub time_limit: Duration,
     pub path: String,
     pub query: FormValues,
@@ -137,6 +140,7 @@ impl AdminClient for PageVisit {
             .map_err(ApiRefusal::unavailable)?;
         *request.method_mut() = encoded.method;
         *request.headers_mut() = self.credentials.clone();
+
         let limit = self.time_limit;
         let timeout_error = |_| {
             ApiRefusal::unavailable(format!(
@@ -147,6 +151,7 @@ impl AdminClient for PageVisit {
         let response = tokio::time::timeout(limit, self.backend.send(self.client, request))
             .await
             .map_err(timeout_error)?;
+
         let (head, body) = response.into_parts();
         let body = body
             .collect(MAX_RESPONSE_BYTES)
@@ -157,12 +162,15 @@ impl AdminClient for PageVisit {
 }
 
 impl PageVisit {
+    /// Whether the user's role permits changes.
     pub fn may_change(&self) -> bool {
         self.entry.role != Some(ConsoleRole::Reader)
     }
 
-    /// The form that sends `request`. Its fields fill the parameters that are empty or missing. A
-    /// user without the right of the route does not see it.
+    /// Creates the form that sends `request`.
+    ///
+    /// The form's fields fill in the parameters that are empty or missing. The form is omitted for
+    /// a user without the right that the route requires.
     pub fn form<R: ConsoleAction>(&self, request: &R, button: &str) -> ActionForm {
         let query = serde_urlencoded::to_string(request)
             .expect("a request has only texts, numbers and flags");
@@ -175,8 +183,8 @@ impl PageVisit {
         form.only_if(self.may_change() || R::ROUTE.right() != AdminRight::Change)
     }
 
-    /// The links below one page of a list. `cursor`: the parameter of this page that says where the
-    /// list begins.
+    /// Renders the pagination links of a list. `cursor` names the query parameter that says where
+    /// the list starts.
     pub fn pager(&self, cursor: &str, next: Option<&str>) -> Markup {
         let page_url = |after: &str| {
             let mut parameters = self.query.pairs();
@@ -184,6 +192,7 @@ impl PageVisit {
             parameters.push((cursor, after));
             url(&self.path, &parameters)
         };
+
         let first = (!self.query.get(cursor).is_empty())
             .then(|| link("button", "First page", page_url("")));
         let next = next.map(|next| link("button", "Next page", page_url(next)));
@@ -195,7 +204,7 @@ impl PageVisit {
     }
 }
 
-/// A time of the cluster API as the distance from now. The exact time is its tooltip.
+/// Renders a timestamp of the cluster API relative to now, with the exact time as its tooltip.
 pub fn relative_time(timestamp: &str) -> Markup {
     inline_with_tooltip(
         "time",

@@ -1,13 +1,13 @@
-//! Relative times, sentences and JSON as people read them.
+//! Formats relative times, sentences and JSON for display.
 
 use callboard_util::human;
 use serde::de::IgnoredAny;
 
-/// Deeper JSON is not indented further, so that its text does not grow with the square of its
-/// depth.
+/// The maximum indentation level. Deeper JSON is not indented further, so that its text does not
+/// grow with the square of its depth.
 const MAX_INDENT: usize = 12;
 
-/// The milliseconds from now to a time in RFC 3339. They are negative if it has passed.
+/// Returns the milliseconds from now to an RFC 3339 timestamp, negative if it has passed.
 pub fn millis_until(timestamp: &str, now_ms: i64) -> Option<i64> {
     Some(
         chrono::DateTime::parse_from_rfc3339(timestamp)
@@ -17,11 +17,12 @@ pub fn millis_until(timestamp: &str, now_ms: i64) -> Option<i64> {
     )
 }
 
-/// `in 5 s` or `3 min ago`, for a time in RFC 3339. Another text stays as it is.
+/// Formats an RFC 3339 timestamp as `in 5 s` or `3 min ago`. Other text is returned unchanged.
 pub fn format_relative(timestamp: &str, now_ms: i64) -> String {
     let Some(ms) = millis_until(timestamp, now_ms) else {
         return timestamp.to_owned();
     };
+
     let span = human::seconds(ms.unsigned_abs() / 1_000);
     match ms {
         ..=-1_000 => format!("{span} ago"),
@@ -30,14 +31,14 @@ pub fn format_relative(timestamp: &str, now_ms: i64) -> String {
     }
 }
 
-/// A message of the cluster API, with a capital letter and a full stop.
+/// Formats a message of the cluster API with a capital letter and a full stop.
 pub fn sentence(message: &str) -> String {
     let mut chars = message.trim().trim_end_matches('.').chars();
     let first = chars.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(chars).chain(['.']).collect()
 }
 
-/// JSON with one member on each line. Another text stays as it is.
+/// Formats JSON with one member per line. Other text is returned unchanged.
 ///
 /// This changes only the white space. A parser would also round large numbers, and an edit would
 /// then store them.
@@ -58,6 +59,7 @@ pub fn pretty_json(text: &str) -> String {
         if closes != has_opened {
             out.push_str(&line_break(depth));
         }
+
         out.push(character);
         has_opened = matches!(character, '{' | '[');
         depth += usize::from(has_opened);
@@ -68,6 +70,7 @@ pub fn pretty_json(text: &str) -> String {
             _ => {}
         }
     }
+
     out
 }
 

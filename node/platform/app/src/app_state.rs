@@ -2,8 +2,8 @@
 //!
 //! First the app's port opens. With health checks, a first probe must then succeed. Then
 //! `/dapr/config` is read: once for each process of the app, and again if a type is called that the
-//! app did not name. The app hosts the types that it names while it is healthy. If a health check
-//! fails, the types are withdrawn; if one passes again, they return without another request.
+//! app did not declare. The app hosts the types that it declares while it is healthy. If a health
+//! check fails, the types are withdrawn; if one passes again, they return without another request.
 //!
 //! The app's process counts as ended only on proof: a refused connection while no request is under
 //! way, or the report of the parent process. All steps then start again, with a higher process
@@ -12,8 +12,8 @@
 //! A server that shuts down gracefully closes its port first, and then finishes its requests.
 //! During that time, the app gets no new requests, but its running turns still count.
 //!
-//! Only failures in a row count. Dapr also counts those between successful checks, so that three
-//! late answers in a month take an app out of service.
+//! Only consecutive failures count. Dapr also counts those between successful checks, so that three
+//! late responses in a month take an app out of service.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use super::AppView;
 pub struct ObservationPlan {
     /// How many failed checks make the app unhealthy. `None` without health checks.
     pub threshold: Option<u32>,
-    /// Whether `/dapr/config` is asked for.
+    /// Whether `/dapr/config` is fetched.
     pub read_config: bool,
 }
 
@@ -74,7 +74,8 @@ pub enum AppStatusChange {
 }
 
 impl AppStatusChange {
-    /// `None` if the change is none of these, for example if the port has just opened.
+    /// Classifies the change between two views. Returns `None` if no variant applies, for example
+    /// if the port has just opened.
     pub fn between(before: &AppView, after: &AppView) -> Option<Self> {
         match (before.port_open, after.port_open) {
             (true, false) => Some(Self::Gone),
@@ -85,13 +86,14 @@ impl AppStatusChange {
     }
 }
 
+/// The state machine that derives the [`AppView`] from observations of the app.
 #[derive(Debug)]
 pub struct AppState {
     plan: ObservationPlan,
     view: AppView,
-    /// Failed checks in a row.
+    /// The number of consecutive failed health checks.
     failures: u32,
-    /// The types that this process of the app has named. Kept while the app is unhealthy.
+    /// The types that this process of the app has declared. Kept while the app is unhealthy.
     types: Option<Arc<HostedTypes>>,
     /// Whether the end of the process has been counted since the port was last open.
     gone: bool,
@@ -144,10 +146,12 @@ impl AppState {
         if self.view.port_open {
             return false;
         }
+
         if self.view.is_ending {
             // Another process listens.
             self.on_gone();
         }
+
         self.view.port_open = true;
         self.gone = false;
         self.view.healthy = self.plan.threshold.is_none();
@@ -159,6 +163,7 @@ impl AppState {
         if !self.view.port_open {
             return false;
         }
+
         self.reset(AppView {
             app_process: self.view.app_process,
             is_ending: true,
@@ -176,7 +181,7 @@ impl AppState {
         true
     }
 
-    /// Nothing that was observed so far holds for the next process of the app.
+    /// Forgets all observations, since they do not apply to the app's next process.
     fn reset(&mut self, view: AppView) {
         (self.types, self.failures, self.view) = (None, 0, view);
     }
@@ -186,6 +191,7 @@ impl AppState {
         if self.view.healthy || !self.view.port_open {
             return false;
         }
+
         self.view.healthy = true;
         self.view.config_read |= !self.plan.read_config;
         self.view.hosted = self.types.clone();
@@ -199,10 +205,12 @@ impl AppState {
         if !self.view.healthy {
             return false;
         }
+
         self.failures += 1;
         if self.failures < threshold {
             return false;
         }
+
         self.failures = 0;
         self.view.healthy = false;
         self.view.hosted = None;
@@ -213,6 +221,7 @@ impl AppState {
         if !self.view.port_open || self.view.config_read {
             return false;
         }
+
         self.view.config_read = true;
         self.set_types(types);
         true
@@ -226,6 +235,7 @@ impl AppState {
         if !self.view.config_read || is_unchanged {
             return false;
         }
+
         self.set_types(Some(types));
         self.view.healthy
     }

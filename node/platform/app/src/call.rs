@@ -12,7 +12,7 @@ pub const REENTRANCY_ID: HeaderName = HeaderName::from_static("dapr-reentrancy-i
 
 /// The number of the reminder's occurrence, from 1.
 pub const OCCURRENCE: HeaderName = HeaderName::from_static("callboard-reminder-occurrence");
-/// Set on an error of the app that a retry would not fix.
+/// Marks an error of the app that a retry would not fix.
 pub const PERMANENT: HeaderName = HeaderName::from_static("callboard-permanent");
 
 /// Tells an app that the call came through the API.
@@ -24,6 +24,7 @@ pub(super) fn is_firing<B>(request: &HttpRequest<B>) -> bool {
     if request.headers().contains_key(API_CALL) {
         return false;
     }
+
     // `/actors/{type}/{id}/method/remind/{name}`
     let mut segments = request.uri().path().split('/').skip(5);
     matches!(
@@ -38,14 +39,15 @@ pub(super) fn is_firing<B>(request: &HttpRequest<B>) -> bool {
 pub struct AppCall {
     /// Path and query.
     pub uri: Uri,
-    /// The channel adds `Host` and the app token.
+    /// The request headers. The channel adds `Host` and the app token.
     pub headers: HeaderMap,
     /// The whole body, which the app gets unchanged.
     pub body: Bytes,
 }
 
 impl AppCall {
-    /// The request to the app. Its method is always `PUT`, even if the caller used another one.
+    /// Converts the call into an HTTP request. Its method is always `PUT`, even if the caller used
+    /// another one.
     pub fn into_request(self) -> HttpRequest<Bytes> {
         let mut request = HttpRequest::new(self.body);
         *request.method_mut() = http::Method::PUT;
@@ -54,7 +56,7 @@ impl AppCall {
         request
     }
 
-    /// The same request, with the id of its call chain.
+    /// Returns a copy of the request that carries the id of its call chain.
     pub fn with_chain(&self, chain: Option<&ReentrancyId>) -> Self {
         let mut call = self.clone();
         if let Some(chain) = chain.and_then(|chain| HeaderValue::from_str(chain.as_str()).ok()) {
@@ -63,7 +65,7 @@ impl AppCall {
         call
     }
 
-    /// A callback of the runtime itself: a reminder or a timer.
+    /// Creates a callback of the runtime itself: a reminder or a timer.
     pub fn callback(uri: Uri, body: Vec<u8>) -> Self {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -1,15 +1,16 @@
-//! The routes at which an HTTP app takes events: those of its subscriptions and of its input
+//! The routes at which an HTTP app receives events: those of its subscriptions and of its input
 //! bindings.
 //!
-//! The app believes a request at such a route, because it has the token of the node. So the routes
+//! The app trusts a request at such a route, because it has the token of the node. So the routes
 //! are closed to callers from outside the cluster. They are closed for all verbs, because the
 //! handlers of Dapr's Go package take any verb.
 //!
 //! The resource files name some routes, and each process of the app lists the others. Until it has
 //! done so, any path may be a route, and no request from outside reaches it.
 //!
-//! An app may load other code while its port stays open. So a request from outside that finds an
-//! old list makes the node ask again. The methods at which actors take events count as routes, too.
+//! An app may load other code while its port stays open, so an external request that finds a stale
+//! list makes the node fetch it again. The methods at which actors receive events count as routes,
+//! too.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 /// How long requests wait for the list of a process that has started. Later ones are refused at
 /// once.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time, a request from outside makes the node ask the app again.
+/// The age at which an external request makes the node fetch the list again.
 const LIST_TTL: Duration = Duration::from_secs(10);
 
 /// Why a request from outside does not reach the app.
@@ -35,36 +36,37 @@ pub enum CallbackRefusal {
     /// The path is a callback.
     #[error("this method takes events, and the route does not name it")]
     Closed,
-    /// Any path may be a callback.
+    /// The app has not listed its routes, so any path may be a callback.
     #[error("the app has not answered GET /dapr/subscribe")]
     Unlisted,
 }
 
-/// Routes in all their readings: in small letters, and without a slash at either end.
+/// Routes in every form in which an app may interpret them: lowercase, without a leading or
+/// trailing slash.
 pub type RouteSet = BTreeSet<String>;
 
 /// The routes of one app.
 #[derive(Default)]
 pub struct CallbackRoutes {
-    /// The routes of the files, and the version of the files that has them.
+    /// The routes from the resource files, cached with the version that they came from.
     declared: Mutex<(Weak<Resources>, Arc<RouteSet>)>,
     /// The routes in the last list of the app.
     listed: watch::Sender<Arc<RouteSet>>,
     /// The process of the app that is served with `listed`.
     settled: watch::Sender<Option<u64>>,
-    /// A process, and until when requests wait for its list.
+    /// The app process whose list is awaited, and the deadline of that wait.
     list_deadline: Mutex<Option<(u64, Instant)>>,
     age: watch::Sender<RouteListAge>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 enum RouteListAge {
-    /// The app has given no list yet, or the node never asks it.
+    /// The app has not returned a list yet, or the node never requests one.
     #[default]
     Unknown,
     /// The list needs no check before this instant.
     Fresh(Instant),
-    /// The node asks again. Requests wait for the response until this instant.
+    /// The node is fetching the list again. Requests wait for the response until this instant.
     Stale(Instant),
 }
 
@@ -76,12 +78,12 @@ impl CallbackRoutes {
             .send_if_modified(|current| std::mem::replace(current, routes.clone()) != routes);
     }
 
-    /// The routes in the last list of the app, and each change of them.
+    /// Subscribes to the routes in the app's latest list.
     pub fn listed(&self) -> watch::Receiver<Arc<RouteSet>> {
         self.listed.subscribe()
     }
 
-    /// Lets requests from outside reach this process of the app. It has given its list, or keeps
+    /// Lets external requests reach this process of the app, once it has returned its list or keeps
     /// failing to do so.
     pub fn settle(&self, app_process: u64) {
         self.settled.send_replace(Some(app_process));
@@ -101,6 +103,7 @@ impl CallbackRoutes {
                 .get_or_insert_with(|| (app_process, clock::runtime() + LIST_TIMEOUT))
                 .1
         };
+
         let mut settled = self.settled.subscribe();
         let _ = tokio::time::timeout_at(
             deadline,
@@ -109,7 +112,7 @@ impl CallbackRoutes {
         .await;
     }
 
-    /// Notes that the app has just been asked, and waits until a request needs a later list.
+    /// Marks the list as just fetched, and waits until a request needs a newer one.
     pub async fn wait_until_stale(&self) {
         self.age
             .send_replace(RouteListAge::Fresh(clock::runtime() + LIST_TTL));
@@ -119,7 +122,7 @@ impl CallbackRoutes {
             .await;
     }
 
-    /// If the list is old, lets the node ask again, and waits briefly for the response.
+    /// Triggers a fetch if the list is stale, and waits briefly for the response.
     pub(super) async fn refresh(&self) {
         let now = clock::runtime();
         self.age.send_if_modified(|age| {
@@ -129,6 +132,7 @@ impl CallbackRoutes {
             }
             has_expired
         });
+
         let age = *self.age.borrow();
         let RouteListAge::Stale(deadline) = age else {
             return;
@@ -146,6 +150,7 @@ impl CallbackRoutes {
     pub(super) fn contains(&self, path: &str, resources: Option<&Arc<Resources>>) -> bool {
         let listed = self.listed.borrow().clone();
         let declared = resources.map(|resources| self.declared_routes(resources));
+
         let has_path = |routes: Arc<RouteSet>| {
             !routes.is_empty()
                 && (path_readings::has_traversal(path)
@@ -154,6 +159,7 @@ impl CallbackRoutes {
         has_path(listed) || declared.is_some_and(has_path)
     }
 
+    /// Returns the routes of the resource files, and rebuilds the cache if the files have changed.
     fn declared_routes(&self, resources: &Arc<Resources>) -> Arc<RouteSet> {
         let (version, routes) = &mut *self.declared.lock();
         if version.as_ptr() != Arc::as_ptr(resources) {
@@ -168,6 +174,7 @@ impl CallbackRoutes {
                 .iter()
                 .filter_map(|binding| Some(binding.cron()?.route.path()));
             let other_routes = resources.unsupported_routes.iter().map(String::as_str);
+
             *routes = Arc::new(route_set(
                 topic_routes
                     .iter()
@@ -181,8 +188,8 @@ impl CallbackRoutes {
     }
 }
 
-/// The routes at which a subscription delivers events. That of an actor's method lacks the id of
-/// the actor.
+/// Returns the routes at which a subscription delivers events. The route of an actor's method omits
+/// the actor id.
 pub fn delivery_routes(subscription: &TopicSubscription) -> Vec<String> {
     let actor_routes = subscription
         .actor
@@ -196,7 +203,8 @@ pub fn delivery_routes(subscription: &TopicSubscription) -> Vec<String> {
         .collect()
 }
 
-/// The route of a call to `/actors/{type}/{id}/method/{method}`, as [`delivery_routes`] writes it.
+/// Returns the route of a call to `/actors/{type}/{id}/method/{method}`, as [`delivery_routes`]
+/// writes it.
 pub(super) fn actor_call_route(path: &str) -> Option<String> {
     let (actor_type, rest) = path.strip_prefix("/actors/")?.split_once('/')?;
     let (_id, rest) = rest.split_once('/')?;

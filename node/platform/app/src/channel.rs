@@ -54,7 +54,7 @@ use transport::AppTransport;
 /// app.
 pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");
 
-/// How long an invocation waits for an app that starts. The same as for calls of actors.
+/// How long an invocation waits for a starting app. Actor calls wait equally long.
 pub const APP_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which routes of the app an invocation may reach.
@@ -69,7 +69,7 @@ pub enum RouteAccess {
 /// One request that the app is handling. Held until its response has ended.
 #[derive(Debug)]
 pub struct AppSlot {
-    /// One of `--app-max-concurrency`.
+    /// A permit of `--app-max-concurrency`.
     _permit: Option<OwnedSemaphorePermit>,
     _share: Option<OwnedSemaphorePermit>,
     _count: Option<OpenCount>,
@@ -79,7 +79,7 @@ pub struct AppSlot {
 #[derive(Clone)]
 pub struct AppChannel {
     inner: Arc<AppChannelInner>,
-    /// They have the middleware before the app.
+    /// The resources that define the middleware in front of the app.
     resources: Option<Arc<LiveResources>>,
 }
 
@@ -93,14 +93,14 @@ pub(crate) struct AppChannelInner {
     app_id: HeaderValue,
     host: HeaderValue,
     token: Option<HeaderValue>,
-    /// `--app-max-concurrency`.
+    /// The semaphore that enforces `--app-max-concurrency`.
     slots: Option<Arc<Semaphore>>,
     shares: Option<AppShares>,
     /// Counts the requests that the app is handling.
     calls: Arc<OpenCounter>,
     /// Counts the requests of turns that were sent to the app and have no whole response yet.
     turns_in_flight: Arc<OpenCounter>,
-    /// The node stops.
+    /// Whether the node is stopping.
     draining: AtomicBool,
     limits: ChannelLimits,
     tasks: Tasks,
@@ -115,12 +115,12 @@ pub(crate) struct AppChannelInner {
     /// clock.
     missed_type_at: AtomicU64,
     /// When the first request after the app's last response was sent, in the same unit.
-    /// [`Instant::MAX`]: none was.
+    /// [`Instant::MAX`] if there is no such request.
     unanswered_since: AtomicU64,
-    /// `--commit-at-turn-end`, if it names a type.
+    /// The types named by `--commit-at-turn-end`. Unset if there are none.
     commit_at_turn_end: OnceLock<Vec<String>>,
     grants: Mutex<TypeGrants>,
-    /// Takes the ticks of cron bindings. It holds this channel, so the channel does not hold it.
+    /// The receiver of cron binding ticks. It owns this channel, so the reference is weak.
     tick_receiver: OnceLock<Weak<dyn TickReceiver>>,
     callback_routes: CallbackRoutes,
     /// Whether the node asks the app for its subscriptions.
@@ -152,6 +152,7 @@ impl AppChannel {
             .as_ref()
             .map(|transport| transport.address().authority())
             .unwrap_or_default();
+
         let inner = Arc::new(AppChannelInner {
             state: Mutex::new(AppState::new(plan)),
             view: watch::Sender::new(AppView::default()),
@@ -184,6 +185,7 @@ impl AppChannel {
             callback_routes: CallbackRoutes::default(),
             lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
         });
+
         if let Some(app) = config.filter(|_| inner.transport.is_some()) {
             tasks.spawn(
                 TaskKind::Service,
@@ -191,13 +193,14 @@ impl AppChannel {
                 supervise::run(inner.clone(), tasks.clone(), plan, app),
             );
         }
+
         AppChannel {
             inner,
             resources: None,
         }
     }
 
-    /// The same channel, whose view shows that these types commit at the end of a turn. Call it
+    /// Marks these types in the view as committing at the end of a turn. Call it
     /// right after the start.
     #[must_use]
     pub fn with_commit_at_turn_end(self, types: Vec<String>) -> Self {
@@ -215,7 +218,7 @@ impl AppChannel {
         }
     }
 
-    /// The same channel, with `spec.appHttpPipeline` of these resources.
+    /// Applies `spec.appHttpPipeline` of these resources to the channel.
     #[must_use]
     pub fn with_pipeline(self, resources: Arc<LiveResources>) -> Self {
         Self {
@@ -247,8 +250,8 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The app gave no complete answer. [`Error::class`] says whether it may have run the request.
-    /// A response with any status is no error.
+    /// The app gave no complete response. [`Error::class`] says whether it may have run the
+    /// request. A response with any status is no error.
     pub async fn call_if(
         &self,
         mut request: Request<Bytes>,
@@ -276,7 +279,7 @@ impl AppChannel {
         }
     }
 
-    /// Why the actor's method at this path takes no call from outside, if that is so.
+    /// Returns why the actor method at `path` refuses external calls, or `None` if it accepts them.
     ///
     /// # Errors
     ///
@@ -298,6 +301,7 @@ impl AppChannel {
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
+
         let sent = OnceLock::new();
         let gate = || gate() && inner.count_sent(&sent);
         inner
@@ -316,7 +320,7 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`], but never `Unhealthy` or `Forbidden`.
+    /// The same as for [`AppChannel::call_if`], but never `Unhealthy` or `Forbidden`.
     pub async fn call_ignoring_health(
         &self,
         request: Request<Bytes>,
@@ -337,11 +341,13 @@ impl AppChannel {
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
+
         let sent = OnceLock::new();
         let gate = || gate() && inner.count_sent(&sent);
         let response = inner
             .send(transport, request.map(Body::full), &gate)
             .await?;
+
         let (head, body) = response.into_parts();
         let body = inner.read_whole(body, inner.limits.body).await?;
         Ok(Response::from_parts(head, body))
@@ -353,9 +359,9 @@ impl AppChannel {
     /// # Errors
     ///
     /// [`Error::NotInitialized`], [`Error::Unhealthy`] or [`Error::NotSent`] if nothing was sent.
-    /// [`Error::Lost`] if no head came within [`ChannelLimits::response`]. [`Error::Invalid`] if the
-    /// request's body fails or the app's protocol cannot carry the request, and [`Error::TooLarge`]
-    /// for too large a response of a gRPC app.
+    /// [`Error::Lost`] if no head came within [`ChannelLimits::response`]. [`Error::Invalid`] if
+    /// the request's body fails or the app's protocol cannot carry the request, and
+    /// [`Error::TooLarge`] for too large a response of a gRPC app.
     pub fn forward(
         &self,
         request: Request<Body>,
@@ -363,12 +369,13 @@ impl AppChannel {
         self.forward_with(RouteAccess::All, request)
     }
 
-    /// As [`forward`](Self::forward), for a caller that may not have access to all routes.
+    /// Forwards a request like [`forward`](Self::forward), for a caller that may not have access to
+    /// all routes.
     ///
     /// # Errors
     ///
-    /// Also [`Error::Forbidden`] for a closed route, and [`Error::NotSent`] while the app has not
-    /// listed its routes.
+    /// The errors of `forward`, as well as [`Error::Forbidden`] for a closed route, and
+    /// [`Error::NotSent`] while the app has not listed its routes.
     pub async fn forward_with(
         &self,
         access: RouteAccess,
@@ -382,11 +389,13 @@ impl AppChannel {
             .await
             .inspect_err(|error| inner.count_unsent(&request, error));
         let (slot, transport) = admission?;
-        // After `begin`, which may have waited for another process of the app. A gRPC app takes no
-        // events at routes.
+
+        // Check this after `admit`, which may have waited for another process of the app. A gRPC
+        // app receives no events at routes.
         if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
             self.refuse_callback_route(request.uri().path()).await?;
         }
+
         let timeout_error = |_elapsed| {
             Error::Lost(format!(
                 "no answer within {} s",
@@ -400,22 +409,26 @@ impl AppChannel {
                 .await
                 .map_err(timeout_error)?;
         }
+
         if let AppTransport::Grpc(_) = transport {
             let invoked = Box::pin(grpc::invoke(inner, transport, request));
             return tokio::time::timeout(inner.limits.response, invoked)
                 .await
                 .map_err(timeout_error)?;
         }
+
         internal_headers::strip(request.headers_mut());
         let sent = inner.send(transport, request, OPEN);
         let response = tokio::time::timeout(inner.limits.response, sent)
             .await
             .map_err(timeout_error)??;
+
         let (head, body) = response.into_parts();
         let body = response::stream_app_body(body, Some(inner.clone()), Some(slot)).await;
         Ok(Response::from_parts(head, body))
     }
 
+    /// Fails if `path` is a callback route, or if the routes are not known in time.
     async fn refuse_callback_route(&self, path: &str) -> Result<(), CallbackRefusal> {
         let routes = self.callback_routes();
         routes.refresh().await;
@@ -423,6 +436,7 @@ impl AppChannel {
             // Boxed, because it is rare.
             Box::pin(self.wait_for_routes()).await?;
         }
+
         let resources = self.resources.as_ref().map(|resources| resources.current());
         if routes.contains(path, resources.as_ref()) {
             Err(CallbackRefusal::Closed)
@@ -450,7 +464,7 @@ impl AppChannel {
             .ok_or(CallbackRefusal::Unlisted)
     }
 
-    /// The routes at which the app takes events.
+    /// The routes at which the app receives events.
     pub fn callback_routes(&self) -> &CallbackRoutes {
         &self.inner.callback_routes
     }
@@ -465,12 +479,12 @@ impl AppChannel {
         self.inner.host.to_str().unwrap_or_default()
     }
 
-    /// What this node remembers of recent calls. A node without an app has that, too.
+    /// The statistics of recent calls. A node without an app keeps them, too.
     pub fn stats(&self) -> &CallStats {
         &self.inner.stats
     }
 
-    /// What the node knows of the app, and each change of it.
+    /// Subscribes to the node's view of the app.
     pub fn watch(&self) -> watch::Receiver<AppView> {
         self.inner.view.subscribe()
     }
@@ -485,8 +499,8 @@ impl AppChannel {
         self.is_initialized() || self.inner.events.hosted().0.is_some()
     }
 
-    /// Reports that a type was called that the app has not named. The app is then asked again, at
-    /// most once a second.
+    /// Reports a call to a type that the app has not declared. The app's configuration is then
+    /// fetched again, at most once a second.
     pub fn report_missing_type(&self) {
         let now = clock::monotonic();
         let last_miss = Instant(self.inner.missed_type_at.swap(now.0, Ordering::AcqRel));
@@ -528,9 +542,9 @@ impl AppChannel {
 
     /// Takes a slot for a request to the app, and connects to the app.
     ///
-    /// A server that shuts down may have closed its port before the node notices it. With `wait_for_start`,
-    /// the request then waits for the app's next process. This is safe, because nothing of the
-    /// request has been sent.
+    /// A server that shuts down may have closed its port before the node notices it. With
+    /// `wait_for_start`, the request then waits for the app's next process. This is safe, because
+    /// nothing of the request has been sent.
     async fn admit(
         &self,
         wait_for_start: bool,
@@ -539,9 +553,11 @@ impl AppChannel {
         if !self.is_starting() {
             self.inner.transport_if_healthy()?;
         }
+
         let slot = self.inner.acquire_slot(user).await?;
         let mut views = self.inner.view.subscribe();
         let mut connected = self.connect().await;
+
         // If the view has changed, the app may have started again already.
         let has_changed = || self.is_starting() || views.has_changed().unwrap_or(false);
         if connected.is_err() && wait_for_start && has_changed() {
@@ -554,6 +570,7 @@ impl AppChannel {
                 connected = self.connect().await;
             }
         }
+
         Ok((slot, connected?))
     }
 
@@ -571,7 +588,7 @@ impl AppChannel {
         self.inner.calls.wait_for_zero().await;
     }
 
-    /// Why the app cannot be called at the moment. `None` if it can, or if there is no app.
+    /// Returns why the app cannot be called at the moment, or `None` if it can or there is no app.
     pub fn unavailable_reason(&self) -> Option<String> {
         let port = self.inner.transport.as_ref()?.address().port;
         let view = self.inner.view.borrow();
@@ -592,11 +609,13 @@ impl AppChannel {
 }
 
 impl AppChannelInner {
-    /// Waits until the app may get one more request. `user`: whose share it uses.
+    /// Waits until the app has capacity for one more request, and charges it to the share of
+    /// `user`.
     async fn acquire_slot(&self, user: &str) -> Result<AppSlot, Error> {
         // A request that waits for its slot counts, too. A node that stops ends its app when no
         // request is left.
         let count = self.calls.try_acquire();
+
         let share = match &self.shares {
             None => None,
             Some(shares) => Some(Box::pin(shares.permit(user)).await?),
@@ -611,6 +630,7 @@ impl AppChannelInner {
                     .map_err(|_closed| Error::NotInitialized)?,
             ),
         };
+
         Ok(AppSlot {
             _permit: permit,
             _share: share,
@@ -625,7 +645,7 @@ impl AppChannelInner {
         )
     }
 
-    /// The transport to the app, if there is an app and it is healthy.
+    /// Returns the transport to the app, if there is an app and it is healthy.
     fn transport_if_healthy(&self) -> Result<&AppTransport, Error> {
         let transport = self.transport.as_ref().ok_or(Error::NotInitialized)?;
         if self.gate.load(Ordering::Acquire) {
@@ -648,7 +668,7 @@ impl AppChannelInner {
             .inspect(move |response| sent.set_result(response))
     }
 
-    /// Like [`send`](Self::send), over any protocol. The caller counts the request.
+    /// Sends a request like [`send`](Self::send), over any protocol. The caller counts the request.
     fn exchange<'a>(
         &'a self,
         transport: &'a AppTransport,
@@ -675,6 +695,7 @@ impl AppChannelInner {
                 "the app has no websockets: they need --app-protocol http or https".to_owned(),
             ));
         };
+
         self.set_host_and_token(request.headers_mut());
         tunnel::open(pool.address(), request, &self.tasks)
             .await
@@ -693,6 +714,7 @@ impl AppChannelInner {
         }
     }
 
+    /// Records what a failed send reveals about the app, and converts the error.
     fn handle_send_error(&self, error: SendError) -> Error {
         match error {
             SendError::Dial(DialError::Refused(address)) => {
@@ -723,7 +745,7 @@ impl AppChannelInner {
             .is_some()
     }
 
-    /// The port has refused a connection.
+    /// Reports that the app's port has refused a connection.
     fn on_port_refused(&self) {
         let is_busy = self.turns_in_flight.count() > 0;
         self.observe(if is_busy {
@@ -748,9 +770,11 @@ impl AppChannelInner {
         if !state.apply(event) {
             return;
         }
+
         let view = self.effective_view(&state);
         self.gate
             .store(self.health.is_none() || view.healthy, Ordering::Release);
+
         match AppStatusChange::between(&before, &view).filter(|_| !is_reported) {
             Some(AppStatusChange::Gone) if self.draining.load(Ordering::Acquire) => {
                 tracing::debug!("the app has closed its port")
@@ -770,6 +794,7 @@ impl AppChannelInner {
             Some(AppStatusChange::Healthy) => tracing::info!("the app is healthy"),
             None => {}
         }
+
         // Published under the lock, so that the views keep their order.
         self.view.send_replace(view);
     }
@@ -780,7 +805,8 @@ impl AppChannelInner {
         self.view.send_replace(self.effective_view(&state));
     }
 
-    /// What the app reports, with `--commit-at-turn-end` and the grants applied to its types.
+    /// Builds the view to publish: the reported view, with `--commit-at-turn-end` and the grants
+    /// applied to its types.
     fn effective_view(&self, state: &AppState) -> AppView {
         let mut view = self.reported_view(state);
         if let (Some(names), Some(hosted)) = (self.commit_at_turn_end.get(), &mut view.hosted) {
@@ -794,21 +820,23 @@ impl AppChannelInner {
             }
             *hosted = Arc::new(types);
         }
+
         view.declared = view.hosted.take();
         if let Some(named) = &view.declared {
             view.hosted = self.grants.lock().hosted(named);
-            // What waits for the app's types also waits for the decision about them.
+            // Callers that wait for the app's types must also wait for the grants.
             view.config_read &= view.hosted.is_some();
         }
         view
     }
 
-    /// The view, combined from the app's state and its streams.
+    /// Builds a view from the app's state and its streams.
     fn reported_view(&self, state: &AppState) -> AppView {
         let mut view = state.view().clone();
         if self.speaks_http() {
             return view;
         }
+
         let (hosted, streams) = self.events.hosted();
         if self.transport.is_none() && hosted.is_some() {
             // An app without a port is healthy as long as it has a stream.

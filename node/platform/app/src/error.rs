@@ -20,11 +20,12 @@ pub enum Error {
     /// [`crate::AppChannel::call_if`] and [`crate::AppChannel::forward_with`].
     #[error("the request is not allowed any more")]
     Forbidden,
-    /// The request was sent at least in part, and no complete answer came. The app may have run it.
+    /// The request was sent at least in part, and no complete response came. The app may have run
+    /// it.
     #[error("error invoking app channel: {0}")]
     Lost(String),
-    /// Like `Lost`, but the app still runs. Only used for reminders, whose failure policy counts it
-    /// as an attempt.
+    /// No response came, as with `Lost`, but the app still runs. Only used for reminders, whose
+    /// failure policy counts it as an attempt.
     #[error("error invoking app channel: {0}")]
     Unresponsive(String),
     /// The request was sent, and no response came within the limit. The app may have run it, or may
@@ -43,8 +44,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// What may have happened: nothing (`Busy`, `Rejected`), or the app may have run the request
-    /// (`Unknown`).
+    /// Classifies the error by what may have happened: nothing (`Busy`, `Rejected`), or the app may
+    /// have run the request (`Unknown`).
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::NotInitialized | Error::Unhealthy | Error::NotSent(_) | Error::Forbidden => {

@@ -1,17 +1,17 @@
-//! Which of the actor types that an app names it may host. Pure code.
+//! Decides which of its declared actor types an app may host. Pure code.
 //!
 //! Calls, state, reminders and gossip all follow the hosted types. So a type that is left out here
-//! gives no right.
+//! gives the app no rights.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use callboard_dapr::actor_config::HostedTypes;
 
-/// What the cluster has decided about the types of an app.
+/// The cluster's decisions about the actor types of an app.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum TypeGrants {
-    /// Names have no owners.
+    /// Type names have no owners, so the app may host any type.
     #[default]
     All,
     /// Whether the app may host each type. A type that is missing here waits for its decision, and
@@ -20,14 +20,16 @@ pub enum TypeGrants {
 }
 
 impl TypeGrants {
-    /// The part of the `declared` types that the app hosts. `None`: it hosts none so far, and a
-    /// decision is missing.
+    /// Returns the `declared` types that the app may host, or `None` if none is granted so far and
+    /// a decision is pending.
     pub(super) fn hosted(&self, declared: &Arc<HostedTypes>) -> Option<Arc<HostedTypes>> {
         let Self::Decided(decisions) = self else {
             return Some(declared.clone());
         };
+
         let mut types = declared.types.clone();
         types.retain(|name, _| decisions.get(&**name) == Some(&true));
+
         let is_pending = types.is_empty()
             && declared
                 .types

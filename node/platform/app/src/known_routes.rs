@@ -1,8 +1,8 @@
-//! Keeps the routes of the app's subscriptions across a restart of the node. They stay closed to
-//! the ingress if the app then fails to name them.
+//! Persists the routes of the app's subscriptions across a restart of the node. They stay closed to
+//! the ingress if the app then fails to list them.
 //!
-//! The node runs on if it cannot read or write the file, because a sound app names its routes
-//! again.
+//! The node keeps running if it cannot read or write the file, because a healthy app lists its
+//! routes again.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,12 @@ use tokio::sync::watch;
 
 use super::callback_routes::{CallbackRoutes, RouteSet};
 
-/// The file in the directory of the notes about the app: its id and its routes. It exists only if the
-/// app has had routes.
+/// The name of the file with the app's id and routes, in the directory of data about the app. It
+/// exists only if the app has had routes.
 const ROUTES_FILE: &str = "callback-routes";
 
-/// Restores the routes from `dir`, and saves each change. Call it before the app is asked.
+/// Restores the routes from `dir`, and saves each change. Call it before the app's subscriptions
+/// are fetched.
 pub fn persist(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks) {
     let path = dir.join(ROUTES_FILE);
     match read(&path, app_id) {
@@ -27,6 +28,7 @@ pub fn persist(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks)
             tracing::warn!(file = %path.display(), %error, "the app's earlier routes are not known")
         }
     }
+
     tasks.spawn(
         TaskKind::Service,
         "known-routes",
@@ -34,7 +36,8 @@ pub fn persist(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks)
     );
 }
 
-/// Another app may have had the same address, and so the same directory.
+/// Reads the saved routes if they belong to `app_id`. Another app may have had the same address,
+/// and so the same directory.
 fn read(path: &Path, app_id: &str) -> io::Result<RouteSet> {
     let Some(line) = read_line(path)? else {
         return Ok(RouteSet::new());
@@ -59,6 +62,7 @@ async fn save_changes(
             () = tasks.stopping() => return,
             Ok(()) = listed.changed() => {}
         }
+
         let line = serde_json::to_string(&(&app_id, &**listed.borrow_and_update()));
         let file = path.clone();
         let written = tokio::task::spawn_blocking(move || write_line(&file, &line?)).await;

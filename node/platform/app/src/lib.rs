@@ -17,7 +17,7 @@
 //!
 //! # Guarantees
 //!
-//! - No client from outside reaches a callback of an app, unless a route opens it by name
+//! - No external client reaches a callback of an app, unless a route opens it by name
 //!   (`callback_routes.rs`, `node/blocks/invoke/src/callbacks.rs`).
 
 mod app_state;

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use callboard_config::Config;
 
-/// Sizes are in bytes.
+/// The size and time limits of the app channel. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct ChannelLimits {
-    /// The head of a response over HTTP/1.
+    /// The largest head of a response over HTTP/1.
     pub head: usize,
-    /// The head of a response over HTTP/2. A larger one may end all calls that share its connection.
+    /// The largest head of a response over HTTP/2. A larger one may end all calls that share its
+    /// connection.
     pub metadata: usize,
-    /// The body of a response to [`AppChannel::call_if`](super::AppChannel::call_if).
+    /// The largest body of a response to [`AppChannel::call_if`](super::AppChannel::call_if).
     pub body: u64,
-    /// A message to an app that hosts actors over a stream. A message that the app refuses would
-    /// end the stream.
+    /// The largest message to an app that hosts actors over a stream. A message that the app
+    /// refuses would end the stream.
     pub message: usize,
     /// How long to wait for the head of a response to
     /// [`AppChannel::forward`](super::AppChannel::forward).
@@ -22,17 +23,18 @@ pub struct ChannelLimits {
 }
 
 impl ChannelLimits {
-    /// The limits that follow from `--max-body-size`, `--read-buffer-size` and the time limit of a
+    /// Derives the limits from `--max-body-size`, `--read-buffer-size` and the time limit of a
     /// turn.
     pub fn from_config(config: &Config) -> Self {
-        // Dapr does not limit the responses of apps. A turn's response is held in memory, so here it
-        // has a generous limit.
+        // Dapr does not limit the responses of apps. A turn's response is held in memory, so here
+        // it has a generous limit.
         let body = config.http.max_body.saturating_mul(16).max(64 << 20);
         let (head, metadata) = (config.http.read_buffer, config.http.max_metadata_bytes());
         // At least 4 MiB, the default limit of gRPC clients.
         let message = usize::try_from(config.http.max_body)
             .unwrap_or(usize::MAX)
             .max(4 << 20);
+
         Self {
             head,
             metadata,

@@ -1,4 +1,5 @@
-//! Requests, jobs and health checks that go to the app. Names and labels are those of Dapr.
+//! Metrics of the requests, jobs and health checks that go to the app. Names and labels are those
+//! of Dapr.
 
 use std::time::Duration;
 
@@ -11,14 +12,14 @@ use callboard_telemetry::metrics::calls::{
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 
-/// The requests of a node to its app.
+/// The metrics of a node's requests to its app.
 pub struct AppCalls {
     calls: HttpCalls,
     grpc: GrpcCalls,
     probes: HistogramVec,
     grpc_probes: HistogramVec,
     jobs: HistogramVec,
-    /// Jobs that have succeeded, and those that have not.
+    /// The counters of successful and of failed jobs, in this order.
     job_results: [IntCounterVec; 2],
 }
 
@@ -29,7 +30,7 @@ impl Default for AppCalls {
 }
 
 impl AppCalls {
-    /// Empty metrics, with the buckets and labels of `spec`. The page shows them after
+    /// Creates the metrics with the buckets and labels of `spec`. They are exported only after
     /// [`AppCalls::register`].
     pub fn new(spec: &MetricsSpec) -> Self {
         let probes = latency_histogram(
@@ -47,6 +48,7 @@ impl AppCalls {
             "dapr_component_job_latencies",
             &["operation", "success"],
         );
+
         let counter = |name, help| {
             IntCounterVec::new(Opts::new(name, help), &["operation"]).expect("the names are valid")
         };
@@ -60,6 +62,7 @@ impl AppCalls {
                 "Jobs that the app has refused, or not answered.",
             ),
         ];
+
         let calls = HttpCalls::for_client(spec);
         let grpc = GrpcCalls::for_client(spec);
         Self {
@@ -72,7 +75,7 @@ impl AppCalls {
         }
     }
 
-    /// Adds them to the page.
+    /// Registers the metrics for export.
     pub fn register(&self, metrics: &Metrics) {
         self.calls.register(metrics);
         self.grpc.register(metrics);
@@ -80,6 +83,7 @@ impl AppCalls {
         for results in &self.job_results {
             metrics.register(Ok(results.clone()));
         }
+
         for (probes, count, help) in [
             (
                 &self.probes,
@@ -103,7 +107,7 @@ impl AppCalls {
     }
 
     /// Counts a call over gRPC. `method` is its path. `lengths` are those of the request and of the
-    /// answer in bytes, and `None` if the call streams.
+    /// response in bytes, and `None` if the call streams.
     pub fn record_grpc(
         &self,
         method: &str,
@@ -114,7 +118,7 @@ impl AppCalls {
         self.grpc.record(method, status, lengths, elapsed);
     }
 
-    /// Counts a job. `is_success`: the app has run it.
+    /// Counts a job run and its result.
     pub fn record_job(&self, is_success: bool, elapsed: Duration) {
         const OPERATION: &str = "job_trigger_op";
         let (success, result_index) = if is_success {
@@ -122,6 +126,7 @@ impl AppCalls {
         } else {
             ("false", 1)
         };
+
         self.jobs
             .with_label_values(&[OPERATION, success])
             .observe(milliseconds(elapsed));

@@ -14,24 +14,24 @@ use crate::AppView;
 
 /// How long an app may need from the start of its node until it is healthy.
 pub const START_GRACE: Duration = Duration::from_secs(60);
-/// How long a node may run on after its app has ended.
+/// How long a node may keep running after its app has ended.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
 /// An app that ends again within this time is in a crash loop, and gets no grace.
 const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(60);
 
-/// Since when the app has been away.
+/// Tracks how long the app has been down.
 #[derive(Debug)]
 pub struct AppOutage {
-    /// When the app was last healthy. `None`: not yet.
+    /// When the app was last healthy, if ever.
     healthy_at: Option<Instant>,
-    /// When the app was last away after it had been healthy.
+    /// When the app was last down after it had been healthy.
     down_at: Option<Instant>,
-    /// From this instant on, an app that is still away is listed.
+    /// The end of the grace period, after which an app that is still down is reported.
     grace_until: Instant,
 }
 
 impl AppOutage {
-    /// Begins with the start of the node.
+    /// Starts tracking. `now` is the start of the node.
     pub fn new(now: Instant) -> Self {
         Self {
             healthy_at: None,
@@ -40,11 +40,12 @@ impl AppOutage {
         }
     }
 
-    /// Takes the present view of the app, and returns its problem, if it has one.
+    /// Records the current view of the app, and returns its problem, if it has one.
     pub fn observe(&mut self, now: Instant, view: &AppView, app_id: &str) -> Option<Problem> {
         if view.healthy {
             self.healthy_at = Some(now);
         }
+
         let is_draining = view.is_ending
             && self
                 .healthy_at

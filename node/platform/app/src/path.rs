@@ -18,23 +18,23 @@ use percent_encoding::percent_encode_byte;
 #[error("invalid URL escape \"{0}\"")]
 pub struct BadEscape(pub String);
 
-/// `/actors/{type}/{id}`
+/// Builds `/actors/{type}/{id}`.
 pub fn actor(actor: &ActorKey) -> Uri {
     into_uri(instance_path(actor, 0))
 }
 
-/// `/actors/{type}/{id}/method/remind/{name}`
+/// Builds `/actors/{type}/{id}/method/remind/{name}`.
 pub fn reminder(actor: &ActorKey, name: &str) -> Uri {
     callback(actor, "/method/remind/", name)
 }
 
-/// `/actors/{type}/{id}/method/timer/{name}`
+/// Builds `/actors/{type}/{id}/method/timer/{name}`.
 pub fn timer(actor: &ActorKey, name: &str) -> Uri {
     callback(actor, "/method/timer/", name)
 }
 
-/// `/actors/{type}/{id}/method/{method}?{query}`. The method must be normalised; the query is sent
-/// as it is.
+/// Builds `/actors/{type}/{id}/method/{method}?{query}`. The method must be normalised; the query
+/// is sent as it is.
 ///
 /// # Errors
 ///
@@ -44,6 +44,7 @@ pub fn method(actor: &ActorKey, method: &str, query: Option<&str>) -> Result<Uri
         actor,
         "/method/?".len() + method.len() + query.map_or(0, str::len),
     );
+
     path.push_str("/method/");
     push_method(&mut path, method);
     if let Some(query) = query {
@@ -53,14 +54,14 @@ pub fn method(actor: &ActorKey, method: &str, query: Option<&str>) -> Result<Uri
     Uri::try_from(path)
 }
 
-/// `/job/{name}`
+/// Builds `/job/{name}`.
 pub fn job(name: &str) -> Uri {
     let mut path = "/job/".to_owned();
     push_segment(&mut path, name);
     into_uri(path)
 }
 
-/// `/configuration/{store}/{key}`
+/// Builds `/configuration/{store}/{key}`.
 pub fn configuration(store: &str, key: &str) -> Uri {
     let mut path = "/configuration/".to_owned();
     push_segment(&mut path, store);
@@ -76,7 +77,7 @@ fn callback(actor: &ActorKey, infix: &str, name: &str) -> Uri {
     into_uri(path)
 }
 
-/// The path of an actor's instance, with capacity for `additional` bytes.
+/// Builds the path of an actor's instance, with capacity for `additional` bytes.
 fn instance_path(actor: &ActorKey, additional: usize) -> String {
     let mut path = String::with_capacity(
         "/actors//".len() + actor.actor_type.len() + actor.actor_id.len() + additional,
@@ -88,8 +89,8 @@ fn instance_path(actor: &ActorKey, additional: usize) -> String {
     path
 }
 
-/// A path of encoded names of limited length is always a valid URI. The fallback only avoids a
-/// panic in the code.
+/// Converts a path into a URI. A path of encoded names of limited length is always a valid URI. The
+/// fallback only avoids a panic in the code.
 fn into_uri(path: String) -> Uri {
     Uri::try_from(path).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Divides the requests that the app takes at a time among actor types and callers. If the handlers
+//! Divides the app's concurrency among actor types and callers. If the handlers
 //! of one type hang, or the ingress is flooded, other requests still reach the app.
 
 use std::time::Duration;
@@ -12,7 +12,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::Error;
 
-/// A smaller limit is not divided: each request that is held back would be a large part of it.
+/// The smallest limit that is divided. Below it, each reserved request would be a large part of the
+/// limit.
 const MIN_DIVIDED_LIMIT: usize = 16;
 
 /// The shares of the connections to the app, or of `--app-max-concurrency` if that is lower.
@@ -22,7 +23,7 @@ pub struct AppShares {
 }
 
 impl AppShares {
-    /// `None`: there is no limit to divide.
+    /// Creates the shares for an app, or returns `None` if there is no limit to divide.
     pub fn for_app(app: &AppConfig) -> Option<Self> {
         let connections = match app.protocol {
             AppProtocol::Http | AppProtocol::Https => Some(descriptors::budget().to_app),
@@ -33,6 +34,7 @@ impl AppShares {
             .chain(app.max_concurrency)
             .min()
             .filter(|limit| *limit >= MIN_DIVIDED_LIMIT)?;
+
         // With `--app-max-concurrency`, the user wants requests to wait.
         let max_wait = if app.max_concurrency.is_some() {
             Duration::MAX
@@ -50,6 +52,7 @@ impl AppShares {
         if let Some(permit) = self.permits.try_permit(user) {
             return Ok(permit);
         }
+
         // Boxed, because waiting is rare and would make the future of each call larger.
         let result = Box::pin(tokio::time::timeout(
             self.max_wait,
@@ -63,7 +66,7 @@ impl AppShares {
     }
 }
 
-/// Whose share a request of the node itself uses: that of its actor type, or of its kind, such as
+/// Returns the user whose share the node's own request takes: its actor type, or its kind, such as
 /// `job`.
 pub fn callback_user(uri: &Uri) -> &str {
     let path = uri.path();
@@ -74,8 +77,8 @@ pub fn callback_user(uri: &Uri) -> &str {
         .unwrap_or_default()
 }
 
-/// Whose share an invocation uses: that of the app that calls, or of the ingress. Only nodes write
-/// this header.
+/// Returns the user whose share an invocation takes: the calling app, or the ingress. Only nodes
+/// write this header.
 pub fn invocation_user(headers: &HeaderMap) -> &str {
     headers
         .get("dapr-caller-app-id")

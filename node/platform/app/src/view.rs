@@ -1,18 +1,18 @@
-//! What the node knows about its app at the moment.
+//! The node's current view of its app.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use callboard_dapr::actor_config::HostedTypes;
 
-/// What the node knows of the app.
+/// A snapshot of the app's observed state.
 #[derive(Debug, Clone, Default)]
 pub struct AppView {
     /// The current process of the app has accepted a connection.
     pub port_open: bool,
     /// Health checks pass, or none are configured and the port is open.
     pub healthy: bool,
-    /// The app has answered the request for `/dapr/config`, with types or without.
+    /// The app has responded to the request for `/dapr/config`, with types or without.
     pub config_read: bool,
     /// The number of the app's process. It rises each time a process has certainly ended: its
     /// parent reports the exit, or its port refuses a connection.
@@ -21,11 +21,11 @@ pub struct AppView {
     pub is_ending: bool,
     /// The actor types that the app hosts, while it is healthy.
     pub hosted: Option<Arc<HostedTypes>>,
-    /// The types that it names, while it is healthy. It hosts those that [`crate::TypeGrants`]
-    /// allows.
+    /// The types that the app declares, while it is healthy. It hosts those that
+    /// [`crate::TypeGrants`] allows.
     pub declared: Option<Arc<HostedTypes>>,
-    /// The event stream that serves each type. If it changes, instances of the type are doubtful,
-    /// even if the process runs.
+    /// The event stream that serves each type. If it changes, instances of the type are in an
+    /// unknown state, even if the process runs.
     pub streams: Arc<ServedTypes>,
 }
 

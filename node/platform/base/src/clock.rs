@@ -1,5 +1,5 @@
-//! The only place that reads clocks. Also tells whether this node's wall clock agrees with those of
-//! other nodes.
+//! The only module that reads clocks. It also tracks whether this node's wall clock agrees with
+//! those of other nodes.
 //!
 //! The monotonic clock is `CLOCK_BOOTTIME` of clock_gettime(2), which also counts the time of a
 //! suspend.
@@ -16,15 +16,15 @@ use tokio::sync::watch;
 
 use crate::simulated;
 
-/// What the monotonic clock shows at the start of the process. So there are times before it, such
+/// The value of the monotonic clock at process start. It leaves space for earlier instants, such
 /// as that of the last call of an actor that another node has handed over.
 const START_OFFSET: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Two readings within this time count as simultaneous.
 const MAX_READING_GAP: Duration = Duration::from_millis(5);
-/// Most repetitions if the thread was interrupted between two readings.
+/// The maximum number of retries if the thread was interrupted between two readings.
 const MAX_REPEATS: usize = 8;
 
-/// The wall clock.
+/// Reads the wall clock.
 #[allow(clippy::disallowed_methods)] // the one place that reads it
 pub fn wall() -> Timestamp {
     let since = SystemTime::now()
@@ -33,8 +33,8 @@ pub fn wall() -> Timestamp {
     Timestamp::from_micros(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
-/// A clock that never goes back. It also counts the time in which the machine was suspended, since
-/// the leases that this node holds end then, too.
+/// Reads a clock that never goes back. It also counts the time in which the machine was suspended,
+/// since the leases that this node holds end then, too.
 pub fn monotonic() -> Instant {
     static START: OnceLock<Duration> = OnceLock::new();
     let now = since_boot();
@@ -42,8 +42,8 @@ pub fn monotonic() -> Instant {
     Instant(u64::try_from((START_OFFSET + since_start).as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The wall clock at the first reading, plus the time since then, including time in which the
-/// machine was suspended. Use it where time must neither jump nor stand still.
+/// Returns the wall clock at the first reading, plus the time since then, including time in which
+/// the machine was suspended. Use it where time must neither jump nor stand still.
 pub fn steady() -> Timestamp {
     static FIRST: OnceLock<(Duration, Timestamp)> = OnceLock::new();
     let (first_uptime, wall) = *FIRST.get_or_init(|| (since_boot(), wall()));
@@ -63,20 +63,21 @@ pub fn monotonic_and_wall() -> (Instant, Timestamp) {
     readings
 }
 
-/// The runtime's clock, for deadlines of its timers. Tests can pause it.
+/// Reads the runtime's clock, for deadlines of its timers. Tests can pause it.
 pub fn runtime() -> tokio::time::Instant {
     tokio::time::Instant::now()
 }
 
-/// Waits for the next multiple of `period` on the wall clock. Loops that look at something from time
-/// to time pause with this. They then wake together, and with the heartbeats of all nodes: an idle
-/// node pays for each time that it wakes.
+/// Sleeps until the next multiple of `period` on the wall clock.
+///
+/// Polling loops use this so that they wake together, and with the heartbeats of all nodes. Every
+/// wake-up has a cost for an idle node.
 pub fn next_beat(period: Duration) -> tokio::time::Sleep {
     tokio::time::sleep(wall().until_next_multiple(period))
 }
 
-/// The moments of [`next_beat`] as an interval, for a loop that also waits for other events. The
-/// first tick comes at once. Ticks that were missed are left out.
+/// Returns an interval that ticks with [`next_beat`], for a loop that also waits for other events.
+/// The first tick is immediate, and missed ticks are skipped.
 ///
 /// # Panics
 ///
@@ -88,7 +89,7 @@ pub fn beats(period: Duration) -> tokio::time::Interval {
     beats
 }
 
-/// The time since the start of the machine. Unlike [`monotonic`], it is the same in all its
+/// Returns the time since the start of the machine. Unlike [`monotonic`], it is the same in all its
 /// processes.
 pub fn since_boot() -> Duration {
     match simulated::machine() {

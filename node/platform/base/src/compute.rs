@@ -7,7 +7,7 @@
 //! user can still get one of the spare threads.
 //!
 //! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller
-//! leaves. It keeps its thread and its memory until it has really ended.
+//! is cancelled. It keeps its thread and its memory until it has really ended.
 
 pub mod child;
 pub mod evaluator;
@@ -28,17 +28,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use crate::held::HeldMemory;
 use crate::simulated;
 
-/// So many users can have their whole share at the same time.
+/// The number of users that can have their whole share at the same time.
 const FULL_SHARES: usize = 4;
 /// Threads beyond the full shares. One user gets at most one of them.
 const SPARE_THREADS: usize = 16;
-/// The longest wait for a thread. The limits on requests and on body memory bound what waits.
+/// The longest wait for a thread. The limits on requests and on body memory bound the queue.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-/// Bytes. Parsers and evaluators recurse up to their limits of depth.
+/// The stack size of a pool thread. Parsers and evaluators recurse up to their limits of depth.
 const STACK_BYTES: usize = 16 << 20;
-/// The steps of an evaluation for which a worker waits: about 30 ms.
+/// The step budget of an evaluation that blocks a worker: about 30 ms.
 const WORKER_STEPS: u64 = 1 << 23;
-/// See nice(2).
+/// The nice(2) increment of pool threads.
 const NICENESS: i32 = 5;
 
 /// A runtime that runs no task. It starts its blocking threads when they are needed, and ends idle
@@ -53,7 +53,8 @@ static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
 
 /// Gives the calling thread the priority of the pool.
 pub fn lower_priority() {
-    // On Linux this changes only the calling thread. The work also runs with the usual priority.
+    // On Linux this changes only the calling thread. If it fails, the work runs at the default
+    // priority.
     let _ = rustix::process::nice(NICENESS);
 }
 
@@ -63,11 +64,11 @@ pub struct ComputePool {
     threads: Arc<Semaphore>,
     spare: Arc<Semaphore>,
     users: Mutex<HashMap<String, ComputeShare>>,
-    /// The permits of one user.
+    /// The number of permits for each user.
     share: usize,
 }
 
-/// What one user may take.
+/// The permits available to one user.
 #[derive(Debug, Clone)]
 struct ComputeShare {
     threads: Arc<Semaphore>,
@@ -132,6 +133,7 @@ impl ComputePool {
         });
         let mut work = start(WorkBudget::new(steps, Some(job.clone())));
         let _cancel_on_drop = CancelJobOnDrop(&job);
+
         loop {
             let until_offload = std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
                 Poll::Pending if *job.location.lock() == JobLocation::Queue => Poll::Ready(None),
@@ -141,10 +143,12 @@ impl ComputePool {
             if let Some(output) = until_offload.await {
                 return output;
             }
+
             let (Ok(permit), Ok(threads)) = (self.admit(user).await, &*THREADS) else {
                 *job.location.lock() = JobLocation::Refused;
                 continue;
             };
+
             *job.location.lock() = JobLocation::Pool;
             match poll_on(threads, permit, work).await {
                 (Poll::Ready(output), _) => return output,
@@ -154,8 +158,8 @@ impl ComputePool {
         }
     }
 
-    /// Waits for the turn of `user`. Work that needs a thread of its own, as a script does, calls
-    /// this directly.
+    /// Waits until `user` may compute on a thread. Work that needs a thread of its own, as a script
+    /// does, calls this directly.
     ///
     /// # Errors
     ///
@@ -168,11 +172,12 @@ impl ComputePool {
             .ok_or(OverBudget::Busy)
     }
 
-    /// The permits of the user come first, so that no user has more than its share in a common
-    /// queue.
+    /// Acquires a regular or a spare thread. The user's own permits are taken first, so that no
+    /// user has more than its share in a common queue.
     async fn acquire(&self, user: &str) -> Option<ComputePermit> {
         let ComputeShare { threads, spare } = self.share_for(user);
         let user_permit = threads.acquire_owned().await.ok()?;
+
         let spare_thread = async {
             (
                 spare.acquire_owned().await.ok(),
@@ -184,6 +189,7 @@ impl ComputePool {
             pool_permit = self.threads.clone().acquire_owned() => (None, pool_permit),
             permits = spare_thread => permits,
         };
+
         Some(ComputePermit {
             _user_permit: user_permit,
             _pool_permit: pool_permit.ok()?,
@@ -196,6 +202,7 @@ impl ComputePool {
         if let Some(share) = users.get(user) {
             return share.clone();
         }
+
         // Work that runs or waits holds the semaphore of its user.
         users.retain(|_, share| Arc::strong_count(&share.threads) > 1);
         let share = ComputeShare {
@@ -216,16 +223,18 @@ async fn poll_on<T: Send + 'static>(
     let (sender, result) = oneshot::channel();
     let workers = Handle::current();
     let span = tracing::Span::current();
+
     threads.spawn_blocking(move || {
         // Timers, sockets and tasks of the work belong to the node's runtime.
         let _entered = (workers.enter(), span.enter());
         let polled = catch_unwind(AssertUnwindSafe(|| {
             work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         }));
-        // If the caller has left, this drops the work.
+        // If the caller was cancelled, this drops the work.
         let _ = sender.send(polled.map(|polled| (polled, work)));
         drop(permit);
     });
+
     // A panic ends the caller's task, as it would without the pool.
     result
         .await
@@ -233,7 +242,7 @@ async fn poll_on<T: Send + 'static>(
         .unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-/// What a piece of work and its caller share.
+/// The state that a piece of work and its caller share.
 #[derive(Debug)]
 struct ComputeJob {
     location: Mutex<JobLocation>,
@@ -241,13 +250,14 @@ struct ComputeJob {
     memory: HeldMemory,
 }
 
+/// Where a job currently runs or waits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum JobLocation {
     #[default]
     Worker,
     Queue,
     Pool,
-    /// It has waited too long. It does not wait a second time.
+    /// The job has timed out waiting for a thread, and does not wait again.
     Refused,
 }
 
@@ -267,11 +277,12 @@ impl WorkHost for ComputeJob {
 
     fn reserve(&self, bytes: u64) -> Result<(), OverBudget> {
         let total = self.memory.bytes().saturating_add(bytes);
-        // The input of the work counts elsewhere. Without room for it, a client would be told to
-        // try again in vain.
+        // The input of the work is counted elsewhere. Leave capacity for it, or the client would
+        // get a retryable error for work that can never fit.
         if total > self.memory.limit_at(total) / 6 * 5 {
             return Err(OverBudget::TooLarge);
         }
+
         self.memory
             .grow_by(bytes)
             .map_err(|_full| OverBudget::NoMemory)
@@ -286,6 +297,7 @@ impl WorkHost for ComputeJob {
         if simulated::machine().is_some() {
             return Poll::Ready(Ok(()));
         }
+
         let mut location = self.location.lock();
         match *location {
             JobLocation::Pool => Poll::Ready(Ok(())),
@@ -302,7 +314,7 @@ impl WorkHost for ComputeJob {
             return evaluator::evaluate_in_child(request, budget);
         }
         // The work has waited since its last offload. It blocks a worker here, so it gets only a
-        // moment.
+        // small budget.
         evaluator::evaluate_in_child(request, &budget.renewed(WORKER_STEPS))
     }
 }

@@ -17,11 +17,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::shares::FairShares;
 
-/// The soft limit is not raised above this. No share would grow.
+/// The highest soft limit that the node sets. Above it, no share would grow.
 const MAX_SOFT_LIMIT: u64 = 1 << 20;
 /// Below this limit the node warns.
 const LOW_LIMIT_THRESHOLD: usize = 4_096;
-/// The most connections of a port, or to all servers together. They need memory, too.
+/// The maximum number of connections of a port, or to all servers together. They need memory, too.
 pub const MAX_CONNECTIONS: usize = 20_000;
 /// A store with so large a share keeps all its files open. They hold more than 100 GiB.
 const ALL_FILES: usize = 2_048;
@@ -36,12 +36,12 @@ pub static TO_SERVICES: LazyLock<Arc<FairShares>> =
 pub static TO_TARGETS: LazyLock<Arc<FairShares>> =
     LazyLock::new(|| FairShares::new(budget().to_targets));
 
-/// Which of the parts that need connections a node has. The others get their descriptors.
+/// Which optional parts a node has. The descriptors of absent parts go to the others.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OptionalParts {
-    /// It calls an app.
+    /// The node calls an app.
     pub app: bool,
-    /// It has ports for the ingress.
+    /// The node has ports for the ingress.
     pub ingress: bool,
     /// The registry has ports of its own.
     pub registry: bool,
@@ -70,9 +70,9 @@ pub struct DescriptorBudget {
     pub peers: usize,
     /// Connections to the app over HTTP/1.
     pub to_app: usize,
-    /// See [`TO_SERVICES`].
+    /// Connections in [`TO_SERVICES`].
     pub to_services: usize,
-    /// See [`TO_TARGETS`].
+    /// Connections in [`TO_TARGETS`].
     pub to_targets: usize,
     /// Websockets that pass through the node. Each has a connection to its server.
     pub websockets: usize,
@@ -83,7 +83,7 @@ pub struct DescriptorBudget {
 }
 
 impl DescriptorBudget {
-    /// The shares of `limit` descriptors.
+    /// Divides `limit` descriptors among the parts.
     pub fn new(limit: usize, parts: OptionalParts) -> Self {
         // The sums of the weights below.
         let optional = [
@@ -95,8 +95,12 @@ impl DescriptorBudget {
             .into_iter()
             .map(|(is_present, weight)| if is_present { weight } else { 0 })
             .sum();
+
+        // Eleven sixteenths are divided. The constants are the weights of the parts that every node
+        // has.
         let unit = (limit / 16 * 11 / (14 + 2 + 2 + 3 + 2 + 2 + optional)).max(2);
         let share = |weight: usize| unit.saturating_mul(weight).min(MAX_CONNECTIONS);
+
         Self {
             api: share(14),
             grpc: share(2),
@@ -117,7 +121,8 @@ impl DescriptorBudget {
     }
 }
 
-/// The shares of this process. Before [`init_budget`], they are those of a process without a limit.
+/// Returns the shares of this process. Before [`init_budget`], they are those of a process without
+/// a limit.
 pub fn budget() -> DescriptorBudget {
     BUDGET
         .get()
@@ -134,6 +139,7 @@ pub fn init_budget(parts: OptionalParts) {
         INHERITED_LIMIT.get_or_init(|| inherited);
         set_soft_limit(target);
     }
+
     let limit = getrlimit(Resource::Nofile)
         .current
         .and_then(|limit| usize::try_from(limit).ok());
@@ -148,8 +154,8 @@ pub fn init_budget(parts: OptionalParts) {
     }
 }
 
-/// The soft limit that [`init_budget`] has found, if it has raised it. Programs that the node starts
-/// must get this one: those that use select(2) fail with descriptors above 1,023.
+/// Returns the soft limit that [`init_budget`] has found, if it has raised it. Programs that the
+/// node starts must get this one: those that use select(2) fail with descriptors above 1,023.
 pub fn inherited_limit() -> Option<u64> {
     INHERITED_LIMIT.get().copied()
 }

@@ -1,4 +1,4 @@
-//! Limits the memory of all bodies that the node holds completely. Without a common limit, many
+//! Limits the memory of all bodies that the node buffers completely. Without a common limit, many
 //! requests that are each small enough could together use all memory of the machine.
 //!
 //! A body counts with its declared length (`Body::counted`), from its first bytes until
@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use callboard_util::work::OverBudget;
 
-/// The usual limit is this part of the memory, and at most [`MAX_DEFAULT_LIMIT`].
+/// The default limit is the memory divided by this number, and at most [`MAX_DEFAULT_LIMIT`].
 const DEFAULT_LIMIT_DIVISOR: u64 = 4;
 const MAX_DEFAULT_LIMIT: u64 = 1 << 30;
 
-/// Smaller answers do not count: the number of concurrent requests is limited, so they need little
-/// memory.
+/// Smaller responses do not count: the number of concurrent requests is limited, so they need
+/// little memory.
 const SMALL_RESPONSE: usize = 64 << 10;
-/// See [`HeldMemory::with_headroom`].
+/// The size above which a body counts as large in [`HeldMemory::with_headroom`].
 const LARGE_BODY: u64 = 1 << 20;
 
 /// The bodies of this process.
@@ -32,11 +32,12 @@ static HEADS: BodyMemory = BodyMemory {
     held: AtomicU64::new(0),
     limit: AtomicU64::new(64 << 20),
 };
-/// So many bytes of each head do not count.
+/// The number of bytes of each head that do not count.
 const SMALL_HEAD: usize = 16 << 10;
-/// What a header needs besides its text, in a map that has just doubled its capacity.
+/// The memory that a header needs besides its text, in a map that has just doubled its capacity.
 const FIELD_BYTES: usize = 144;
 
+/// A process-wide count of held bytes, with its limit.
 #[derive(Debug)]
 struct BodyMemory {
     held: AtomicU64,
@@ -55,7 +56,7 @@ pub fn set_limit(bytes: u64) {
     BODIES.limit.store(bytes, Ordering::Relaxed);
 }
 
-/// The limit if the user gives none. `memory`: how many bytes the process can get.
+/// Returns the default limit for a process that may use `memory` bytes.
 pub fn default_limit(memory: u64) -> u64 {
     (memory / DEFAULT_LIMIT_DIVISOR).min(MAX_DEFAULT_LIMIT)
 }
@@ -75,13 +76,16 @@ impl Default for HeldMemory {
 }
 
 impl HeldMemory {
-    /// For a body from which nothing has been read yet.
+    /// Creates an empty reservation for a body from which nothing has been read yet.
     pub fn unread() -> Arc<Self> {
         Arc::default()
     }
 
-    /// For a body from outside, or for a tree, which a few packed bytes can ask for. These leave a
-    /// sixteenth of the limit to the calls of apps, and the large ones a quarter.
+    /// Creates an empty reservation for an external body, or for a parsed tree, which a few packed
+    /// bytes can make large.
+    ///
+    /// Such reservations leave a sixteenth of the limit to the calls of apps, and large ones leave
+    /// a quarter.
     pub fn with_headroom() -> Self {
         Self {
             pool: &BODIES,
@@ -90,7 +94,7 @@ impl HeldMemory {
         }
     }
 
-    /// For a body whose length is known.
+    /// Reserves memory for a body whose length is known.
     ///
     /// # Errors
     ///
@@ -101,8 +105,8 @@ impl HeldMemory {
         Ok(memory)
     }
 
-    /// For the head of an HTTP/2 request with so many fields and bytes. `None`: it needs more than
-    /// 16 KiB, and such heads hold 64 MiB together.
+    /// Reserves memory for the head of an HTTP/2 request. Returns `None` if the head needs more
+    /// than 16 KiB and such heads would exceed 64 MiB together.
     pub fn for_head(fields: usize, bytes: usize) -> Option<Self> {
         let memory = Self::in_pool(&HEADS);
         memory
@@ -111,7 +115,7 @@ impl HeldMemory {
         Some(memory)
     }
 
-    /// For what the node makes of a body outside of the compute pool.
+    /// Reserves memory for a tree that is built from a body outside of the compute pool.
     ///
     /// # Errors
     ///
@@ -126,8 +130,8 @@ impl HeldMemory {
         })
     }
 
-    /// For a response, or for a body that the node keeps after its request has ended. It counts even
-    /// above the limit, so that new bodies are refused.
+    /// Reserves memory for a response, or for a body that the node keeps after its request has
+    /// ended. It counts even above the limit, so that new bodies are refused.
     pub fn without_limit(bytes: u64) -> Self {
         BODIES.held.fetch_add(bytes, Ordering::Relaxed);
         Self {
@@ -145,25 +149,25 @@ impl HeldMemory {
         }
     }
 
-    /// How many bytes count.
+    /// The number of reserved bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// The body has `bytes` now. Only its reader may call this.
+    /// Grows the reservation to `bytes`. Only the body's reader may call this.
     ///
     /// # Errors
     ///
-    /// As [`HeldMemory::for_body`].
+    /// The same as for [`HeldMemory::for_body`].
     pub fn grow_to(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
         self.grow_by(bytes.saturating_sub(self.bytes()))
     }
 
-    /// As [`grow_to`](Self::grow_to), for memory that can also shrink.
+    /// Grows or shrinks the reservation to `bytes`.
     ///
     /// # Errors
     ///
-    /// As [`HeldMemory::for_body`].
+    /// The same as for [`HeldMemory::for_body`].
     pub fn resize(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
         self.shrink_by(self.bytes().saturating_sub(bytes));
         self.grow_to(bytes)
@@ -192,6 +196,7 @@ impl HeldMemory {
         if additional == 0 {
             return Ok(());
         }
+
         let limit = self.limit_at(self.bytes().saturating_add(additional));
         let grown = |held: u64| held.checked_add(additional).filter(|held| *held <= limit);
         self.pool
@@ -218,7 +223,7 @@ pub struct HeldResponse {
 }
 
 impl HeldResponse {
-    /// The same bytes, counted until they are dropped. `memory`: the result of
+    /// Wraps `bytes` so that they count until they are dropped. `memory` is the result of
     /// [`announced`](Self::reserve_declared).
     pub fn hold(bytes: Bytes, memory: Option<HeldMemory>) -> Bytes {
         if bytes.len() < SMALL_RESPONSE {
@@ -231,11 +236,11 @@ impl HeldResponse {
         })
     }
 
-    /// As [`hold`](Self::hold), for a response that the node can still refuse.
+    /// Counts the bytes like [`hold`](Self::hold), for a response that the node can still refuse.
     ///
     /// # Errors
     ///
-    /// As [`HeldMemory::for_body`].
+    /// The same as for [`HeldMemory::for_body`].
     pub fn try_hold(bytes: Bytes) -> Result<Bytes, BodyMemoryFull> {
         if bytes.len() < SMALL_RESPONSE {
             return Ok(bytes);
@@ -244,7 +249,8 @@ impl HeldResponse {
         Ok(Self::hold(bytes, Some(memory)))
     }
 
-    /// The memory for a response whose length is declared. `None` if the length is unknown or small.
+    /// Reserves memory for a response whose length is declared. Returns `None` if the length is
+    /// unknown or small.
     pub fn reserve_declared(length: Option<u64>) -> Option<HeldMemory> {
         length
             .filter(|length| *length >= SMALL_RESPONSE as u64)

@@ -1,4 +1,5 @@
-//! What every part of a node uses. Nothing here knows how actors, apps or clusters work.
+//! The runtime facilities that every part of a node uses. Nothing here knows how actors, apps or
+//! clusters work.
 //!
 //! | module | what it decides or hands out |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! What an operator must know: each part of a node reports its problems to one list.
+//! The list to which each part of a node reports problems that an operator must know about.
 //!
 //! A problem is either a condition, which its part raises and clears, or a past event, which
 //! expires. The status of the cluster joins the lists of all nodes, and says "All is well" only if
@@ -21,23 +21,23 @@ pub use list::NodeProblems;
 /// no secrets and no values of apps, because every reader of the status sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// What alarms and programs decide by.
+    /// The fixed code that alarms and programs match on.
     pub kind: ProblemKind,
-    /// Tells problems of one kind apart: a topic, an actor type, a URL. Empty if there can be only
-    /// one.
+    /// Distinguishes problems of one kind: a topic, an actor type, a URL. Empty if there can be
+    /// only one.
     pub subject: String,
     /// What is wrong. It names the subject. The status adds the name of the node that reports it.
     pub what: String,
     /// What the operator should do.
     pub advice: String,
-    /// When it began. `None`: the list sets the time at which it first gets the problem.
+    /// When it began. If `None`, the list sets the time at which it first gets the problem.
     pub since: Option<Timestamp>,
     /// For a past event, how many items it has affected since then. 0 for a condition.
     pub count: u64,
 }
 
 impl Problem {
-    /// A problem without a subject.
+    /// Creates a problem without a subject.
     pub fn new(kind: ProblemKind, what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             kind,

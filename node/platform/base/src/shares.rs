@@ -13,8 +13,8 @@ use std::net::{IpAddr, Ipv6Addr};
 pub use fair::{FairPermit, FairShares, RequestPermit, RequestShares, SHARE};
 pub use permits::PermitShares;
 
-/// The addresses that count as one client. A machine with IPv6 may use all addresses of its /64
-/// network.
+/// Returns the network whose addresses count as one client. A machine with IPv6 may use all
+/// addresses of its /64 network.
 pub fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),

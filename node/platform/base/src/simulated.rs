@@ -1,5 +1,5 @@
-//! Where the simulation (`tests/sim`) puts its own machine below a node: the boot clock and the
-//! network.
+//! The hook by which the simulation (`tests/sim`) runs a node on its own machine, replacing the
+//! boot clock and the network.
 //!
 //! A node never installs one. [`clock`](crate::clock) and [`sockets`](crate::sockets) then use the
 //! operating system.
@@ -30,7 +30,7 @@ pub fn machine() -> Option<&'static dyn SimulatedMachine> {
 /// same names.
 #[allow(clippy::missing_errors_doc)]
 pub trait SimulatedMachine: Sync {
-    /// What `CLOCK_BOOTTIME` shows.
+    /// Returns the value of `CLOCK_BOOTTIME`.
     fn since_boot(&self) -> Duration;
     /// Opens a TCP port. It closes when the last reference is dropped.
     fn listen(&self, address: SocketAddr) -> io::Result<Arc<dyn SimulatedListener>>;
@@ -47,7 +47,7 @@ pub trait SimulatedMachine: Sync {
 pub trait SimulatedListener: Debug + Send + Sync {
     /// The address of the port.
     fn local_addr(&self) -> SocketAddr;
-    /// The next connection, and the address of its client.
+    /// Polls for the next connection, and the address of its client.
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<(Box<dyn SimulatedStream>, SocketAddr)>;
 }
 
@@ -55,7 +55,7 @@ pub trait SimulatedListener: Debug + Send + Sync {
 pub trait SimulatedStream: AsyncRead + AsyncWrite + Debug + Unpin + Send + Sync {
     /// The address of this end.
     fn local_addr(&self) -> SocketAddr;
-    /// The next byte, which stays in the stream. `None`: the stream has ended.
+    /// Polls for the next byte without consuming it. Yields `None` at the end of the stream.
     fn poll_peek(&self, cx: &mut Context<'_>) -> Poll<Option<u8>>;
 }
 

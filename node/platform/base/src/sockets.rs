@@ -23,9 +23,9 @@ use tokio_util::either::Either;
 
 use crate::simulated::{self, SimulatedDatagrams, SimulatedListener, SimulatedStream};
 
-/// Most connections per port that wait to be accepted.
+/// The maximum number of connections per port that wait to be accepted.
 const BACKLOG: i32 = 1_024;
-/// Room for the datagrams of many nodes at once. The kernel may give less.
+/// The UDP receive buffer size, enough for a burst from many nodes. The kernel may give less.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
 /// A TCP port that listens. Connections wait in its queue until it is [`started`](Self::start).
@@ -38,6 +38,7 @@ impl BoundTcp {
         if let Some(machine) = simulated::machine() {
             return Ok(Self(Either::Right(machine.listen(address)?)));
         }
+
         let socket = socket(address, Type::STREAM)?;
         // Without this a restarted node would have to wait until old connections leave TIME_WAIT.
         socket.set_reuse_address(true)?;
@@ -54,7 +55,7 @@ impl BoundTcp {
         }
     }
 
-    /// Another handle of the same port. The port closes with its last handle.
+    /// Returns another handle of the same port. The port closes with its last handle.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(Self(match &self.0 {
             Either::Left(listener) => Either::Left(listener.try_clone()?),
@@ -85,7 +86,7 @@ impl From<std::net::TcpListener> for BoundTcp {
 pub struct TcpListener(Either<tokio::net::TcpListener, Arc<dyn SimulatedListener>>);
 
 impl TcpListener {
-    /// The next connection, and the address of its client.
+    /// Accepts the next connection, and returns it with the client's address.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.0 {
             Either::Left(listener) => listener
@@ -110,6 +111,7 @@ impl TcpStream {
         let Some(machine) = simulated::machine() else {
             return Ok(tokio::net::TcpStream::connect(addresses).await?.into());
         };
+
         let address = tokio::net::lookup_host(addresses)
             .await?
             .next()
@@ -117,12 +119,13 @@ impl TcpStream {
         Ok(Self(Either::Right(machine.connect(address).await?)))
     }
 
-    /// A connection whose bytes travel in another way, for example through other nodes.
+    /// Wraps a stream that uses another transport, for example through other nodes.
     pub fn from_stream(stream: impl SimulatedStream + 'static) -> Self {
         Self(Either::Right(Box::new(stream)))
     }
 
-    /// The address of the other end. `None` if this is no open connection of the operating system.
+    /// The address of the other end. `None` if this is not an open connection of the operating
+    /// system.
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.os_socket()?.peer_addr().ok()?.as_socket()
     }
@@ -135,8 +138,8 @@ impl TcpStream {
         }
     }
 
-    /// Waits for the next byte, and leaves it in the stream. `None`: the stream has ended or
-    /// failed.
+    /// Waits for the next byte, and leaves it in the stream. Returns `None` if the stream has ended
+    /// or failed.
     pub async fn peek(&self) -> Option<u8> {
         match &self.0 {
             Either::Left(stream) => {
@@ -207,6 +210,7 @@ impl AsyncRead for TcpStream {
     }
 }
 
+/// The largest two-part vectored write that is copied into one buffer.
 const MAX_COALESCED_BYTES: usize = 1_024;
 
 impl AsyncWrite for TcpStream {
@@ -223,7 +227,7 @@ impl AsyncWrite for TcpStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // The head and the body of a small message. Joining them costs less than the longer way of
+        // The head and the body of a small message. Joining them costs less than the slower path of
         // `writev`.
         if let [head, body] = bufs
             && let Some(joined) = [0; MAX_COALESCED_BYTES].get_mut(..head.len() + body.len())
@@ -233,6 +237,7 @@ impl AsyncWrite for TcpStream {
             second.copy_from_slice(body);
             return self.poll_write(cx, joined);
         }
+
         match bufs {
             [only] => self.poll_write(cx, only),
             _ => Pin::new(&mut self.0).poll_write_vectored(cx, bufs),
@@ -262,6 +267,7 @@ impl BoundUdp {
         if let Some(machine) = simulated::machine() {
             return Ok(Self(Either::Right(machine.bind(address)?)));
         }
+
         let socket = socket(address, Type::DGRAM)?;
         socket.bind(&address.into())?;
         Ok(Self(Either::Left(socket.into())))
@@ -275,8 +281,8 @@ impl BoundUdp {
         }
     }
 
-    /// Reads a datagram that waits, and returns its length and its sender. `None`: there is none,
-    /// or the port has failed.
+    /// Reads a datagram that waits, and returns its length and its sender. Returns `None` if there
+    /// is none, or the port has failed.
     pub fn try_recv_from(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
         match &self.0 {
             Either::Left(socket) => socket
@@ -367,6 +373,7 @@ pub fn is_local_address(address: IpAddr) -> bool {
         socket.connect((address, 9))?;
         socket.local_addr()
     };
+
     address.is_loopback() || source().is_ok_and(|source| source.ip() == address)
 }
 

@@ -1,5 +1,5 @@
-//! The only place that spawns tasks. Each task has a name and a kind, and the node waits for all of
-//! them when it ends.
+//! The only module that spawns tasks. Each task has a name and a kind, and the node waits for all
+//! of them when it ends.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -44,7 +44,7 @@ struct TaskSet {
 }
 
 impl Tasks {
-    /// A set without tasks. It stops independently of all others.
+    /// Creates an empty task set. It stops independently of all others.
     pub fn new() -> Self {
         Self::default()
     }
@@ -59,8 +59,8 @@ impl Tasks {
         self.spawn_boxed(kind, name, Box::pin(future));
     }
 
-    /// Not generic: the runtime's code for a task would be compiled several times for each future
-    /// of the program.
+    /// Spawns a boxed future. This is not generic, so that the runtime's task code is not compiled
+    /// again for each future type.
     #[allow(clippy::disallowed_methods)] // the one place that spawns
     fn spawn_boxed(
         &self,
@@ -89,9 +89,10 @@ impl Tasks {
         }
     }
 
-    /// Runs `future` to its end, even if the caller leaves. While the caller waits, the work runs
-    /// in the caller's own task, which saves a switch between tasks. When the caller leaves, the
-    /// work moves to its own task.
+    /// Runs `future` to completion, even if the caller is cancelled.
+    ///
+    /// While the caller waits, the work runs in the caller's task, which saves a task switch. If
+    /// the caller drops it, the work moves to a task of its own.
     pub fn run_to_completion<F>(&self, name: &'static str, future: F) -> RunToCompletion<F::Output>
     where
         F: Future + Send + 'static,
@@ -105,12 +106,13 @@ impl Tasks {
         }
     }
 
-    /// Where the tasks report their problems. A node has one set of tasks, and so one list.
+    /// The list to which the tasks report their problems. A node has one set of tasks, and so one
+    /// list.
     pub fn problems(&self) -> &NodeProblems {
         &self.0.problems
     }
 
-    /// Where the tasks run work that would block a worker.
+    /// The pool for work that would block a worker.
     pub fn compute(&self) -> &ComputePool {
         &self.0.compute
     }
@@ -135,7 +137,7 @@ impl Tasks {
         self.0.stop.child_token()
     }
 
-    /// Whether services have been told to stop.
+    /// Whether services have been signalled to stop.
     pub fn is_stopping(&self) -> bool {
         self.0.stop.is_cancelled()
     }
@@ -167,7 +169,7 @@ pub struct RunToCompletion<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> RunToCompletion<T> {
-    /// Drops the work when services must stop, if its caller has left by then.
+    /// Drops the work when services must stop, if its caller was cancelled by then.
     #[must_use]
     pub fn until_stop(mut self) -> Self {
         self.cancel_on_stop = true;
@@ -222,6 +224,7 @@ impl Drop for ServiceGuard<'_> {
             services.swap_remove(index);
         }
         drop(services);
+
         // If the service has neither returned nor panicked, the runtime has dropped it while
         // shutting down. That is not a failure.
         if !self.tasks.is_stopping() && (self.returned || std::thread::panicking()) {
@@ -234,7 +237,7 @@ impl Drop for ServiceGuard<'_> {
     }
 }
 
-/// Asks the node to end.
+/// The signals that request a shutdown of the node.
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownSignal {
     /// Complete running work within the grace period, then exit with code 0.

@@ -32,13 +32,13 @@ pub struct Config {
     pub app_id: String,
     /// `NAMESPACE`, default `default`.
     pub namespace: String,
-    /// `--cluster`.
+    /// `--cluster`: the name of the cluster.
     pub cluster: String,
-    /// `--node-name`: the node's name for people. Default: the app id.
+    /// `--node-name`: the node's human-readable name. Default: the app id.
     pub node_name: String,
     /// `--zone`: nodes of one zone may fail together. Empty: none.
     pub zone: String,
-    /// The directory with the token by which the node asks Kubernetes, if a flag makes it ask.
+    /// The directory with the token for the Kubernetes API, if a flag makes the node query it.
     pub kubernetes_credentials: Option<PathBuf>,
     /// Where the secrets of stores that are not local come from.
     pub secrets: SecretsConfig,
@@ -46,58 +46,59 @@ pub struct Config {
     pub weight: u32,
     /// Where the node keeps its data.
     pub data: DataDir,
-    /// `None` without `--app-port`: this node is not the sidecar of an app.
+    /// The node's app. `None` without `--app-port`: this node is not the sidecar of an app.
     pub app: Option<AppConfig>,
     /// The addresses and limits of the APIs for clients.
     pub http: HttpConfig,
-    /// The ports that the node asks for. It may bind others, if these are only defaults.
+    /// The ports that the node requests. It may bind others, if these are only defaults.
     pub ports: PortConfig,
     /// The settings of a cluster that this node forms.
     pub bootstrap: BootstrapConfig,
-    /// How long the end of the node may take.
+    /// The time limits of a shutdown.
     pub shutdown: ShutdownConfig,
     /// The limits of queues, waits and retries.
     pub limits: NodeLimits,
     /// How an owner checks its ownership before a read. Default: by its lease.
     pub reads: ReadMode,
-    /// `--missed-firings`: rules for the app's reminders and jobs, with commas between them. They
-    /// were checked.
+    /// `--missed-firings`: validated, comma-separated rules for the app's reminders and jobs.
     pub missed_firings: String,
     /// `--commit-at-turn-end`: the actor types of the app whose writes commit together at the end
     /// of a turn.
     pub commit_at_turn_end: Vec<String>,
     /// `--resources-path`: directories of YAML resources.
     pub resources: Vec<PathBuf>,
-    /// There is a state store with the default name beside those of `resources`, since the user has
-    /// not named these.
+    /// Whether a state store with the default name is added to those of `resources`, because the
+    /// user has not named these directories.
     pub default_store: bool,
-    /// `--built-in-broker`: it is no problem that a Component names a broker on another host.
+    /// `--built-in-broker`: whether the user has confirmed that the built-in broker replaces one
+    /// that a Component names on another host. No problem is then reported.
     pub confirms_built_in_broker: bool,
     /// `--config`: Configuration files. For each top-level key of the spec the last file counts.
     pub configurations: Vec<PathBuf>,
-    /// The user has given `--config`. Otherwise `configurations` has at most the file in the home
-    /// directory.
+    /// Whether the user has given `--config`. Otherwise `configurations` has at most the file in
+    /// the home directory.
     pub has_explicit_configuration: bool,
     /// `--ignore-middleware`: the handlers of pipelines that do not run, by name or type.
     pub ignored_middleware: Vec<String>,
     /// The `dapr-api-token` that clients must send, from `DAPR_API_TOKEN`.
     pub api_token: Option<String>,
-    /// At the start, `spec.httpPipeline` asks clients for a bearer token.
+    /// Whether `spec.httpPipeline`, as of startup, requires a bearer token from clients.
     pub requires_bearer: bool,
     /// The `dapr-api-token` that the node sends to its app, from `APP_API_TOKEN`.
     pub app_token: Option<String>,
     /// `--enable-api-logging`. `None`: the Configuration files decide.
     pub api_logging: Option<bool>,
-    /// Only turned off to show in tests that durability depends on it.
+    /// Whether the log is synced to disk. Only turned off to show in tests that durability depends
+    /// on it.
     pub sync_log: bool,
     /// `--name-owners`. Names also have owners if another node of the cluster has this flag.
     pub wants_name_owners: bool,
     /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read
-    /// has found damage.
+    /// has found corruption.
     pub data_check_interval: Duration,
-    /// `--transfer-rate`: the bytes a second that the node sends to all copies that are behind.
+    /// `--transfer-rate`: the total bytes per second that the node sends to lagging replicas.
     pub transfer_rate: u64,
-    /// `--split-size`: the node asks for more partitions when its own have more bytes on disk than
+    /// `--split-size`: the node requests more partitions when its own have more bytes on disk than
     /// this, on average.
     pub split_size: u64,
     /// `--store-memory`: bytes for the cache and the write buffers of the store. `None`: they
@@ -110,7 +111,7 @@ pub struct Config {
     pub peer_listen: Vec<IpAddr>,
     /// `--metrics-listen-address`.
     pub metrics_listen: Vec<IpAddr>,
-    /// `--console-listen-address`. Empty: as the APIs.
+    /// `--console-listen-address`. If empty, the addresses of the APIs apply.
     pub console_listen: Vec<IpAddr>,
     /// `--api-tls-cert` and `--api-tls-key`: the ports of the HTTP API and of the console also take
     /// TLS. Other machines must use it for the cluster API and the console.
@@ -142,13 +143,14 @@ pub struct Config {
 
 impl Config {
     /// Whether clients of the registry can call the node's app on a separate port. They are not
-    /// authenticated. So if other machines can reach the node, the user must ask for this port.
+    /// authenticated. So if other machines can reach the node, the user must request this port.
     pub fn opens_app_endpoint(&self) -> bool {
         let is_requested = self.registry.app_port.is_some() || self.registry.has_own_ports();
         self.app.is_some() && (is_requested || self.peer_listen.iter().all(IpAddr::is_loopback))
     }
 
-    /// The addresses on which the ports with this purpose listen. Empty: the node has no such port.
+    /// Returns the addresses on which the ports with this purpose listen, or none if the node has
+    /// no such port.
     pub fn listen_addresses(&self, purpose: PortPurpose) -> Vec<IpAddr> {
         let or_api_addresses = |configured: &Vec<IpAddr>| {
             if configured.is_empty() {
@@ -158,6 +160,7 @@ impl Config {
             }
         };
         let has_registry = self.registry.has_own_ports();
+
         let (is_open, addresses) = match purpose {
             // As in Dapr, sockets take the place of these two ports.
             PortPurpose::Api => (self.http.unix_dir.is_none(), self.http.listen.clone()),
@@ -180,6 +183,7 @@ impl Config {
                 or_api_addresses(&self.ingress.listen),
             ),
         };
+
         if is_open { addresses } else { Vec::new() }
     }
 
@@ -196,7 +200,7 @@ impl Config {
         self.app.is_some() || self.role == Some(NodeRole::Gateway)
     }
 
-    /// Whether operators must show a token because of this node: other machines can reach it, or
+    /// Whether operators must present a token because of this node: other machines can reach it, or
     /// its user has set a token or mTLS.
     pub fn wants_operator_token(&self) -> bool {
         PortPurpose::ALL
@@ -207,8 +211,8 @@ impl Config {
             || self.mtls != MtlsConfig::default()
     }
 
-    /// The settings of `callboard run --app-id <app_id>` without other flags, and with an ephemeral
-    /// data directory.
+    /// Returns the settings of `callboard run --app-id <app_id>` without other flags, and with an
+    /// ephemeral data directory.
     pub fn new(app_id: &str) -> Self {
         Self {
             app_id: app_id.to_owned(),
@@ -286,7 +290,7 @@ pub enum PortPurpose {
 }
 
 impl PortPurpose {
-    /// In the order in which the log names them.
+    /// All purposes, in the order in which they are logged.
     pub const ALL: [Self; 8] = [
         Self::Api,
         Self::Peer,
@@ -301,7 +305,7 @@ impl PortPurpose {
 
 /// The namespace of a node whose environment has no `NAMESPACE`.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The version of Dapr whose interface a node has. Its SDKs, launchers and editors ask for it.
+/// The Dapr version whose interface a node implements. Dapr's SDKs, launchers and editors query it.
 pub const DAPR_VERSION: &str = "1.16.0";
 /// The beginning of every value of `--join-token`.
 pub const JOIN_TOKEN_PREFIX: &str = "callboard-join-";
@@ -310,7 +314,7 @@ pub const DEFAULT_CLUSTER: &str = "default";
 /// The app id of a node without an app.
 pub const WITHOUT_APP: &str = "app";
 
-/// Both loopback addresses. A machine without IPv6 only uses the first.
+/// Returns both loopback addresses. A machine without IPv6 only uses the first.
 pub fn loopback() -> Vec<IpAddr> {
     vec![
         IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -318,7 +322,7 @@ pub fn loopback() -> Vec<IpAddr> {
     ]
 }
 
-/// All interfaces, with one address for each family.
+/// Returns the wildcard address of each family.
 pub fn all_interfaces() -> Vec<IpAddr> {
     vec![
         IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -376,7 +380,7 @@ pub struct BackupConfig {
     pub retention: Duration,
     /// `--backup-key-file`.
     pub key_file: Option<PathBuf>,
-    /// `CALLBOARD_BACKUP_KEY`. The file counts more.
+    /// `CALLBOARD_BACKUP_KEY`. The file takes precedence.
     pub key: Option<String>,
 }
 
@@ -398,7 +402,7 @@ pub enum NodeRole {
     Gateway,
 }
 
-/// The place of a node's data.
+/// The location of a node's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataDir {
     /// A directory that outlives the process.
@@ -423,8 +427,9 @@ pub struct AppConfig {
     pub health: Option<HealthCheck>,
     /// `--app-readiness-probes` or `--app-readiness-of-pod`. `None`: the app is always ready.
     pub readiness: Option<readiness::AppReadiness>,
-    /// `--disable-init-endpoints config`.
+    /// Whether the node fetches `/dapr/config`. Off with `--disable-init-endpoints config`.
     pub read_config: bool,
+    /// Whether the node fetches the app's subscriptions. Off with
     /// `--disable-init-endpoints subscribe`.
     pub read_subscriptions: bool,
 }
@@ -440,7 +445,7 @@ impl AppConfig {
         ip.is_loopback().then_some((ip, self.port).into())
     }
 
-    /// An HTTP app on the loopback address with default settings.
+    /// Returns the default settings for an HTTP app on the loopback address.
     pub fn new(port: u16) -> Self {
         Self {
             port,
@@ -466,7 +471,7 @@ pub enum AppProtocol {
     H2c,
     /// Dapr's service `AppCallback`.
     Grpc,
-    /// The same over TLS.
+    /// `AppCallback` over TLS.
     Grpcs,
 }
 
@@ -529,9 +534,9 @@ pub struct HttpConfig {
     pub allowed_hosts: Vec<String>,
     /// `--unix-domain-socket`: where the HTTP and gRPC APIs have sockets, in place of ports.
     pub unix_dir: Option<PathBuf>,
-    /// Off with `DAPR_HTTP_DISABLE_H2C`.
+    /// Whether HTTP/2 without TLS is accepted. Off with `DAPR_HTTP_DISABLE_H2C`.
     pub h2c: bool,
-    /// `--max-body-memory`: for all bodies together that the node reads whole, in bytes.
+    /// `--max-body-memory`: the total memory for bodies that the node reads whole, in bytes.
     pub body_memory: u64,
     /// `--max-body-size`, in bytes.
     pub max_body: u64,
@@ -546,7 +551,7 @@ pub struct RegistryConfig {
     /// API.
     pub ports: Vec<PortChoice>,
     /// `--registry-engine-ports`. Only the value on the node that leads the registry counts.
-    /// `None`: the usual ones.
+    /// `None`: the default ports.
     pub engine_ports: Option<std::ops::RangeInclusive<u16>>,
     /// `--nacos-port`: one more such port, and the port for gRPC of Nacos, which is 1000 higher.
     pub nacos_ports: Option<[PortChoice; 2]>,
@@ -560,8 +565,8 @@ pub struct RegistryConfig {
     pub app_metadata: BTreeMap<String, String>,
     /// `--registry-app-port`: where clients of the registry reach the node's app.
     pub app_port: Option<PortChoice>,
-    /// `--registry-proxies`: how many proxies are before the node. Each adds the address of its
-    /// client to a header.
+    /// `--registry-proxies`: how many proxies are in front of the node. Each adds the address of
+    /// its client to a header.
     pub proxies: usize,
     /// `--registry-accounts`.
     pub accounts: AccountsConfig,
@@ -580,9 +585,9 @@ pub struct RegistryConfig {
     /// `--registry-double-encoding`: in the catalogue, types and paths of methods are JSON lists
     /// inside a string.
     pub methods_double_encoded: bool,
-    /// `--registry-shared-services`: consumers of every tenant find them.
+    /// `--registry-shared-services`: the services that consumers of every tenant can discover.
     pub shared_services: BTreeSet<String>,
-    /// `--registry-instance-properties`: every instance has them.
+    /// `--registry-instance-properties`: the properties that every instance gets.
     pub instance_properties: BTreeMap<String, String>,
 }
 
@@ -602,7 +607,7 @@ pub struct IngressConfig {
     pub tls_port: Option<PortChoice>,
     /// `--ingress-listen-addresses`. Empty: those of the HTTP API.
     pub listen: Vec<IpAddr>,
-    /// `--ingress-trusted-proxies`: the ingress believes the headers `X-Forwarded-*` of peers in
+    /// `--ingress-trusted-proxies`: the ingress trusts the headers `X-Forwarded-*` of peers in
     /// these networks.
     pub trusted_proxies: Vec<IpNet>,
     /// `--ingress-route`: path and target, such as `/shop` and `app:shop`.
@@ -617,13 +622,13 @@ pub struct IngressConfig {
 /// looked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryScope {
-    /// With `project`, the tenant. Not empty.
+    /// The domain, which identifies the tenant together with `project`. Not empty.
     pub domain: String,
     /// A part of the domain. Not empty.
     pub project: String,
     /// The application that the service belongs to. Default: `default`.
     pub application: String,
-    /// Empty: none.
+    /// The environment, or empty for none.
     pub environment: String,
 }
 
@@ -654,7 +659,7 @@ pub enum AccountsConfig {
     Unchanged,
     /// On, for the whole cluster. The account `root` gets this password when it is created.
     On {
-        /// In plain text. It does not change the password of an existing account.
+        /// The password in plain text. It does not change the password of an existing account.
         root_password: String,
     },
     /// Off, for the whole cluster.
@@ -691,10 +696,10 @@ impl Default for HttpConfig {
 /// A port, and whether another one may be used instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortChoice {
-    /// 0 means any free port.
+    /// The port number. 0 means any free port.
     pub number: u16,
-    /// The user has given the port, so it is an error if it is taken. Otherwise a free one is used
-    /// instead.
+    /// Whether the user has given the port, in which case it is an error if it is taken. Otherwise
+    /// a free one is used instead.
     pub explicit: bool,
 }
 
@@ -725,9 +730,9 @@ pub struct PortConfig {
     pub grpc: PortChoice,
     /// `--dapr-internal-grpc-port`, default 50002: TCP for links, and UDP for gossip.
     pub peer: PortChoice,
-    /// `None` with `--enable-metrics=false`.
+    /// The metrics port, default 9090. `None` with `--enable-metrics=false`.
     pub metrics: Option<PortChoice>,
-    /// `--console-port`, default 9640: no usual port of apps. `None`: the node has no console.
+    /// `--console-port`, default 9640, which apps rarely use. `None`: the node has no console.
     pub console: Option<PortChoice>,
 }
 
@@ -769,7 +774,7 @@ impl Default for BootstrapConfig {
     }
 }
 
-/// The times of a graceful end.
+/// The time limits of a graceful shutdown.
 #[derive(Debug, Clone)]
 pub struct ShutdownConfig {
     /// `--dapr-graceful-shutdown-seconds`: after this time the node exits with code 1.
@@ -791,26 +796,27 @@ impl Default for ShutdownConfig {
 /// gets an error and never waits without end.
 #[derive(Debug, Clone)]
 pub struct NodeLimits {
-    /// Most calls that wait for the turn of one activation.
+    /// The maximum number of calls that wait for the turn of one activation.
     pub mailbox: usize,
-    /// Most activations per partition.
+    /// The maximum number of activations per partition.
     pub activations: usize,
-    /// Most running and waiting turns per partition. Further turns are refused, except calls from
-    /// inside a turn.
+    /// The maximum number of running and waiting turns per partition. Further turns are refused,
+    /// except calls from inside a turn.
     pub turns: usize,
-    /// Most requests in progress on the HTTP API. Further ones get 503 with `Retry-After`.
+    /// The maximum number of requests in progress on the HTTP API. Further ones get 503 with
+    /// `Retry-After`.
     pub requests: usize,
-    /// Most timers on this node.
+    /// The maximum number of timers on this node.
     pub timers: usize,
-    /// Most reminders of one actor.
+    /// The maximum number of reminders of one actor.
     pub reminders_per_actor: usize,
-    /// Most deactivations that this node begins by itself at a time. Each actor type has a few
-    /// more.
+    /// The maximum number of deactivations that this node begins by itself at a time. Each actor
+    /// type has a few more.
     pub deactivations: usize,
-    /// Most reminder turns that begin at the same time on this node.
+    /// The maximum number of reminder turns that begin at the same time on this node.
     pub reminder_turns: usize,
-    /// Most further reminder turns, which have waited or run for some seconds. Both limits together
-    /// leave connections to the app free for other calls.
+    /// The maximum number of further reminder turns, which have waited or run for some seconds.
+    /// Both limits together leave connections to the app free for other calls.
     pub late_reminder_turns: usize,
     /// How long the router retries a call that certainly did not start.
     pub retry_for: Duration,
@@ -820,12 +826,12 @@ pub struct NodeLimits {
     pub turn: Duration,
     /// A turn or a wait that lasts this long is logged. Zero: never.
     pub slow_call: Duration,
-    /// How long an idempotency key lasts that has come in at this node.
+    /// The lifetime of an idempotency key that this node has received.
     pub idempotency_window: Duration,
     /// When a cycle of calls has lasted this long, one of them fails. Zero: never.
     pub deadlock: Duration,
-    /// How long a handler may still run after the node has lost its request. Its actor stays away
-    /// from the app so long.
+    /// How long a handler may still run after the node has lost its request. Its actor is kept away
+    /// from the app for that time.
     pub orphan_timeout: Duration,
 }
 
@@ -852,11 +858,11 @@ impl Default for NodeLimits {
     }
 }
 
-/// How an owner checks that it still owns the partition before it answers a read.
+/// How an owner checks that it still owns the partition before it serves a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadMode {
-    /// By the leader lease, without a round trip.
+    /// Relies on the leader lease, without a round trip.
     Lease,
-    /// By asking a majority for each read.
+    /// Asks a majority for each read.
     Index,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// Each setting is `None` if no file has it.
+/// The `spec.metrics` section. Each setting is `None` if no file has it.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MetricsSpec {
@@ -14,12 +14,12 @@ pub struct MetricsSpec {
     pub latency_distribution_buckets: Option<Vec<f64>>,
     /// Which labels the metrics of HTTP calls have.
     pub http: Option<HttpMetricsSpec>,
-    /// What replaces a label's value.
+    /// The rules that rewrite label values.
     pub rules: Option<Vec<MetricRule>>,
 }
 
 impl MetricsSpec {
-    /// These settings. Those that are missing come from the earlier file.
+    /// Fills in the missing settings from an earlier file.
     #[must_use]
     pub fn or(self, earlier: Self) -> Self {
         Self {

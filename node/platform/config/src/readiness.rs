@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 
 use serde::Deserialize;
 
-/// What decides whether the app is ready.
+/// The source of the app's readiness.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppReadiness {
     /// `--app-readiness-probes`: the node runs these probes, and all of them must pass.
@@ -30,7 +30,7 @@ pub struct ReadinessProbe {
     /// The time between two probes. Default 10.
     #[serde(default = "non_zero::<10>")]
     pub period_seconds: NonZeroU32,
-    /// A slower probe has failed. Default 1.
+    /// The time after which a probe fails. Default 1.
     #[serde(default = "non_zero::<1>")]
     pub timeout_seconds: NonZeroU32,
     /// Successes in a row that make the app ready. Default 1.
@@ -49,7 +49,7 @@ pub enum ProbeAction {
     HttpGet(HttpGetAction),
     /// Passes if the port accepts a connection.
     TcpSocket {
-        /// `None`: the address of the pod.
+        /// The host. Defaults to the address of the pod.
         host: Option<String>,
         /// The TCP port.
         port: u16,
@@ -58,7 +58,7 @@ pub enum ProbeAction {
     Grpc {
         /// The TCP port, without TLS.
         port: u16,
-        /// `None`: the server as a whole.
+        /// The service to check, or `None` for the server as a whole.
         service: Option<String>,
     },
 }
@@ -67,17 +67,17 @@ pub enum ProbeAction {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HttpGetAction {
-    /// `None`: the address of the pod.
+    /// The host. Defaults to the address of the pod.
     pub host: Option<String>,
     /// The TCP port.
     pub port: u16,
     /// Path and query. The first slash is optional.
     #[serde(default)]
     pub path: String,
-    /// Default `HTTP`.
+    /// The scheme. Default `HTTP`.
     #[serde(default)]
     pub scheme: ProbeScheme,
-    /// They replace default headers of the same name.
+    /// Request headers, which replace default headers of the same name.
     #[serde(default)]
     pub http_headers: Vec<ProbeHeader>,
 }
@@ -96,9 +96,9 @@ pub enum ProbeScheme {
 /// A header of an HTTP probe.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ProbeHeader {
-    /// Its name, in any case.
+    /// The header name, in any case.
     pub name: String,
-    /// Its value.
+    /// The header value.
     pub value: String,
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 /// The settings of secret stores that no resource file has.
 #[derive(Debug, Clone, Default)]
 pub struct SecretsConfig {
-    /// `None` outside a pod.
+    /// Access to the Kubernetes API, or `None` outside a pod.
     pub kubernetes: Option<KubernetesAccess>,
     /// `--mode=kubernetes`: in a pod, the store `kubernetes` exists without a file.
     pub is_kubernetes_mode: bool,
@@ -26,12 +26,12 @@ pub struct KubernetesAccess {
     pub credentials: PathBuf,
 }
 
-/// What answers in the place of each secret store that the node cannot reach.
+/// The substitute for each secret store that the node cannot reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SecretsStandIn {
     /// The node's environment variables.
     Env {
-        /// The name of a variable is this text, and then the name of the secret.
+        /// The text before the secret's name in the name of its variable.
         prefix: String,
     },
     /// A JSON object. Each member is a secret: a text, or an object with a text for each key.

@@ -1,4 +1,4 @@
-//! What an app says about its actors: the `/dapr/config` document, and what it means for each type.
+//! Parses an app's `/dapr/config` document into the settings of each actor type.
 //!
 //! Six SDKs and many users write this document, so the parser is tolerant: it ignores unknown
 //! members and the case of keys, `null` and `""` mean "not given", `entities` may be null (Go
@@ -12,9 +12,9 @@
 //! | `drainRebalancedActors` | true | ignored: the document's value holds for every type |
 //! | `actorScanInterval`, `remindersStoragePartitions` | | ignored, whatever they hold |
 //!
-//! A body that is not a JSON object hosts nothing and gives a warning: many apps answer every path
-//! with a page. A broken object or a member of the wrong type fails the registration. So does a bad
-//! duration at the top; in a per-type block it gives a warning, and the default holds. Of two
+//! A body that is not a JSON object hosts nothing and gives a warning: many apps respond to every
+//! path with a page. A broken object or a member of the wrong type fails the registration. So does
+//! a bad duration at the top; in a per-type block it gives a warning, and the default holds. Of two
 //! blocks for one type the last one counts; a block for a type that is not in `entities` has no
 //! effect.
 //!
@@ -47,7 +47,7 @@ pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Dapr's default for `reentrancy.maxStackDepth`.
 pub(crate) const DEFAULT_MAX_STACK_DEPTH: u32 = 32;
 
-/// The longest time for which work that hangs holds up a move, whatever the app's configuration
+/// The longest time for which hung work can delay a move, whatever the app's configuration
 /// says.
 pub const MAX_DRAIN: Duration = Duration::from_secs(60);
 
@@ -60,7 +60,7 @@ pub const MAX_WARNINGS: usize = 32;
 /// Why the registration of an app's types fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The object is no valid JSON, or a member has the wrong type.
+    /// The object is not valid JSON, or a member has the wrong type.
     #[error(transparent)]
     Json(json::Error),
     /// A duration at the top of the document cannot be read.
@@ -77,7 +77,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The app has to change its configuration.
+    /// Returns `Rejected`: the app has to change its configuration.
     pub fn class(&self) -> ErrorClass {
         ErrorClass::Rejected
     }
@@ -86,7 +86,8 @@ impl Error {
 /// Whether a call chain may re-enter an actor, and how deep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReentrancyConfig {
-    /// Off by default: a call that comes back to its actor then waits for the turn that made it.
+    /// Whether re-entry is allowed. Off by default: a call that comes back to its actor then waits
+    /// for the turn that made it.
     pub enabled: bool,
     /// Concurrent entries of one chain in one actor; at least 1.
     pub max_stack_depth: u32,
@@ -108,9 +109,10 @@ pub struct ActorTypeConfig {
     pub idle_timeout: Duration,
     /// How long a move to another host waits for a running turn. `None`: the app has sent no limit.
     pub drain_timeout: Option<Duration>,
-    /// `false`: a move to another host does not wait for running turns.
+    /// Whether a move to another host waits for running turns.
     pub drain_rebalanced: bool,
-    /// From the type's block if it has one, else from the top of the document.
+    /// The reentrancy settings, from the type's block if it has one, else from the top of the
+    /// document.
     pub reentrancy: ReentrancyConfig,
     /// Whether the writes of a turn commit together at its end. It comes from the node's flag, not
     /// from the document.
@@ -132,21 +134,21 @@ impl Default for ActorTypeConfig {
 /// The actor types of an app, each with its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostedTypes {
-    /// By the name of the type; at most [`MAX_TYPES`] from one document.
+    /// The settings by type name; at most [`MAX_TYPES`] from one document.
     pub types: BTreeMap<Arc<str>, ActorTypeConfig>,
     /// Parts of the document that have no effect, for the log.
     pub warnings: Vec<String>,
-    /// Equal for equal `types`, on every node and build.
+    /// A hash that is equal for equal `types`, on every node and build.
     pub digest: u64,
 }
 
 impl HostedTypes {
-    /// An app without actors.
+    /// Returns the empty set, for an app without actors.
     pub fn none() -> Self {
         Self::new(BTreeMap::new(), Vec::new())
     }
 
-    /// Hosted types that do not come from the document.
+    /// Creates the set from resolved settings, and computes its digest.
     pub fn new(types: BTreeMap<Arc<str>, ActorTypeConfig>, warnings: Vec<String>) -> Self {
         let digest = digest(&types);
         Self {
@@ -156,7 +158,7 @@ impl HostedTypes {
         }
     }
 
-    /// The same types, of which the named ones commit at the end of a turn. A reentrant type
+    /// Returns a copy in which the types in `names` commit at the end of a turn. A reentrant type
     /// cannot: its turns overlap, and a write does not name its turn. Such a type is not hosted,
     /// and the second value lists it.
     pub fn with_commit_at_turn_end(&self, names: &[String]) -> (Self, Vec<Arc<str>>) {
@@ -175,6 +177,7 @@ impl HostedTypes {
                 );
             }
         }
+
         (Self::new(types, self.warnings.clone()), refused)
     }
 }
@@ -213,11 +216,12 @@ struct ConfigDocument {
     blocks: Vec<(Vec<String>, TypeSettings)>,
 }
 
-/// What both the top of the document and a per-type block may hold. The durations are not parsed
-/// yet.
+/// The settings that both the top of the document and a per-type block may hold. The durations are
+/// not parsed yet.
 struct TypeSettings {
     idle: Option<String>,
     drain: Option<String>,
+    /// `enabled` and `maxStackDepth`.
     reentrancy: Option<(bool, Option<i64>)>,
 }
 
@@ -233,6 +237,7 @@ impl ConfigDocument {
             None => fields.bool("drainBalancedActors")?,
             some => some,
         };
+
         Ok(Self {
             entities: fields.strings("entities")?,
             settings: TypeSettings::parse(&fields)?,
@@ -245,11 +250,13 @@ impl ConfigDocument {
         })
     }
 
+    /// Computes the effective settings of each type.
     fn resolve(self) -> Result<HostedTypes, Error> {
         let mut warnings = ConfigWarnings::default();
         let top = self
             .settings
             .resolve_top_level(self.drain_rebalanced, &mut warnings)?;
+
         let mut types: BTreeMap<Arc<str>, ActorTypeConfig> = BTreeMap::new();
         for name in self.entities {
             match names::check_hosted_type(&name) {
@@ -264,6 +271,7 @@ impl ConfigDocument {
         if types.len() > MAX_TYPES {
             return Err(Error::TooManyTypes(types.len()));
         }
+
         for (entities, settings) in self.blocks {
             let config = settings.resolve_block(&entities, self.drain_rebalanced, &mut warnings);
             for name in entities {
@@ -276,6 +284,7 @@ impl ConfigDocument {
                 }
             }
         }
+
         Ok(HostedTypes::new(types, warnings.0))
     }
 }
@@ -291,6 +300,7 @@ impl TypeSettings {
                 object.integer("maxStackDepth")?,
             )),
         };
+
         Ok(Self {
             idle: text(IDLE_FIELD)?,
             drain: text(DRAIN_FIELD)?,
@@ -298,7 +308,7 @@ impl TypeSettings {
         })
     }
 
-    /// A bad duration is an error.
+    /// Resolves the top-level settings. A bad duration is an error.
     fn resolve_top_level(
         &self,
         drain_rebalanced: bool,
@@ -309,6 +319,7 @@ impl TypeSettings {
             Some(text) => parse_timeout(field, text, warnings)
                 .map_err(|source| Error::Duration { field, source }),
         };
+
         Ok(ActorTypeConfig {
             idle_timeout: read(IDLE_FIELD, &self.idle)?.unwrap_or(DEFAULT_IDLE_TIMEOUT),
             drain_timeout: read(DRAIN_FIELD, &self.drain)?,
@@ -318,7 +329,7 @@ impl TypeSettings {
         })
     }
 
-    /// A bad duration becomes the default, with a warning.
+    /// Resolves a per-type block. A bad duration becomes the default, with a warning.
     fn resolve_block(
         &self,
         entities: &[String],
@@ -334,6 +345,7 @@ impl TypeSettings {
                 None
             })
         };
+
         ActorTypeConfig {
             idle_timeout: read(IDLE_FIELD, &self.idle).unwrap_or(DEFAULT_IDLE_TIMEOUT),
             drain_timeout: read(DRAIN_FIELD, &self.drain),
@@ -347,6 +359,7 @@ impl TypeSettings {
         let Some((enabled, depth)) = self.reentrancy else {
             return ReentrancyConfig::default();
         };
+
         let max_stack_depth = match depth {
             None => DEFAULT_MAX_STACK_DEPTH,
             Some(depth) => u32::try_from(depth)
@@ -366,7 +379,7 @@ impl TypeSettings {
     }
 }
 
-/// A negative time counts as not given, with a warning.
+/// Parses a timeout. A negative one counts as not given, with a warning.
 fn parse_timeout(
     field: &str,
     text: &str,
@@ -404,6 +417,7 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
             reentrancy,
             commit_at_turn_end,
         } = config;
+
         hasher.update(&(name.len() as u64).to_le_bytes());
         hasher.update(name.as_bytes());
         hasher.update(&idle_timeout.as_nanos().to_le_bytes());

@@ -1,12 +1,11 @@
-//! One reminder: what a request contains, what a listing shows, what the app gets, and what follows
-//! a failed attempt.
+//! The formats of a reminder (request, listing and callback), and its retry policy.
 //!
-//! The texts of a request are kept as given, because answers repeat them and the owner rebuilds the
-//! [`Schedule`] from them. [`ReminderRequest::plan`] turns relative times into absolute ones, once,
-//! by the clock of the node that proposes the command.
+//! The texts of a request are kept as given, because responses repeat them and the owner rebuilds
+//! the [`Schedule`] from them. [`ReminderRequest::plan`] turns relative times into absolute ones,
+//! once, by the clock of the node that proposes the command.
 //!
 //! Failures. A policy decides how many *attempts* one occurrence gets. An attempt counts only if
-//! the app has answered or has not answered in time, but not if a host was lost or an owner was
+//! the app has responded or timed out, but not if a host was lost or an owner was
 //! fenced. After the last attempt the occurrence is given up and the schedule continues. Many
 //! retries without an interval would keep the app busy without pause. So attempts are at least
 //! [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one if the policy has no
@@ -29,26 +28,27 @@ use serde_json::value::RawValue;
 use job::JobSchedule;
 use schedule::Schedule;
 
-/// The least time between attempts of a policy that has no limit, or that has used up its unpaced
+/// The minimum time between attempts of a policy that has no limit, or that has used up its unpaced
 /// attempts.
 pub const RETRY_FLOOR: Duration = Duration::from_millis(100);
 
 /// How many attempts of a policy with a limit follow each other at the policy's own interval.
 pub const UNPACED_ATTEMPTS: u32 = 16;
 
-/// What follows a failed attempt.
+/// The action after a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AfterFailure {
     /// The occurrence gets another attempt.
     Retry {
-        /// The pause before it.
+        /// The delay before that attempt.
         after: Duration,
     },
     /// The occurrence is dropped, and the schedule continues.
     GiveUp,
 }
 
-/// `attempts`: how many the occurrence has had, including the failed one.
+/// Decides whether to retry an occurrence. `attempts` is how many it has had, including the failed
+/// one.
 pub fn after_failure(policy: FailurePolicy, attempts: u32) -> AfterFailure {
     let FailurePolicy::Constant {
         interval_micros,
@@ -60,6 +60,7 @@ pub fn after_failure(policy: FailurePolicy, attempts: u32) -> AfterFailure {
     if max_retries.is_some_and(|max| attempts > max) {
         return AfterFailure::GiveUp;
     }
+
     let unpaced = max_retries.is_some() && attempts < UNPACED_ATTEMPTS;
     let floor = if unpaced { Duration::ZERO } else { RETRY_FLOOR };
     AfterFailure::Retry {
@@ -79,9 +80,10 @@ pub struct ReminderRequest {
     pub period: String,
     /// When it ends: an instant or a duration, as given. Empty: never.
     pub ttl: String,
-    /// `false`: an existing reminder of the name is an error.
+    /// Whether to replace an existing reminder of the same name. If not, such a reminder is an
+    /// error.
     pub overwrite: bool,
-    /// From `failurePolicy`; Dapr's default if the body has none.
+    /// The policy from `failurePolicy`; Dapr's default if the body has none.
     pub policy: FailurePolicy,
 }
 
@@ -114,9 +116,11 @@ impl ReminderRequest {
         })
     }
 
+    /// Resolves the request's times against `now`.
+    ///
     /// # Errors
     ///
-    /// The texts give no schedule.
+    /// The texts do not form a valid schedule.
     pub fn plan(&self, now: Timestamp) -> Result<ReminderPlan, schedule::Error> {
         Ok(Schedule::reminder(&self.due_time, &self.period, &self.ttl, now)?.plan())
     }
@@ -125,9 +129,9 @@ impl ReminderRequest {
 /// The schedule of what is stored as a reminder, which may be a job.
 #[derive(Debug, Clone)]
 pub enum StoredSchedule {
-    /// Of an actor: due time, period and ttl in Dapr's grammar.
+    /// An actor's reminder: due time, period and ttl in Dapr's grammar.
     Reminder(Schedule),
-    /// Of an app: the period is `@every ...` or a cron expression.
+    /// An app's job: the period is `@every ...` or a cron expression.
     Job(JobSchedule),
 }
 
@@ -136,7 +140,7 @@ impl StoredSchedule {
     ///
     /// # Errors
     ///
-    /// They give no schedule. The text says why.
+    /// They do not form a valid schedule. The text says why.
     pub fn read(
         actor_type: &str,
         (due_time, period, ttl): (&str, &str, &str),
@@ -161,7 +165,7 @@ impl StoredSchedule {
         }
     }
 
-    /// When the occurrence after this one is due; `None`: there is none.
+    /// Returns the due time of the next occurrence, if there is one.
     pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
         match self {
             StoredSchedule::Reminder(schedule) => schedule.next(due, occurrence),
@@ -169,7 +173,8 @@ impl StoredSchedule {
         }
     }
 
-    /// When the last occurrence that is due at `now` was due, and how many it comes after this one.
+    /// Finds the latest occurrence that is due at `now`. Returns its due time, and how many
+    /// occurrences after the given one it is.
     pub fn last_due(&self, due: Timestamp, occurrence: u64, now: Timestamp) -> (Timestamp, u64) {
         let Some(next) = self
             .next(due, occurrence)
@@ -177,6 +182,7 @@ impl StoredSchedule {
         else {
             return (due, 0);
         };
+
         let ReminderPlan {
             repeats,
             expires_at,
@@ -186,6 +192,7 @@ impl StoredSchedule {
         let max_steps = repeats.map_or(u64::MAX, |total| {
             total.saturating_sub(occurrence).saturating_sub(1)
         });
+
         let (last, steps) = match self {
             StoredSchedule::Reminder(schedule) => schedule.last_up_to(next, end, max_steps),
             StoredSchedule::Job(schedule) => schedule.last_up_to(next, end, max_steps),
@@ -194,15 +201,15 @@ impl StoredSchedule {
     }
 }
 
-/// The `data` member as compact JSON text.
+/// Returns the `data` member as compact JSON text.
 pub fn data_member(fields: &JsonFields<'_>) -> Option<Bytes> {
     fields
         .raw("data")
         .map(|text| Bytes::from(compact(text).into_owned()))
 }
 
-/// Protobuf-JSON of Dapr's `JobFailurePolicy`, under its own key or the one that Python's SDK
-/// sends.
+/// Parses the Protobuf JSON of Dapr's `JobFailurePolicy`, under its own key or the one that
+/// Python's SDK sends.
 fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> {
     const SHAPE: &str = "{\"drop\":{}} or {\"constant\":{\"interval\":...,\"maxRetries\":...}}";
     let malformed = json::Error::Field {
@@ -216,6 +223,7 @@ fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> 
     let Some(policy) = policy else {
         return Ok(FailurePolicy::default());
     };
+
     match (policy.object("drop")?, policy.object("constant")?) {
         (None, None) if policy.is_empty() => Ok(FailurePolicy::default()),
         (Some(_), None) => Ok(FailurePolicy::Drop),
@@ -236,13 +244,14 @@ fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> 
     }
 }
 
-/// A length of time in JSON: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's `"1.5s"`) or a
-/// number of seconds.
+/// Parses a JSON duration into microseconds: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's
+/// `"1.5s"`) or a number of seconds.
 fn parse_interval_micros(text: &str) -> Option<u64> {
     // The tree of a long text could be very large.
     if text.len() > duration::MAX_TIME_TEXT && !text.starts_with('"') {
         return None;
     }
+
     let span = match serde_json::from_str::<serde_json::Value>(text).ok()? {
         serde_json::Value::String(text) if text.is_empty() => Duration::ZERO,
         serde_json::Value::String(text) => duration::parse_go_duration(&text).ok()?,
@@ -257,7 +266,7 @@ fn parse_interval_micros(text: &str) -> Option<u64> {
     u64::try_from(span.as_nanos().div_ceil(1_000)).ok()
 }
 
-/// A policy in the form in which requests have it.
+/// Formats a policy as it appears in requests.
 pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
     match policy {
         FailurePolicy::Drop => serde_json::json!({"drop": {}}),
@@ -279,31 +288,32 @@ pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
 /// the same schedule.
 #[derive(Debug, Clone, Copy)]
 pub struct ReminderView<'a> {
-    /// Shown as `actorType`.
+    /// The `actorType` member.
     pub actor_type: &'a str,
-    /// Shown as `actorID`.
+    /// The `actorID` member.
     pub actor_id: &'a str,
     /// Compact JSON text.
     pub data: Option<&'a [u8]>,
-    /// The texts as given.
+    /// The due time as registered.
     pub due_time: &'a str,
-    /// As given; [`ReminderView::period`] has the form that is shown.
+    /// The period as registered. [`ReminderView::period`] returns the form that is displayed.
     pub period: &'a str,
-    /// As given; empty: not shown.
+    /// The ttl as registered. Omitted if empty.
     pub ttl: &'a str,
-    /// Shown only if it is not the default.
+    /// The failure policy. Omitted if it is the default.
     pub policy: FailurePolicy,
 }
 
 impl ReminderView<'_> {
-    /// `@every <Go duration>`, as Dapr shows it. A period of which that form says only a part is
-    /// shown as given: one with a number of firings, or with months. A negative period means no
-    /// repetition, as zero does.
+    /// Formats the period as `@every <Go duration>`, as Dapr does. A period that this form cannot
+    /// express is returned as given: one with a number of firings, or with months. A negative
+    /// period means no repetition, as zero does.
     pub fn period(&self) -> Option<String> {
         let period = parse_period(self.period).ok()??;
         if period.interval.is_negative() {
             return Some("@every 0s".to_owned());
         }
+
         let every = period
             .interval
             .to_go_string()
@@ -312,7 +322,7 @@ impl ReminderView<'_> {
         Some(lossless.unwrap_or_else(|| self.period.to_owned()))
     }
 
-    /// The JSON object, without members that are absent.
+    /// Renders the JSON object, without members that are absent.
     pub fn to_json(&self) -> String {
         let mut out = format!(
             "{{\"actorID\":{},\"actorType\":{}",
@@ -322,6 +332,7 @@ impl ReminderView<'_> {
         let mut member = |name: &str, json: &str| {
             out.push_str(&format!(",\"{name}\":{json}"));
         };
+
         if let Some(data) = self.data.and_then(json_text) {
             member("data", data);
         }
@@ -337,12 +348,13 @@ impl ReminderView<'_> {
         if self.policy != FailurePolicy::default() {
             member("failurePolicy", &policy_json(self.policy).to_string());
         }
+
         out.push('}');
         out
     }
 }
 
-/// The body of a reminder's callback: due time and period are always there and always empty.
+/// Builds the body of a reminder's callback: due time and period are always there and always empty.
 pub fn callback_body(data: Option<&[u8]>) -> Vec<u8> {
     let mut body = Vec::with_capacity(data.map_or(0, <[u8]>::len) + 40);
     body.push(b'{');
@@ -355,8 +367,8 @@ pub fn callback_body(data: Option<&[u8]>) -> Vec<u8> {
     body
 }
 
-/// Stored data as JSON text. Data that is not JSON is left out, since it would break the object
-/// around it.
+/// Returns stored data as JSON text. Data that is not JSON is left out, since it would break the
+/// object around it.
 fn json_text(data: &[u8]) -> Option<&str> {
     serde_json::from_slice::<&RawValue>(data)
         .ok()

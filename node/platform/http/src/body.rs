@@ -1,4 +1,4 @@
-//! The body type of all requests and answers.
+//! The body type of all requests and responses.
 //!
 //! A small body is just [`Bytes`]. The body of a request streams from its connection, up to the
 //! node's size limit. Other streams are boxed once. Dropping a body stops its sender. A streaming
@@ -58,7 +58,7 @@ impl Error {
     }
 }
 
-/// The longest pause inside a body that is collected.
+/// The longest gap between the chunks of a body that is collected.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a collected body of any size may take.
 pub const COLLECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,9 +68,9 @@ pub const MIN_COLLECT_RATE: u64 = 16 << 10;
 const DISCARD_BYTES: u64 = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The next frame of a body from the network. Returns an error if the body ends before its declared
-/// length, or, in HTTP/2 without a length, before the end of its stream: hyper reports a reset with
-/// `NO_ERROR` as a normal end.
+/// Polls for the next frame of a body from the network. Returns an error if the body ends before
+/// its declared length, or, in HTTP/2 without a length, before the end of its stream: hyper reports
+/// a reset with `NO_ERROR` as a normal end.
 pub(crate) fn poll_incoming(
     incoming: &mut Incoming,
     version: Version,
@@ -80,6 +80,7 @@ pub(crate) fn poll_incoming(
     if frame.is_some() || incoming.is_end_stream() {
         return Poll::Ready(frame.map(|frame| frame.map_err(Error::from)));
     }
+
     let reason = match incoming.size_hint().exact() {
         Some(missing) => (missing > 0).then_some("the body is shorter than its content-length"),
         // In HTTP/1, hyper itself reports a missing last chunk.
@@ -95,7 +96,7 @@ pub type BoxBody = Pin<Box<dyn HttpBody<Data = Bytes, Error = Error> + Send>>;
 /// The body of a request or a response.
 pub struct Body {
     kind: BodyKind,
-    /// See [`Body::counted`].
+    /// The reservation that collected data is charged to. See [`Body::counted`].
     memory: Option<Arc<HeldMemory>>,
 }
 
@@ -134,12 +135,12 @@ impl Body {
         self.memory.clone()
     }
 
-    /// A body without data, whose length is known to be 0.
+    /// Creates a body without data, whose length is known to be 0.
     pub const fn empty() -> Self {
         Self::from_kind(BodyKind::Empty)
     }
 
-    /// A body in memory. Its length is known, and it is sent as one chunk.
+    /// Creates a body in memory. Its length is known, and it is sent as one chunk.
     pub fn full(bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
         if bytes.is_empty() {
@@ -149,13 +150,13 @@ impl Body {
         }
     }
 
-    /// A body in memory that ends with trailers.
+    /// Creates a body in memory that ends with trailers.
     pub fn with_trailers(bytes: Bytes, trailers: HeaderMap) -> Self {
         Self::from_kind(BodyKind::Ending(bytes, Box::new(trailers)))
     }
 
-    /// The body of a request, of which at most `limit` bytes are read. `version` is that of the
-    /// request.
+    /// Wraps the body of a request, of which at most `limit` bytes are read. `version` is that of
+    /// the request.
     pub fn incoming(incoming: Incoming, version: Version, limit: u64) -> Self {
         if incoming.is_end_stream() {
             Self::from_kind(BodyKind::Empty)
@@ -168,8 +169,8 @@ impl Body {
         }
     }
 
-    /// Like [`Body::incoming`], with [`Body::counted`] memory. It counts until the second value is
-    /// dropped, which should be when the request has its response.
+    /// Wraps the body of a request like [`Body::incoming`], with [`Body::counted`] memory. It
+    /// counts until the second value is dropped, which should be when the request has its response.
     pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
         let memory = HeldMemory::unread();
         (
@@ -178,13 +179,13 @@ impl Body {
         )
     }
 
-    /// A body fed by the returned sender, `capacity` chunks ahead of its reader.
+    /// Creates a body fed by the returned sender, `capacity` chunks ahead of its reader.
     pub fn channel(capacity: usize) -> (mpsc::Sender<Result<Bytes, Error>>, Self) {
         let (sender, receiver) = mpsc::channel(capacity);
         (sender, Self::from_kind(BodyKind::Channel(receiver)))
     }
 
-    /// A body whose reader gets this error.
+    /// Creates a body whose reader gets this error.
     pub fn failed(error: Error) -> Self {
         let (sender, body) = Self::channel(1);
         // The channel is open and empty.
@@ -192,7 +193,7 @@ impl Body {
         body
     }
 
-    /// A body that `body` produces frame by frame, with its trailers and its size hint.
+    /// Creates a body that `body` produces frame by frame, with its trailers and its size hint.
     pub fn stream(body: impl HttpBody<Data = Bytes, Error = Error> + Send + 'static) -> Self {
         Self::from_kind(BodyKind::Stream(Box::pin(body)))
     }
@@ -273,6 +274,7 @@ impl Body {
             | BodyKind::Ending(..)
             | BodyKind::Stream(_) => {}
         }
+
         let collected = self.read_to_end(limit).await;
         if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
             self.discard().await;
@@ -280,16 +282,18 @@ impl Body {
         collected
     }
 
-    /// Like [`Body::collect`], for a request whose body may be wrapped in a [stream](Body::stream).
-    /// `collect` drops a stream that is too large at once, which is right only for a response.
+    /// Reads the whole body like [`Body::collect`], for a request whose body may be wrapped in a
+    /// [stream](Body::stream). `collect` drops a stream that is too large at once, which is right
+    /// only for a response.
     ///
     /// # Errors
     ///
-    /// As [`Body::collect`].
+    /// The same as for [`Body::collect`].
     pub async fn collect_request(mut self, limit: u64) -> Result<Bytes, Error> {
         if !matches!(self.kind, BodyKind::Stream(_)) {
             return self.collect(limit).await;
         }
+
         let collected = self.read_to_end(limit).await;
         if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
             discard_rest(&mut self).await;
@@ -308,6 +312,7 @@ impl Body {
         if self.is_declared_too_large() || self.size_hint().lower() > limit {
             return Err(Error::TooLarge);
         }
+
         let mut pace = CollectPace::default();
         let Some(first) = self.next_chunk_paced(&mut pace).await? else {
             return Ok(Bytes::new());
@@ -318,12 +323,14 @@ impl Body {
         if self.is_end_stream() {
             return Ok(first);
         }
+
         // Reserve memory for the rest at once. Otherwise, bodies that arrive together could all run
         // out of it.
         self.charge_memory(first.len() as u64 + self.size_hint().lower())?;
         let Some(mut next) = self.next_chunk_paced(&mut pace).await? else {
             return Ok(first);
         };
+
         let expected = self.size_hint().lower().min(limit).min(MAX_RESERVE);
         let mut whole = BytesMut::with_capacity(first.len() + next.len() + expected as usize);
         whole.extend_from_slice(&first);
@@ -339,7 +346,7 @@ impl Body {
         }
     }
 
-    /// The next chunk of data. Ignores trailers.
+    /// Reads the next chunk of data. Ignores trailers.
     ///
     /// # Errors
     ///
@@ -349,8 +356,8 @@ impl Body {
         std::future::poll_fn(|cx| self.poll_chunk(cx)).await
     }
 
-    /// Like [`next_chunk`](Self::next_chunk), for a reader that keeps the chunks. Fails if the body
-    /// arrives too slowly, or if there is no memory for it.
+    /// Reads a chunk like [`next_chunk`](Self::next_chunk), for a reader that keeps the chunks.
+    /// Fails if the body arrives too slowly, or if there is no memory for it.
     ///
     /// # Errors
     ///
@@ -371,6 +378,7 @@ impl Body {
                     .unwrap_or(Err(timeout_error))
             }
         };
+
         if let Ok(Some(chunk)) = &chunk {
             pace.received += chunk.len() as u64;
             self.charge_memory(pace.received)?;
@@ -410,6 +418,7 @@ async fn discard_rest(body: &mut (impl HttpBody<Data = Bytes> + Unpin)) {
             }
         }
     };
+
     // Whether it was read to its end does not matter.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, reading).await;
 }
@@ -424,7 +433,7 @@ pub struct CollectPace {
 }
 
 impl CollectPace {
-    /// Until when the next chunk must arrive, and the error if it does not.
+    /// Returns the deadline of the next chunk, and the error for missing it.
     fn deadline(&mut self) -> (Instant, Error) {
         let now = callboard_base::clock::runtime();
         let since = *self.since.get_or_insert(now);
@@ -467,6 +476,7 @@ impl HttpBody for Body {
                     Some(Ok(frame)) => frame,
                     end => return Poll::Ready(end),
                 };
+
                 let length = frame.data_ref().map_or(0, Bytes::len) as u64;
                 match remaining.checked_sub(length) {
                     Some(rest) => *remaining = rest,

@@ -1,5 +1,5 @@
-//! Compressed bodies: policies of the ingress read them in plain form, and clients of the registry
-//! may ask for them.
+//! Compresses and decompresses bodies. Ingress policies read them decompressed, and clients of the
+//! registry may request compression.
 
 use std::io::Read;
 
@@ -10,12 +10,12 @@ use flate2::read::{GzEncoder, MultiGzDecoder, ZlibDecoder};
 use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
 
-/// Smaller bodies fit into one packet anyway.
+/// The smallest body that is compressed. Smaller ones fit into one packet anyway.
 const MIN_GZIP_BYTES: usize = 1_400;
-/// So many bytes are unpacked at a time.
+/// The number of bytes that are decompressed at a time.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// Whether a client accepts answers in gzip.
+/// Whether a client accepts responses in gzip.
 pub fn accepts_gzip(headers: &HeaderMap) -> bool {
     let codings = headers
         .get_all(ACCEPT_ENCODING)
@@ -33,12 +33,13 @@ pub fn accepts_gzip(headers: &HeaderMap) -> bool {
         })
 }
 
-/// The body in gzip, if it is large enough to be worth it.
+/// Compresses the body with gzip and sets the headers, if it is large enough to be worth it.
 pub fn gzip(headers: &mut HeaderMap, body: Bytes) -> Bytes {
     headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     if body.len() < MIN_GZIP_BYTES {
         return body;
     }
+
     let mut compressed = Vec::with_capacity(body.len() / 4);
     match GzEncoder::new(&*body, Compression::fast()).read_to_end(&mut compressed) {
         Ok(_) => {
@@ -50,26 +51,26 @@ pub fn gzip(headers: &mut HeaderMap, body: Bytes) -> Bytes {
     }
 }
 
-/// Why a body cannot be read in plain form. A check of its packed bytes would prove nothing.
+/// Why a body cannot be decompressed. A check of its compressed bytes would prove nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// It unpacks beyond the limit.
+    /// The decompressed body exceeds the limit.
     #[error("the unpacked body is too large")]
     TooLarge,
-    /// It does not have the format that its header names.
+    /// The body does not have the format that its header names.
     #[error("the body cannot be unpacked")]
     Corrupt,
-    /// Its coding is neither gzip nor deflate, or it has several.
+    /// The body's coding is neither gzip nor deflate, or it has several.
     #[error("the body has a Content-Encoding other than gzip or deflate")]
     Unsupported,
-    /// The node has no memory for it, or its client has left.
+    /// The node has no memory for it, or its client has disconnected.
     #[error(transparent)]
     Budget(#[from] OverBudget),
 }
 
-/// The body without its compression, and at most `limit` bytes of that. Removes the header that
-/// names the compression. `hold` gets the bytes of each unpacked piece, before the result grows by
-/// them.
+/// Decompresses a body to at most `limit` bytes, and removes `Content-Encoding`.
+///
+/// `hold` is called with the size of each decompressed chunk before it is appended to the result.
 ///
 /// # Errors
 ///
@@ -90,6 +91,7 @@ pub fn decode(
     let codings: Vec<_> = codings
         .filter(|coding| !matches!(*coding, b"" | b"identity" | b"utf-8" | b"utf8"))
         .collect();
+
     let decoded = match codings[..] {
         _ if body.is_empty() => return Ok(body),
         [] => return Ok(body),

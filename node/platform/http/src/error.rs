@@ -1,8 +1,8 @@
 //! Errors of the API: a table of codes for HTTP and gRPC, and their format over HTTP.
 //!
 //! A response over HTTP is `{"errorCode":"<CODE>","message":"<text>"}`, with `details` if a client
-//! can use them. The table has each code with its usual status. The texts are Dapr's, because SDKs
-//! compare them. Codes that Dapr does not have are marked as such. Each response has its
+//! can use them. The table has each code with its default status. The texts are Dapr's, because
+//! SDKs compare them. Codes that Dapr does not have are marked as such. Each response has its
 //! [`ApiCode`] as an extension, so that the metrics can count codes without reading bodies.
 //!
 //! Source: Dapr's reference page "Error codes reference guide".
@@ -20,10 +20,10 @@ use super::body::{self, Body};
 use super::grpc::Code as GrpcCode;
 use super::grpc::detail::ErrorDetail;
 
-/// The `Retry-After` of errors that do not last long.
+/// The `Retry-After` value for transient errors.
 pub const TRANSIENT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Parts of codes, and the category of the codes that have them. The first one counts.
+/// Maps a substring of an error code to the code's category. The first match wins.
 const CATEGORIES: [(&str, &str); 14] = [
     ("WORKFLOW", "workflow"),
     ("INSTANCE_ID", "workflow"),
@@ -71,14 +71,14 @@ macro_rules! codes {
                 CATEGORIES.iter().find(|(part, _)| code.contains(part)).map_or("common", |(_, category)| category)
             }
 
-            /// The usual HTTP status. An endpoint may use another one.
+            /// The default HTTP status. An endpoint may use another one.
             pub const fn status(self) -> StatusCode {
                 match self {
                     $(ApiCode::$name => StatusCode::$status,)*
                 }
             }
 
-            /// The usual gRPC status.
+            /// The default gRPC status.
             pub const fn grpc(self) -> GrpcCode {
                 match self {
                     $(ApiCode::$name => GrpcCode::$grpc,)*
@@ -171,28 +171,29 @@ codes! {
     InstanceIdInvalid = "ERR_INSTANCE_ID_INVALID", BAD_REQUEST, InvalidArgument;
     InstanceIdTooLong = "ERR_INSTANCE_ID_TOO_LONG", BAD_REQUEST, InvalidArgument;
     InstanceIdNotFound = "ERR_INSTANCE_ID_NOT_FOUND", NOT_FOUND, NotFound;
-    /// Not in Dapr: the call of a workflow SDK is refused. Its gRPC status says why.
+    /// The call of a workflow SDK is refused, and its gRPC status says why. Not in Dapr.
     WorkflowRefused = "ERR_WORKFLOW_REFUSED", CONFLICT, FailedPrecondition;
-    /// Not in Dapr: the request's body stopped arriving or arrived too slowly. Nothing happened.
+    /// The request's body stopped arriving or arrived too slowly. The request had no effect. Not in
+    /// Dapr.
     RequestTimeout = "ERR_REQUEST_TIMEOUT", REQUEST_TIMEOUT, DeadlineExceeded;
-    /// Not in Dapr: a limit of this node is reached. Nothing happened.
+    /// A limit of this node is reached. The request had no effect. Not in Dapr.
     Overloaded = "ERR_OVERLOADED", SERVICE_UNAVAILABLE, Unavailable;
-    /// Not in Dapr: one actor's queue is full. Nothing happened.
+    /// One actor's queue is full. The request had no effect. Not in Dapr.
     TooManyRequests = "ERR_TOO_MANY_REQUESTS", TOO_MANY_REQUESTS, ResourceExhausted;
-    /// Not in Dapr: something is missing at the moment, for example because a partition is moving.
-    /// Nothing happened.
+    /// A resource is temporarily unavailable, for example because a partition is moving. The
+    /// request had no effect. Not in Dapr.
     Unavailable = "ERR_UNAVAILABLE", SERVICE_UNAVAILABLE, Unavailable;
-    /// Not in Dapr: the request is not possible in the current state, for example deleting an actor
-    /// inside its own turn.
+    /// The request is not possible in the current state, for example deleting an actor inside its
+    /// own turn. Not in Dapr.
     Conflict = "ERR_CONFLICT", CONFLICT, Aborted;
-    /// Not in Dapr: another request has used the idempotency key.
+    /// Another request has used the idempotency key. Not in Dapr.
     IdempotencyKeyReused = "ERR_IDEMPOTENCY_KEY_REUSED", UNPROCESSABLE_ENTITY, InvalidArgument;
-    /// Not in Dapr: the call with this idempotency key has taken effect, and its response was too
-    /// large to keep.
+    /// The call with this idempotency key has taken effect, and its response was too large to keep.
+    /// Not in Dapr.
     ResponseNotKept = "ERR_ANSWER_NOT_KEPT", GONE, AlreadyExists;
-    /// Not in Dapr: the cluster API has no such resource.
+    /// The cluster API has no such resource. Not in Dapr.
     NotFound = "ERR_NOT_FOUND", NOT_FOUND, NotFound;
-    /// Not in Dapr: the request was sent, and its outcome is not known.
+    /// The request was sent, and its outcome is unknown. Not in Dapr.
     OutcomeUnknown = "ERR_OUTCOME_UNKNOWN", INTERNAL_SERVER_ERROR, Unknown;
     /// Anything without a code of its own.
     Error = "ERROR", INTERNAL_SERVER_ERROR, Unknown;
@@ -205,20 +206,21 @@ pub struct ApiError {
     pub status: StatusCode,
     /// The status over gRPC.
     pub grpc: GrpcCode,
-    /// What clients compare, and what the metrics count.
+    /// The error code, which clients compare and the metrics count.
     pub code: ApiCode,
-    /// The text for people. Where Dapr has a text for this error, it is the same.
+    /// The human-readable message. It matches Dapr's text where Dapr has one for this error.
     pub message: Cow<'static, str>,
-    /// More information for programs. Empty for most errors.
+    /// Machine-readable details. Empty for most errors.
     pub details: Vec<ErrorDetail>,
-    /// When the client may try again. `None`: the response has no `Retry-After`.
+    /// How long the client should wait before it retries. If `None`, the response has no
+    /// `Retry-After`.
     pub retry_after: Option<Duration>,
-    /// Certainly nothing was sent to the callee.
+    /// Whether it is certain that nothing was sent to the callee.
     pub is_unsent: bool,
 }
 
-/// 503 with `Retry-After` if the same request can succeed later, and otherwise 413. The request has
-/// had no effect.
+/// Converts to 503 with `Retry-After` if the same request can succeed later, and otherwise 413. The
+/// request has had no effect.
 impl From<OverBudget> for ApiError {
     fn from(over: OverBudget) -> Self {
         if over.is_transient() {
@@ -234,7 +236,7 @@ impl From<OverBudget> for ApiError {
 }
 
 impl ApiError {
-    /// An error with the usual statuses of `code`, and without details.
+    /// Creates an error with the default statuses of `code` and no details.
     pub fn new(code: ApiCode, message: impl Into<Cow<'static, str>>) -> Self {
         let (status, grpc) = (code.status(), code.grpc());
         Self {
@@ -248,19 +250,19 @@ impl ApiError {
         }
     }
 
-    /// See [`ApiError::is_unsent`].
+    /// Sets [`ApiError::is_unsent`].
     pub fn unsent(mut self, is_unsent: bool) -> Self {
         self.is_unsent = is_unsent;
         self
     }
 
-    /// Replaces the usual HTTP status of the code.
+    /// Replaces the default HTTP status of the code.
     pub fn with_status(mut self, status: StatusCode) -> Self {
         self.status = status;
         self
     }
 
-    /// Replaces the usual gRPC status of the code.
+    /// Replaces the default gRPC status of the code.
     pub fn with_grpc(mut self, code: GrpcCode) -> Self {
         self.grpc = code;
         self
@@ -278,12 +280,12 @@ impl ApiError {
         self
     }
 
-    /// `invalid request: …`
+    /// Creates an error with the message `invalid request: …`.
     pub fn bad_request(reason: impl std::fmt::Display) -> Self {
         Self::new(ApiCode::BadRequest, format!("invalid request: {reason}"))
     }
 
-    /// `failed to read request body: …`
+    /// Creates an error with the message `failed to read request body: …`.
     pub fn body_read(reason: impl std::fmt::Display) -> Self {
         Self::new(
             ApiCode::BodyRead,
@@ -291,7 +293,7 @@ impl ApiError {
         )
     }
 
-    /// `failed deserializing HTTP body: …`
+    /// Creates an error with the message `failed deserializing HTTP body: …`.
     pub fn malformed(reason: impl std::fmt::Display) -> Self {
         Self::new(
             ApiCode::MalformedRequest,
@@ -299,8 +301,8 @@ impl ApiError {
         )
     }
 
-    /// The error for a body that could not be read: 408 if it was too slow, 503 if there is no
-    /// memory for it, or else the result of `otherwise`.
+    /// Creates the error for a body that could not be read: 408 if it was too slow, 503 if there is
+    /// no memory for it, or else the result of `otherwise`.
     pub fn from_body_error(
         error: body::Error,
         otherwise: impl FnOnce(body::Error) -> Self,
@@ -317,14 +319,15 @@ impl ApiError {
         }
     }
 
-    /// 503 with `Retry-After`: the node has no memory for the body. Nothing was sent to the callee.
+    /// Creates a 503 with `Retry-After` for a body that the node has no memory for. Nothing was
+    /// sent to the callee.
     pub fn no_memory(full: BodyMemoryFull) -> Self {
         Self::new(ApiCode::Overloaded, full.to_string())
             .retry_after(TRANSIENT_RETRY_AFTER)
             .unsent(true)
     }
 
-    /// `failed to invoke, id: …, err: …`
+    /// Creates an error with the message `failed to invoke, id: …, err: …`.
     pub fn invoke(id: &str, reason: impl std::fmt::Display) -> Self {
         Self::new(
             ApiCode::DirectInvoke,
@@ -332,7 +335,7 @@ impl ApiError {
         )
     }
 
-    /// The response over HTTP, with the [`ApiCode`] in its extensions.
+    /// Builds the HTTP response, with the [`ApiCode`] in its extensions.
     pub fn into_response(self) -> Response<Body> {
         #[derive(Serialize)]
         struct ErrorShape<'a> {
@@ -342,6 +345,7 @@ impl ApiError {
             #[serde(skip_serializing_if = "Vec::is_empty")]
             details: Vec<serde_json::Value>,
         }
+
         let details = self.details.iter().map(ErrorDetail::to_json).collect();
         let shape = ErrorShape {
             code: self.code.as_str(),
@@ -351,6 +355,7 @@ impl ApiError {
         // Strings and JSON values can always be serialized. The fallback only avoids a panic in the
         // code.
         let json = serde_json::to_vec(&shape).unwrap_or_default();
+
         let mut response = Response::new(Body::full(json));
         *response.status_mut() = self.status;
         response
@@ -362,6 +367,7 @@ impl ApiError {
                 .headers_mut()
                 .insert(RETRY_AFTER, HeaderValue::from(seconds.max(1)));
         }
+
         response.extensions_mut().insert(self.code);
         response
     }
@@ -373,7 +379,7 @@ impl From<ApiError> for Response<Body> {
     }
 }
 
-/// A `text/plain` answer.
+/// Builds a `text/plain` response.
 pub fn text(status: StatusCode, message: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::full(message));
     *response.status_mut() = status;
@@ -384,7 +390,7 @@ pub fn text(status: StatusCode, message: impl Into<bytes::Bytes>) -> Response<Bo
     response
 }
 
-/// An `application/json` answer with status 200.
+/// Builds an `application/json` response with status 200.
 pub fn json(bytes: impl Into<bytes::Bytes>) -> Response<Body> {
     let mut response = Response::new(Body::full(bytes));
     response
@@ -393,7 +399,7 @@ pub fn json(bytes: impl Into<bytes::Bytes>) -> Response<Body> {
     response
 }
 
-/// 204 without a body.
+/// Builds a 204 response without a body.
 pub fn no_content() -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;

@@ -1,4 +1,4 @@
-//! Writes and decodes escapes in URLs, and cleans paths.
+//! Percent-encoding and decoding of URLs, and path normalization.
 //!
 //! Source: RFC 3986, section 2.1 (escapes) and section 5.2.4 (`.` and `..`).
 
@@ -7,7 +7,7 @@ use std::borrow::Cow;
 /// Why a text cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnescapeError {
-    /// Two hexadecimal digits do not follow a `%`. Holds the `%` and up to two bytes after it.
+    /// A `%` is not followed by two hexadecimal digits. Holds the `%` and up to two bytes after it.
     #[error("invalid URL escape \"{0}\"")]
     Escape(String),
     /// The decoded bytes are not UTF-8. Holds the text before decoding.
@@ -15,8 +15,7 @@ pub enum UnescapeError {
     Utf8(String),
 }
 
-/// Decodes a query component: `%XX` is a byte, `+` a space. Refuses malformed escapes and what is
-/// not UTF-8.
+/// Decodes a query component, in which `%XX` is a byte and `+` is a space.
 ///
 /// # Errors
 ///
@@ -25,7 +24,7 @@ pub fn query_unescape(text: &str) -> Result<Cow<'_, str>, UnescapeError> {
     unescape(text, PlusMeaning::Space)
 }
 
-/// Decodes a part of a path, where `+` is a plus. Refuses malformed escapes and what is not UTF-8.
+/// Decodes a path component, in which `+` is a literal plus.
 ///
 /// # Errors
 ///
@@ -41,6 +40,7 @@ fn unescape(text: &str, plus: PlusMeaning) -> Result<Cow<'_, str>, UnescapeError
     {
         return Ok(Cow::Borrowed(text));
     }
+
     let bytes = percent_decode(text.as_bytes(), plus)?;
     match String::from_utf8(bytes) {
         Ok(text) => Ok(Cow::Owned(text)),
@@ -51,9 +51,9 @@ fn unescape(text: &str, plus: PlusMeaning) -> Result<Cow<'_, str>, UnescapeError
 /// The meaning of `+`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlusMeaning {
-    /// In a query.
+    /// A space, as in a query.
     Space,
-    /// In a path.
+    /// A literal plus, as in a path.
     Literal,
 }
 
@@ -72,6 +72,7 @@ pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, Unescap
             String::from_utf8_lossy(wrong).into_owned(),
         ));
     }
+
     let text: Cow<'_, [u8]> = match plus {
         PlusMeaning::Space => text
             .iter()
@@ -100,6 +101,7 @@ pub fn escape_target(target: &[u8]) -> String {
                 _ => escaped.push(character),
             }
         }
+
         escaped.extend(
             chunk
                 .invalid()
@@ -111,7 +113,7 @@ pub fn escape_target(target: &[u8]) -> String {
     escaped
 }
 
-/// Whether [`escape_target`] changes this byte in some place.
+/// Whether [`escape_target`] may escape this byte, depending on its position.
 pub(crate) fn may_need_escape(byte: u8) -> bool {
     matches!(byte, b'<' | b'>' | b'"' | b'`' | 0x80..)
 }
@@ -127,6 +129,7 @@ pub fn clean(path: &str) -> Cow<'_, str> {
     if path.starts_with('/') && !path.contains("//") && !path.contains("/.") {
         return Cow::Borrowed(path);
     }
+
     let mut segments: Vec<&str> = Vec::new();
     for segment in path.split('/') {
         match segment {
@@ -137,6 +140,7 @@ pub fn clean(path: &str) -> Cow<'_, str> {
             name => segments.push(name),
         }
     }
+
     let mut cleaned = String::with_capacity(path.len() + 1);
     for segment in &segments {
         cleaned.push('/');

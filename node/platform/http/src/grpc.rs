@@ -19,7 +19,7 @@ use prost::Message;
 pub use status::GrpcStatus;
 pub use tonic::Code;
 
-/// JSON text as the API sends it: a `BytesValue` in an `Any`.
+/// Packs JSON text the way the API sends it: as a `BytesValue` in an `Any`.
 pub fn pack_json(json: &[u8]) -> Any {
     Any {
         type_url: "type.googleapis.com/google.protobuf.BytesValue".to_owned(),

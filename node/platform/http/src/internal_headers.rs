@@ -12,29 +12,30 @@ use super::escaping::{PlusMeaning, UnescapeError, percent_decode};
 pub const METHOD: HeaderName = HeaderName::from_static("callboard-method");
 /// The type URL of the data in a request or a response.
 pub const TYPE_URL: HeaderName = HeaderName::from_static("callboard-type-url");
-/// The complete gRPC status that the app has answered with.
+/// The complete gRPC status that the app returned.
 pub const STATUS: HeaderName = HeaderName::from_static("callboard-app-status");
 /// Marks a gRPC call that is passed on unchanged.
 pub const PROXIED: HeaderName = HeaderName::from_static("callboard-proxied");
 
-/// The call does not wait for an app that restarts: a policy of the user says how often to try.
+/// Marks a call that does not wait for a restarting app, because a user's policy controls the
+/// retries.
 pub const FAIL_FAST: HeaderName = HeaderName::from_static("callboard-at-once");
 
-/// The route of the ingress has opened this path of the app, although it may be a callback.
+/// Marks a call whose ingress route has opened this path of the app, even if it is a callback.
 pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
 
-/// In an actor call of the ingress: the methods that take events are closed to it.
+/// Marks an actor call from the ingress, which must not reach the methods that receive events.
 pub const CLOSED: HeaderName = HeaderName::from_static("callboard-closed");
 
 /// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app
 /// gets it.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("callboard-idempotency-key");
 
-/// The type of a typed message, as callers over HTTP see it.
+/// The content type of a typed message, as callers over HTTP see it.
 pub const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
 
-/// Adds the headers that a request to an app's node needs. `method`: only if it differs from the
-/// decoded path.
+/// Adds the headers that a request to an app's node needs. Pass `method` only if it differs from
+/// the decoded path.
 pub fn add<B>(request: &mut Request<B>, method: Option<&[u8]>) {
     if let Some(Ok(method)) = method.map(HeaderValue::from_bytes) {
         request.headers_mut().insert(METHOD, method);
@@ -46,7 +47,7 @@ pub fn add<B>(request: &mut Request<B>, method: Option<&[u8]>) {
     }
 }
 
-/// The method of such a request, as the caller has sent it.
+/// Returns the method of an invocation as the caller sent it.
 ///
 /// # Errors
 ///
@@ -61,7 +62,7 @@ pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> 
     }
 }
 
-/// Removes all of these headers.
+/// Removes all internal headers.
 pub fn strip(headers: &mut HeaderMap) {
     for name in [
         METHOD,
@@ -77,8 +78,8 @@ pub fn strip(headers: &mut HeaderMap) {
     }
 }
 
-/// Prepares a response for a caller over HTTP: removes all of these headers. If a gRPC app has
-/// answered with a typed message, the content type becomes protobuf.
+/// Prepares a response for an HTTP caller by removing all internal headers. If a gRPC app returned
+/// a typed message, the content type becomes protobuf.
 pub fn prepare_for_http_caller(headers: &mut HeaderMap) {
     if headers.contains_key(TYPE_URL) {
         headers.insert(CONTENT_TYPE, PROTOBUF);

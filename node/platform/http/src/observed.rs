@@ -9,7 +9,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 
 use super::body::{Body, Error};
 
-/// What the reader of a body gets: a frame, an error, or `None` at the end.
+/// The result of one read from a body: a frame, an error, or `None` at the end.
 pub type ReadFrame<'a> = Option<&'a Result<Frame<Bytes>, Error>>;
 
 struct ObservedBody<F> {
@@ -18,9 +18,10 @@ struct ObservedBody<F> {
 }
 
 impl Body {
-    /// Calls `observe` with everything that is read, and drops it together with the body: at its
-    /// end, or when the reader has left. A body in memory stays as it is, and `observe` is dropped
-    /// at once.
+    /// Calls `observe` with the result of every read.
+    ///
+    /// `observe` is dropped with the body, when it ends or its reader drops it. An in-memory body
+    /// is returned unchanged, and `observe` is dropped immediately.
     #[must_use]
     pub fn observed(self, observe: impl FnMut(ReadFrame<'_>) + Send + Unpin + 'static) -> Self {
         match self.length_in_memory() {
@@ -32,7 +33,7 @@ impl Body {
         }
     }
 
-    /// Keeps `guard` for as long as the body streams.
+    /// Keeps `guard` alive for as long as the body streams.
     #[must_use]
     pub fn holding(self, guard: impl Send + Unpin + 'static) -> Self {
         self.observed(move |_frame| {

@@ -1,4 +1,4 @@
-//! Counts what is open, such as connections or requests, up to a limit.
+//! A bounded counter of open connections or requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ pub struct OpenCount {
 }
 
 impl OpenCounter {
-    /// A counter at 0 that allows `limit` at a time.
+    /// Creates a counter that starts at 0 and counts up to `limit`.
     pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             open: AtomicUsize::new(0),
@@ -32,7 +32,7 @@ impl OpenCounter {
         })
     }
 
-    /// Counts one more. `None` if the limit is reached.
+    /// Increments the count. Returns `None` if the limit is reached.
     pub fn try_acquire(self: &Arc<Self>) -> Option<OpenCount> {
         if self.open.fetch_add(1, Ordering::AcqRel) < self.limit {
             return Some(OpenCount {
@@ -44,7 +44,8 @@ impl OpenCounter {
         None
     }
 
-    /// How many are open. A refused [`take`](Self::try_acquire) counts for a moment.
+    /// Returns the current count, which may briefly include a refused
+    /// [`try_acquire`](Self::try_acquire).
     pub fn count(&self) -> usize {
         self.open.load(Ordering::Acquire)
     }
@@ -53,7 +54,7 @@ impl OpenCounter {
     pub async fn wait_for_zero(&self) {
         loop {
             let mut notified = std::pin::pin!(self.reached_zero.notified());
-            // Registered before the count is read, so that no end is missed.
+            // Registered before the count is read, so that no notification is missed.
             notified.as_mut().enable();
             if self.count() == 0 {
                 return;
@@ -70,7 +71,7 @@ impl OpenCounter {
 }
 
 impl OpenCount {
-    /// Holds a permit in another limit for as long as this counts.
+    /// Attaches a permit of another limit, which is released when this value is dropped.
     #[must_use]
     pub fn holding(mut self, permit: FairPermit) -> Self {
         self._permit = Some(Box::new(permit));

@@ -1,21 +1,21 @@
-//! Looks for headers that few requests have.
+//! Fast lookups for headers that few requests have.
 //!
-//! Each actor call asks for more than a dozen of them. A [`HeaderMap`] hashes the name each time,
+//! Each actor call looks up more than a dozen of them. A [`HeaderMap`] hashes the name each time,
 //! byte by byte. It is cheaper to compare the name with the few names of the request, because most
 //! of them have another length.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Above this number of names, the hash is cheaper.
+/// The number of names above which hashing is cheaper than a linear scan.
 const MAX_LINEAR_SCAN: usize = 16;
 
-/// Methods of [`HeaderMap`] with the same results, for a long name that is mostly absent.
+/// Equivalents of [`HeaderMap`] methods that are faster for a long name that is usually absent.
 pub trait RareHeaders {
-    /// As [`HeaderMap::contains_key`].
+    /// Whether the header is present, like [`HeaderMap::contains_key`].
     fn has_rare(&self, name: &HeaderName) -> bool;
-    /// As [`HeaderMap::get`].
+    /// Returns the header's first value, like [`HeaderMap::get`].
     fn get_rare(&self, name: &HeaderName) -> Option<&HeaderValue>;
-    /// As [`HeaderMap::remove`].
+    /// Removes the header, like [`HeaderMap::remove`].
     fn remove_rare(&mut self, name: &HeaderName) -> Option<HeaderValue>;
 }
 

@@ -10,7 +10,7 @@
 //! (`unread`). Compressed headers are measured before they are decoded (`header_guard`). Over
 //! HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
 //!
-//! A server that has as many connections as it may closes idle ones before it refuses a client
+//! A server at its connection limit closes idle connections before it refuses a client
 //! (`table`).
 //!
 //! When the server closes, it accepts no more connections, waits for the requests in flight, and
@@ -59,24 +59,24 @@ pub struct HttpServer {
     shared: Arc<ServerShared>,
 }
 
-/// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit,
-/// and at most this many. Further ones are just closed.
+/// The maximum number of excess connections that get a 503 concurrently. A server allows a
+/// sixteenth of its connection limit, up to this number, and just closes further ones.
 const MAX_CONCURRENT_REFUSALS: usize = 64;
-/// How long such a response may take.
+/// How long refusing a connection may take.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause after a failed accept. Its usual cause is a lack of file descriptors.
+/// The delay after a failed accept. Its usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
     connection: close\r\ncontent-length: 68\r\n\r\n{\"errorCode\":\"ERR_OVERLOADED\",\"message\":\"too many open connections\"}";
 
 impl HttpServer {
-    /// A server without listeners. Its connections are tasks of `tasks`.
+    /// Creates a server without listeners. Its connections are spawned on `tasks`.
     pub fn new(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits) -> Self {
         Self::in_group(tasks, protocols, limits, &PortGroup::default())
     }
 
-    /// Like [`new`](Self::new). The server lends connections to the others of `group`, and borrows
+    /// Creates a server that lends connection capacity to the other servers of `group`, and borrows
     /// from them.
     pub fn in_group(
         tasks: Tasks,
@@ -90,6 +90,7 @@ impl HttpServer {
         let refusals =
             OpenCounter::new((limits.connections / 16).clamp(1, MAX_CONCURRENT_REFUSALS));
         let streams = OpenCounter::new(connection::MAX_STREAMS as usize);
+
         let shared = ServerShared {
             tasks,
             limits,
@@ -121,7 +122,7 @@ impl HttpServer {
         Ok(())
     }
 
-    /// Like [`serve`](Self::serve), over TLS.
+    /// Accepts TLS connections on `listener` until the server closes.
     ///
     /// # Errors
     ///
@@ -144,8 +145,8 @@ impl HttpServer {
         Ok(())
     }
 
-    /// Like [`serve`](Self::serve). With an `acceptor`, the port also takes TLS. The handler
-    /// decides what an [exposed](ConnectionTransport::Exposed) connection may do.
+    /// Accepts plaintext connections, and also TLS connections if there is an `acceptor`. The
+    /// handler decides what an [exposed](ConnectionTransport::Exposed) connection may do.
     ///
     /// # Errors
     ///
@@ -160,6 +161,7 @@ impl HttpServer {
         let Some(acceptor) = acceptor.cloned() else {
             return self.serve(name, listener, handler);
         };
+
         let listener = TlsListener {
             listener: listener.into().start()?,
             acceptor,
@@ -168,7 +170,7 @@ impl HttpServer {
         Ok(())
     }
 
-    /// Like [`serve`](Self::serve), on a Unix socket.
+    /// Accepts connections on a Unix socket until the server closes.
     ///
     /// # Errors
     ///
@@ -184,8 +186,10 @@ impl HttpServer {
         Ok(())
     }
 
-    /// Accepts connections until the server closes or this future is dropped: for a port that may
-    /// end before its node. With an `acceptor`, the port takes only TLS.
+    /// Accepts connections until the server closes or this future is dropped.
+    ///
+    /// Use this for a port that may close before the node stops. With an `acceptor`, the port
+    /// accepts only TLS.
     ///
     /// # Errors
     ///
@@ -208,7 +212,7 @@ impl HttpServer {
         Ok(())
     }
 
-    /// How many connections are open.
+    /// The number of open connections.
     pub fn connections(&self) -> usize {
         self.shared.connections.count()
     }
@@ -224,6 +228,7 @@ impl HttpServer {
         } else {
             self.shared.table.busy_count()
         };
+
         self.shared.cut.cancel();
         busy_connections
     }
@@ -279,6 +284,7 @@ impl ServerShared {
         }
     }
 
+    /// Spawns a task that serves the connection, or refuses it if it has no slot.
     fn on_connection<S: ServerStream, H: RequestHandler>(
         self: &Arc<Self>,
         stream: S,
@@ -301,7 +307,7 @@ impl ServerShared {
     }
 }
 
-/// Answers that there are too many connections. Reads first, because closing a socket with unread
+/// Responds that there are too many connections. Reads first, because closing a socket with unread
 /// data would discard the response.
 async fn refuse<S: ServerStream>(mut stream: S, _count_guard: OpenCount) {
     let respond = async {

@@ -19,7 +19,7 @@ use http::{HeaderName, Method, Uri};
 use crate::rare_headers::RareHeaders;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// Names of the machine inside its containers.
+/// The names by which containers reach their host machine.
 const CONTAINER_HOST_NAMES: [&str; 4] = [
     "host.docker.internal",
     "gateway.docker.internal",
@@ -30,7 +30,7 @@ const CONTAINER_HOST_NAMES: [&str; 4] = [
 /// Whether a page of another site may link to the requested resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkUse {
-    /// The request only shows something.
+    /// The request is read-only.
     Allowed,
     /// The request may have an effect, even if the page cannot read the response.
     Refused,
@@ -47,8 +47,8 @@ pub struct SiteRules {
 }
 
 impl SiteRules {
-    /// Takes `--allowed-origins`, `--allowed-hosts` and the node's own ports. `*` in a list allows
-    /// all.
+    /// Creates the rules from `--allowed-origins`, `--allowed-hosts` and the node's own ports. `*`
+    /// in a list allows all.
     pub fn new(origins: &[String], hosts: &[String], ports: Vec<u16>) -> Self {
         let normalize = |texts: &[String]| {
             texts
@@ -63,16 +63,17 @@ impl SiteRules {
         }
     }
 
-    /// Why the request is refused. `None` if it is allowed.
+    /// Returns the reason for refusing the request, or `None` if it is allowed.
     pub fn refusal(&self, client: IpAddr, head: &Parts, link: LinkUse) -> Option<String> {
         let headers = &head.headers;
         let is_preflight =
             head.method == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
         if is_preflight && link == LinkUse::Allowed {
-            // The node's own CORS rules answer this preflight request. A preflight request for an
-            // app is checked below, because the app would answer it, and might allow every page.
+            // The node's own CORS rules handle this preflight request. A preflight request for an
+            // app is checked below, because the app would handle it, and might allow every page.
             return None;
         }
+
         let target = host_and_port(head);
         let foreign_target = target
             .as_ref()
@@ -83,6 +84,7 @@ impl SiteRules {
         if is_forwarded && foreign_target.is_none_or(|(_, port)| !self.ports.contains(port)) {
             return None;
         }
+
         let host = target.as_ref().map(|(host, _)| *host);
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let site = headers
@@ -110,18 +112,22 @@ impl SiteRules {
                 return Some("a web page of another site may not use this node".to_owned());
             }
         }
+
+        // A local client that uses a foreign host name points to DNS rebinding.
         let (host, _) = foreign_target.filter(|_| client.is_loopback())?;
         Some(format!(
             "{host} is no name of this machine; --allowed-hosts can allow it"
         ))
     }
 
-    /// `target_host`: the host that the request is for. Pages of this host are allowed.
+    /// Whether pages of `origin` may use this node. Pages of `target_host`, to which the request is
+    /// addressed, always may.
     fn admits_origin(&self, origin: &str, target_host: Option<&str>) -> bool {
         let origin = origin.to_ascii_lowercase();
         if is_listed(&self.origins, &origin) {
             return true;
         }
+
         let Ok(url) = origin.parse::<Uri>() else {
             return false;
         };
@@ -131,17 +137,20 @@ impl SiteRules {
             url.authority().map_or("", |authority| authority.as_str())
         );
         let host = url.host().unwrap_or_default();
+
         is_listed(&self.origins, &origin)
             || target_host.is_some_and(|target_host| target_host.eq_ignore_ascii_case(host))
             || is_this_machine(trim_host(host))
             || address_in_hosts_file(trim_host(host)).is_some_and(|address| address.is_loopback())
     }
 
+    /// Whether `host` is an acceptable name for this node.
     fn admits_host(&self, host: &str, head: &Parts) -> bool {
         // Nearly all requests have one of these.
         if matches!(host, "127.0.0.1" | "localhost") {
             return true;
         }
+
         let host = host.to_ascii_lowercase();
         let name = trim_host(&host);
         if let Ok(address) = name.parse::<IpAddr>() {
@@ -151,7 +160,8 @@ impl SiteRules {
             return !address.is_unspecified()
                 || agent.is_none_or(|agent| !agent.as_bytes().starts_with(b"Mozilla/"));
         }
-        // A name without a dot is no public site: it belongs to this machine or its network.
+
+        // A name without a dot is not a public site: it belongs to this machine or its network.
         !name.contains('.')
             || CONTAINER_HOST_NAMES.contains(&name)
             || is_listed(&self.hosts, name)
@@ -182,7 +192,7 @@ fn host_and_port(head: &Parts) -> Option<(&str, u16)> {
     Some((name, port)).filter(|(name, _)| !name.is_empty())
 }
 
-/// The host without the brackets of an IPv6 address and the last dot of a full name.
+/// Strips the brackets of an IPv6 address and the trailing dot of a fully qualified name.
 fn trim_host(host: &str) -> &str {
     host.trim_start_matches('[')
         .trim_end_matches(']')

@@ -11,7 +11,7 @@
 //!
 //! The upper half of a span's id is its *mark*. A span has the mark of its parent; only turns and
 //! events get a new one. So a call names the turn that has caused it, even after it has passed
-//! through other apps and nodes, and even if no span is recorded. The search for deadlocks uses
+//! through other apps and nodes, and even if no span is recorded. Deadlock detection uses
 //! that.
 //!
 //! Sources: W3C's "Trace Context", section 3, and W3C's "Propagation format for distributed
@@ -56,15 +56,15 @@ impl SpanContext {
             .and_then(|value| parse_traceparent(value.as_bytes()))
     }
 
-    /// Names the nearest turn above this span.
+    /// Returns the mark, which identifies the nearest enclosing turn.
     pub const fn mark(self) -> u32 {
         (self.span >> 32) as u32
     }
 
-    /// A span below this one, with the same mark.
+    /// Creates a child span with the same mark.
     pub fn child(self, random: u64) -> Self {
         let span = (self.span >> 32 << 32) | u64::from((random as u32).max(1));
-        // Neither the parent's id nor 0.
+        // The id must be neither the parent's nor 0.
         Self {
             span: if span == self.span {
                 (span ^ 2) | 1
@@ -75,7 +75,7 @@ impl SpanContext {
         }
     }
 
-    /// The span of a turn below this span, with another mark.
+    /// Creates a child span for a turn, with a different mark.
     pub fn turn(self, random: u64) -> Self {
         let turn = Self {
             span: random | 1,
@@ -91,7 +91,9 @@ impl SpanContext {
         }
     }
 
-    /// Every call makes this header, so it is written without the formatting machinery.
+    /// Formats this span as a `traceparent` header.
+    ///
+    /// This runs for every call, so it avoids `std::fmt`.
     pub fn to_header(self) -> HeaderValue {
         let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
         let (upper, lower) = ((self.trace >> 64) as u64, self.trace as u64);
@@ -110,7 +112,7 @@ impl SpanContext {
 }
 
 /// Makes sure that the request of a turn has a span with a mark of its own, and returns that span.
-/// `taken` is a span whose mark others know. A request without a trace gets one that is not
+/// `taken` is a span whose mark is already in use. A request without a trace gets one that is not
 /// recorded.
 pub fn mark_turn(
     headers: &mut HeaderMap,
@@ -132,6 +134,7 @@ pub fn mark_turn(
             }
         }
     };
+
     headers.insert(TRACEPARENT, context.to_header());
     context
 }
@@ -158,7 +161,8 @@ pub enum InvalidTraceHeaders {
     /// The header `baggage` breaks its grammar or a limit.
     #[error(transparent)]
     Baggage(#[from] InvalidBaggage),
-    /// There is no room for the headers that the runtime adds. Adding them would panic.
+    /// The header map has no capacity for the headers that the runtime adds. Adding them would
+    /// panic.
     #[error("the request has too many headers")]
     Headers(#[from] MaxSizeReached),
 }
@@ -168,8 +172,8 @@ pub enum InvalidTraceHeaders {
 #[error("invalid baggage header: {0}")]
 pub struct InvalidBaggage(&'static str);
 
-/// Replaces the trace headers of a request by those of its new span. `should_sample` says whether a new
-/// trace is recorded.
+/// Replaces the trace headers of a request by those of its new span. `should_sample` decides
+/// whether a new trace is recorded.
 ///
 /// # Errors
 ///
@@ -190,6 +194,7 @@ pub fn accept(
         }
         None => None,
     };
+
     let (fresh_trace, span_id) = random();
     let parent = SpanContext::from_headers(headers);
     let context = match parent {
@@ -205,6 +210,7 @@ pub fn accept(
     } else {
         None
     };
+
     let traceparent = context.to_header();
     headers.insert(TRACEPARENT, traceparent.clone());
     match &tracestate {
@@ -219,6 +225,7 @@ pub fn accept(
     if let Some(baggage) = &baggage {
         headers.insert(BAGGAGE, baggage.clone());
     }
+
     Ok(TraceContext {
         context,
         parent: parent.map(|parent| parent.span),
@@ -229,7 +236,7 @@ pub fn accept(
 }
 
 impl TraceContext {
-    /// Adds the trace headers to a response. Headers that the app has set stay.
+    /// Adds the trace headers to a response. Headers that the app has set are kept.
     pub fn add_to_response(self, headers: &mut HeaderMap) {
         if !headers.contains_key(&TRACEPARENT) {
             headers.insert(TRACEPARENT, self.traceparent);
@@ -254,6 +261,7 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     if !has_valid_end || [text[2], text[35], text[52]] != *b"---" {
         return None;
     }
+
     let trace = u128::from(parse_hex(&text[3..19])?) << 64 | u128::from(parse_hex(&text[19..35])?);
     let (span, is_sampled) = (parse_hex(&text[36..52])?, parse_hex(&text[53..])? & 1 == 1);
     (trace != 0 && span != 0).then_some(SpanContext {
@@ -263,9 +271,10 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     })
 }
 
-/// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random,
-/// so the CPU would predict a third of these branches wrongly. Inlined, the loop has a known
-/// length and is unrolled.
+/// Parses up to 16 lowercase hexadecimal digits.
+///
+/// It does not branch on a digit: the digits are random, so the CPU would mispredict a third of
+/// these branches. Once inlined, the loop has a known length and is unrolled.
 #[inline(always)]
 fn parse_hex(digits: &[u8]) -> Option<u64> {
     /// The value of each digit. All other bytes have a value above 15.
@@ -278,6 +287,7 @@ fn parse_hex(digits: &[u8]) -> Option<u64> {
         }
         values
     };
+
     let values = digits
         .iter()
         .map(|digit| u64::from(VALUES[usize::from(*digit)]));
@@ -295,6 +305,7 @@ pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY_LEN]> {
         span,
         is_sampled,
     } = parse_traceparent(parent.as_bytes())?;
+
     let mut binary = [0; BINARY_LEN];
     binary[2..18].copy_from_slice(&trace.to_be_bytes());
     binary[18] = 1;
@@ -307,9 +318,11 @@ pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY_LEN]> {
 /// Converts the binary form back into a `traceparent`.
 pub(crate) fn from_binary(binary: &[u8]) -> Option<HeaderValue> {
     let binary: &[u8; BINARY_LEN] = binary.try_into().ok()?;
+    // Expect version 0, then the field numbers 0, 1 and 2.
     if (binary[0], binary[1], binary[18], binary[27]) != (0, 0, 1, 2) {
         return None;
     }
+
     let trace = u128::from_be_bytes(binary[2..18].try_into().ok()?);
     let span = u64::from_be_bytes(binary[19..27].try_into().ok()?);
     let context = SpanContext {
@@ -328,6 +341,7 @@ fn check_baggage(value: &[u8]) -> Result<(), InvalidBaggage> {
     if value.iter().all(u8::is_ascii_whitespace) {
         return Ok(());
     }
+
     let mut members = 0;
     for member in value.split(|byte| *byte == b',') {
         members += 1;
@@ -350,6 +364,7 @@ fn check_member(member: &[u8]) -> Result<(), InvalidBaggage> {
     };
     check_key(key)?;
     check_value(value)?;
+
     for property in parts {
         match split_once(property, b'=') {
             Some((key, value)) => {
@@ -386,6 +401,7 @@ fn check_value(value: &[u8]) -> Result<(), InvalidBaggage> {
             "a value has a character that is not allowed",
         ));
     }
+
     let mut rest = value;
     while let Some((_, after)) = split_once(rest, b'%') {
         if after.len() < 2 || !after[..2].iter().all(u8::is_ascii_hexdigit) {

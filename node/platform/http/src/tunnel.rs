@@ -1,4 +1,4 @@
-//! Websockets through the node.
+//! Tunnels websockets through the node.
 //!
 //! The HTTP/2 connection between two nodes cannot be upgraded, because many calls share it. So
 //! inside the cluster a websocket is an ordinary request: its body has the client's data, and the
@@ -34,7 +34,7 @@ pub use super::tunnel_mark::is_tunnel;
 
 /// Marks a request between nodes, or its response, as part of a websocket.
 const TUNNEL: HeaderName = HeaderName::from_static("callboard-tunnel");
-/// How many chunks of each direction wait for their reader, and how large they are in bytes.
+/// How many chunks are buffered in each direction.
 const BUFFERED_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 8 << 10;
 /// How long one side may still send after the other has ended.
@@ -58,11 +58,11 @@ pub enum TunnelEntry {
     Node,
 }
 
-/// A place for one more websocket. Neither an entry nor one of its users gets all places.
+/// Takes a permit for one more websocket. No single entry or user can take all permits.
 ///
 /// # Errors
 ///
-/// The user or the entry has its share of the websockets.
+/// The user or the entry has used up its share of the websockets.
 pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPermit, TooManyWebsockets> {
     PERMITS
         .try_acquire_in_group(entry, user)
@@ -122,8 +122,8 @@ impl ClientTunnel {
         })
     }
 
-    /// The response for the client. If the server accepts the upgrade, the client's connection
-    /// becomes a websocket.
+    /// Returns the response for the client. If the server accepts the upgrade, the client's
+    /// connection becomes a websocket.
     pub fn join(
         self,
         client: OnUpgrade,
@@ -133,6 +133,7 @@ impl ClientTunnel {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return response;
         }
+
         let from_server = std::mem::take(response.body_mut());
         add_upgrade_headers(response.headers_mut());
         spawn_relay(
@@ -151,7 +152,7 @@ impl ClientTunnel {
 ///
 /// # Errors
 ///
-/// There is no connection, or no response.
+/// The connection fails, or the server sends no response.
 pub async fn open(
     server: &ServerAddress,
     request: Request<Body>,
@@ -161,7 +162,7 @@ pub async fn open(
     open_on(stream, server, request, tasks).await
 }
 
-/// Like [`open`], on a connection that leads to the server.
+/// Opens the websocket like [`open`], on an established connection to the server.
 ///
 /// # Errors
 ///
@@ -179,12 +180,14 @@ pub async fn open_on(
         // The code below notices how the connection ends.
         let _ = connection.with_upgrades().await;
     });
+
     let (mut head, from_client) = request.into_parts();
     head.version = http::Version::HTTP_11;
     add_upgrade_headers(&mut head.headers);
     if server.is_external {
         egress::mark(&mut head.headers);
     }
+
     let result = sender
         .send_request(Request::from_parts(head, Body::empty()))
         .await;
@@ -194,6 +197,7 @@ pub async fn open_on(
             response.map(|incoming| Body::incoming(incoming, http::Version::HTTP_11, u64::MAX))
         );
     }
+
     let (to_client, body) = Body::channel(BUFFERED_CHUNKS);
     spawn_relay(
         hyper::upgrade::on(&mut response),
@@ -205,7 +209,7 @@ pub async fn open_on(
     Ok(response.map(|_| body))
 }
 
-/// Passes bytes on in both directions until one side ends, or the node stops.
+/// Spawns a task that relays bytes in both directions until one side ends or the node stops.
 fn spawn_relay(
     connection: OnUpgrade,
     read_sink: mpsc::Sender<Result<Bytes, body::Error>>,
@@ -221,6 +225,7 @@ fn spawn_relay(
                 Err(error) => tracing::debug!(%error, "a websocket was not opened"),
             }
         };
+
         tokio::select! {
             biased;
             () = stopping.stopping() => {}
@@ -230,12 +235,14 @@ fn spawn_relay(
     });
 }
 
+/// Copies from `connection` to `read_sink`, and from `write_source` to `connection`.
 async fn relay(
     connection: Upgraded,
     read_sink: mpsc::Sender<Result<Bytes, body::Error>>,
     mut write_source: Body,
 ) {
     let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
+
     // Either side may close its connection at any time, so a failure counts as the end.
     let reading = pin!(async move {
         let mut buffer = BytesMut::new();
@@ -256,13 +263,14 @@ async fn relay(
         }
         let _ = writer.shutdown().await;
     });
+
     let _elapsed = match select(reading, writing).await {
         Either::Left(((), writing)) => tokio::time::timeout(LINGER, writing).await,
         Either::Right(((), reading)) => tokio::time::timeout(LINGER, reading).await,
     };
 }
 
-/// Writes the mark of a request for the next node.
+/// Adds the header by which the next node recognises a tunnel request.
 pub fn encode_request<B>(request: &mut Request<B>) {
     if is_tunnel(request) {
         request
@@ -271,7 +279,7 @@ pub fn encode_request<B>(request: &mut Request<B>) {
     }
 }
 
-/// Reads the mark that another node has written.
+/// Turns the tunnel header of another node back into the request's mark.
 pub fn decode_request<B>(request: &mut Request<B>) {
     if request.headers_mut().remove(TUNNEL).is_some() {
         request.extensions_mut().insert(TunnelMark);

@@ -1,8 +1,8 @@
-//! The mark by which a client knows a request that carries a websocket.
+//! The marker by which an HTTP client recognises a request that carries a websocket.
 
 use http::Request;
 
-/// Marks a request as one for a websocket, in its extensions.
+/// A request extension that marks a websocket request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TunnelMark;
 

@@ -1,8 +1,8 @@
-//! The keys that one server publishes.
+//! Caches the keys that one server publishes.
 //!
-//! The first request with a token fetches them, so a node starts while the server is away. They are
-//! fetched again when they are old, or when a token names an unknown key. One fetch runs at a time.
-//! Without keys, or with keys that are too old, no token is accepted.
+//! The first request with a token fetches them, so a node can start while the server is
+//! unreachable. They are fetched again when they are old, or when a token names an unknown key. One
+//! fetch runs at a time. Without keys, or with keys that are too old, no token is accepted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,13 +29,14 @@ pub struct KeyCache {
 }
 
 impl KeyCache {
-    /// How long keys count while their server does not answer. It may have withdrawn one.
+    /// How long keys stay valid while their server does not respond. The time is limited because
+    /// the server may have withdrawn a key.
     pub const MAX_AGE: Duration = Duration::from_secs(60 * 60);
-    /// The least time from the end of a fetch to the next one. So the requests that have waited do
-    /// not fetch again.
+    /// The minimum time between the end of a fetch and the next one, so that the requests that have
+    /// waited do not fetch again.
     pub const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(5);
 
-    /// Keys that are older than `refresh_after` are fetched again.
+    /// Creates an empty cache that fetches keys again when they are older than `refresh_after`.
     pub fn new(refresh_after: Duration) -> Self {
         debug_assert!(
             refresh_after <= Self::MAX_AGE,
@@ -48,7 +49,8 @@ impl KeyCache {
         }
     }
 
-    /// The keys for a token with this `kid`. `None`: the server has not answered with a key set.
+    /// Returns the keys for a token with this `kid`, fetching them if needed. Returns `None` if the
+    /// server has not provided a key set.
     ///
     /// `fetch` must limit its own time. A fetch that is dropped with its request does not count.
     /// Otherwise a client could prevent every fetch.
@@ -66,6 +68,7 @@ impl KeyCache {
         } else {
             Some(self.last_fetch.lock().await)
         };
+
         if let Some(mut last_fetch) = permit
             && last_fetch
                 .is_none_or(|ended| now().saturating_since(ended) >= Self::MIN_FETCH_INTERVAL)
@@ -78,6 +81,7 @@ impl KeyCache {
             }
             *last_fetch = Some(now());
         }
+
         self.keys_with_max_age(Self::MAX_AGE, now())
     }
 

@@ -30,14 +30,15 @@ pub struct WebKey {
 }
 
 impl WebKey {
-    /// Whether this key has signed the message. Only algorithms with a public key count, so never
-    /// `none` or `HS256`.
+    /// Whether this key has signed the message. Only algorithms with a public key are accepted, so
+    /// never `none` or `HS256`.
     pub(crate) fn verifies(&self, algorithm: &str, message: &[u8], signature_bytes: &[u8]) -> bool {
         if !["", "sig"].contains(&self.purpose.as_str())
             || !["", algorithm].contains(&self.alg.as_str())
         {
             return false;
         }
+
         let decode = |text: &str| {
             BASE64_URL_SAFE_NO_PAD
                 .decode(text.trim_end_matches('='))
@@ -50,6 +51,7 @@ impl WebKey {
                 .skip_while(|byte| *byte == 0)
                 .collect::<Vec<u8>>()
         };
+
         let verify_rsa = |parameters: &RsaParameters| {
             let key = RsaPublicKeyComponents {
                 n: decode_number(&self.n),
@@ -64,6 +66,7 @@ impl WebKey {
         };
         // 4 marks a point with both coordinates.
         let point = || [vec![4], decode(&self.x), decode(&self.y)].concat();
+
         match (algorithm, self.kty.as_str(), self.crv.as_str()) {
             ("RS256", "RSA", _) => verify_rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
             ("RS384", "RSA", _) => verify_rsa(&signature::RSA_PKCS1_2048_8192_SHA384),
@@ -79,13 +82,15 @@ impl WebKey {
     }
 }
 
-/// The keys that a token with this `kid` may use. It needs no `kid` if there is only one key.
+/// Returns the keys that a token with this `kid` may use. A token needs no `kid` if there is only
+/// one key.
 pub fn find_by_id<'a>(keys: &'a [WebKey], id: Option<&'a str>) -> impl Iterator<Item = &'a WebKey> {
     keys.iter()
         .filter(move |key| id.map_or(keys.len() == 1, |id| key.kid == id))
 }
 
-/// The first 256 readable keys of a document `{"keys": [...]}`. `None`: it is no key set.
+/// Parses the first 256 readable keys of a document `{"keys": [...]}`. Returns `None` if it is not
+/// a key set.
 pub fn parse_key_set(document: &Value) -> Option<Vec<WebKey>> {
     let keys = document["keys"].as_array()?;
     Some(

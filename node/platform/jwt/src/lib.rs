@@ -4,11 +4,11 @@
 //!   token  reads and makes tokens, and checks their signatures
 //!   keys   public keys, and sets of them
 //!   pem    keys in PEM texts
-//!   cache  when a published key set is fetched, and how long it counts
+//!   cache  when a published key set is fetched, and how long it is valid
 //! ```
 //!
-//! The callers check the claims, because each follows the rules of another product. They also bring
-//! the clock and the network.
+//! The callers check the claims, because each follows the rules of another product. They also
+//! provide the clock and the network.
 
 mod cache;
 pub mod keys;

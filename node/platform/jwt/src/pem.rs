@@ -1,4 +1,4 @@
-//! Finds the numbers of a key in a PEM text. `ring` checks them.
+//! Extracts the components of a key from PEM text. `ring` validates them.
 //!
 //! Sources: RFC 7468 (PEM), RFC 5280, section 4.1 (certificates), RFC 8017, appendix A (RSA), RFC
 //! 5480 and RFC 5915 (curves), RFC 8410 (Ed25519).
@@ -17,8 +17,8 @@ const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
 const FIELD_0: u8 = 0xa0;
 const FIELD_1: u8 = 0xa1;
 
-/// The label and the bytes of the first key. Lines may be indented, and their ends may be spelled
-/// `\n` as in JSON.
+/// Returns the label and the DER bytes of the first key. Lines may be indented, and their ends may
+/// be spelled `\n` as in JSON.
 pub fn decode_block(text: &str) -> Option<(String, Vec<u8>)> {
     let text = text.replace("\\n", "\n");
     let section = text
@@ -30,7 +30,8 @@ pub fn decode_block(text: &str) -> Option<(String, Vec<u8>)> {
     Some((label.to_owned(), BASE64_STANDARD.decode(encoded).ok()?))
 }
 
-/// A public key, or that of a certificate. The dates and the issuer of a certificate do not count.
+/// Parses a public key, or extracts it from a certificate. The certificate's dates and issuer are
+/// ignored.
 pub fn public_key(text: &str) -> Option<WebKey> {
     let (label, der) = decode_block(text)?;
     let key = match &*label {
@@ -46,7 +47,7 @@ pub fn public_key(text: &str) -> Option<WebKey> {
     serde_json::from_value(key).ok()
 }
 
-/// The private number and the public point of an `EC PRIVATE KEY`.
+/// Returns the private scalar and the public point of an `EC PRIVATE KEY`.
 pub fn curve_pair(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let fields = first_content(der)?;
     let (_, public) = der_values(fields).find(|(tag, _)| *tag == FIELD_1)?;
@@ -56,7 +57,7 @@ pub fn curve_pair(der: &[u8]) -> Option<(&[u8], &[u8])> {
     ))
 }
 
-/// `info`: the content of a `SubjectPublicKeyInfo`.
+/// Converts the content of a `SubjectPublicKeyInfo` into a JSON Web Key.
 fn key_info_to_jwk(info: &[u8]) -> Option<Value> {
     // A bit string begins with the number of its unused bits.
     let key = der_values(info).nth(1)?.1.get(1..)?;
@@ -65,6 +66,7 @@ fn key_info_to_jwk(info: &[u8]) -> Option<Value> {
         let (x, y) = point.split_at(point.len() / 2);
         Some(json!({"kty": "EC", "crv": name, "x": base64url(x), "y": base64url(y)}))
     };
+
     der_values(first_content(info)?).find_map(|(_, id)| match id {
         RSA => rsa_to_jwk(key),
         P256 => curve_to_jwk("P-256"),
@@ -88,7 +90,7 @@ fn first_content(der: &[u8]) -> Option<&[u8]> {
     der_values(der).next().map(|(_, content)| content)
 }
 
-/// The tags and contents of DER values that follow each other, up to the first broken one.
+/// Iterates over the tags and contents of consecutive DER values, up to the first malformed one.
 fn der_values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (tag, length, rest) = match der {
@@ -100,6 +102,7 @@ fn der_values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
             }
             _ => return None,
         };
+
         let (content, remaining) = rest.split_at_checked(length)?;
         der = remaining;
         Some((tag, content))

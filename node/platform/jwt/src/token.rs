@@ -27,13 +27,13 @@ pub const SYMMETRIC_ALGORITHMS: [&str; 3] = ["HS256", "HS384", "HS512"];
 pub const ASYMMETRIC_ALGORITHMS: [&str; 9] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
 ];
-/// In bytes.
+/// The maximum length of a token, in bytes.
 const MAX_TOKEN_BYTES: usize = 256 << 10;
 
 /// The header or the claims of a token.
 pub type TokenFields = Map<String, Value>;
 
-/// Why a token is not made or not accepted. Clients of the registry get these texts.
+/// Why a token cannot be created or is refused. Clients of the registry get these texts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The text does not have three parts, or is longer than 256 KiB.
@@ -51,18 +51,18 @@ pub enum TokenError {
     /// `cty` says that the claims are not JSON.
     #[error("unsupported content type: {0}")]
     ContentType(String),
-    /// `alg` is missing, or is no string.
+    /// `alg` is missing, or is not a string.
     #[error("the header names no algorithm")]
     NoAlgorithm,
     /// The token is not for this kind of key.
     #[error("token algorithm ({actual}) differs from expected ({expected})")]
     OtherAlgorithm {
-        /// What the caller names.
+        /// The algorithm that the caller expects.
         expected: String,
-        /// What the token names.
+        /// The algorithm in the token's header.
         actual: String,
     },
-    /// The signature cannot be one of HS512.
+    /// The signature has the wrong length for HS512.
     #[error("invalid signature length: expected 64 bytes, got {0} bytes")]
     SignatureLength(usize),
     /// This key has not signed this token.
@@ -94,7 +94,7 @@ pub struct TokenHeader {
     cty: Option<String>,
 }
 
-/// A token that is decoded. Its signature is not checked yet.
+/// A decoded token whose signature has not been verified yet.
 #[derive(Debug)]
 pub struct SignedToken<'a, H = TokenFields, C = TokenFields> {
     /// The first part.
@@ -103,7 +103,7 @@ pub struct SignedToken<'a, H = TokenFields, C = TokenFields> {
     pub claims: C,
     /// The first two parts, as they were sent.
     signed: &'a [u8],
-    /// `None`: it is no Base64.
+    /// The decoded signature, or `None` if it is not valid Base64.
     signature: Option<Vec<u8>>,
 }
 
@@ -119,6 +119,7 @@ impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
             .filter(|_| text.len() <= MAX_TOKEN_BYTES);
         let (signed, signature) = parts.ok_or(TokenError::Structure)?;
         let (header, claims) = signed.split_once('.').ok_or(TokenError::Structure)?;
+
         Ok(Self {
             header: parse_json(&decode_part(header)?)
                 .map_err(|error| TokenError::Header(error.to_string()))?,
@@ -129,8 +130,8 @@ impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
         })
     }
 
-    /// Checks the signature, and no claim. The key must fit the algorithm, so `none` and `HS256`
-    /// never pass.
+    /// Checks the signature, but not the claims. The key must fit the algorithm, so `none` and
+    /// `HS256` never pass.
     pub fn is_signed_by(&self, algorithm: &str, key: &WebKey) -> bool {
         key.verifies(algorithm, self.signed, self.signature())
     }
@@ -141,15 +142,16 @@ impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
 }
 
 impl<'a, C: DeserializeOwned> SignedToken<'a, TokenHeader, C> {
-    /// Reads only the claims that `C` has. Other fields take no memory.
+    /// Parses a token, keeping only the claims that `C` has. Other fields take no memory.
     ///
     /// # Errors
     ///
-    /// The text is no token, or its claims do not fit `C`.
+    /// The text is not a token, or its claims do not fit `C`.
     pub fn parse_typed(text: &'a str) -> Result<Self, TokenError> {
         if text.split('.').count() != 3 {
             return Err(TokenError::Structure);
         }
+
         let token = Self::decode(text)?;
         if token.signature.is_none() {
             return Err(TokenError::Encoding);
@@ -167,12 +169,12 @@ impl<'a, C: DeserializeOwned> SignedToken<'a, TokenHeader, C> {
 }
 
 impl<'a> SignedToken<'a> {
-    /// Reads all fields, as API proxies do. A signature that is no Base64 is only a wrong
-    /// signature.
+    /// Parses a token with all its fields, as API proxies need. A signature that is not Base64 only
+    /// fails verification later.
     ///
     /// # Errors
     ///
-    /// The text is no token.
+    /// The text is not a token.
     pub fn parse(text: &'a str) -> Result<Self, TokenError> {
         Self::decode(text)
     }
@@ -189,8 +191,8 @@ impl<'a> SignedToken<'a> {
             .ok_or(TokenError::NoAlgorithm)
     }
 
-    /// Checks the signature, and no claim. `key`: the secret, or the PEM text of a public key or a
-    /// certificate.
+    /// Verifies the signature, but not the claims. `key` is the secret, or the PEM text of a public
+    /// key or a certificate.
     ///
     /// # Errors
     ///
@@ -198,6 +200,7 @@ impl<'a> SignedToken<'a> {
     /// wrong.
     pub fn verify(&self, algorithm: &str, key: &[u8]) -> Result<(), TokenError> {
         check_algorithm(algorithm, self.algorithm()?)?;
+
         let is_signed = match secret_key(algorithm, key)? {
             Some(secret) => hmac::verify(&secret, self.signed, self.signature()).is_ok(),
             None => {
@@ -220,12 +223,12 @@ impl<'a> SignedToken<'a> {
 pub struct Hs512Secret(hmac::Key);
 
 impl Hs512Secret {
-    /// `secret`: at least 32 random bytes.
+    /// Creates a key from `secret`, which must be at least 32 random bytes.
     pub fn new(secret: &[u8]) -> Self {
         Self(hmac::Key::new(hmac::HMAC_SHA512, secret))
     }
 
-    /// Makes a token. `claims` is an object.
+    /// Creates a signed token. `claims` must be a JSON object.
     pub fn sign(&self, claims: &Value) -> String {
         let signed = signing_input(&json!({"alg": "HS512", "typ": "JWT"}), claims);
         format!(
@@ -234,14 +237,15 @@ impl Hs512Secret {
         )
     }
 
-    /// The claims of a token. The caller checks them.
+    /// Verifies a token's signature and returns its claims, which the caller must check.
     ///
     /// # Errors
     ///
-    /// The text is no token with such claims, or this secret has not signed it.
+    /// The text is not a token with such claims, or this secret has not signed it.
     pub fn verify<C: DeserializeOwned>(&self, text: &str) -> Result<C, TokenError> {
         let token = SignedToken::<TokenHeader, C>::parse_typed(text)?;
         check_algorithm("HS512", &token.header.alg)?;
+
         if token.signature().len() != SHA512_OUTPUT_LEN {
             return Err(TokenError::SignatureLength(token.signature().len()));
         }
@@ -251,8 +255,8 @@ impl Hs512Secret {
     }
 }
 
-/// Makes a token, and adds `alg` to its header. `key`: the secret, or the PEM text of a private
-/// key.
+/// Creates a signed token, and adds `alg` to its header. `key` is the secret, or the PEM text of a
+/// private key.
 ///
 /// # Errors
 ///
@@ -269,6 +273,7 @@ pub fn sign(
         Some(secret) => hmac::sign(&secret, signed.as_bytes()).as_ref().to_vec(),
         None => sign_with_pair(algorithm, &String::from_utf8_lossy(key), signed.as_bytes())?,
     };
+
     Ok(format!(
         "{signed}.{}",
         BASE64_URL_SAFE_NO_PAD.encode(signature)
@@ -291,7 +296,8 @@ fn check_algorithm(expected: &str, actual: &str) -> Result<(), TokenError> {
     Ok(())
 }
 
-/// `None`: the algorithm has no shared secret.
+/// Validates `secret` and returns its HMAC key, or `None` if the algorithm does not use a shared
+/// secret.
 fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, TokenError> {
     let kind = match algorithm {
         "HS256" => hmac::HMAC_SHA256,
@@ -299,6 +305,7 @@ fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, Token
         "HS512" => hmac::HMAC_SHA512,
         _ => return Ok(None),
     };
+
     if secret.len() < kind.digest_algorithm().output_len() {
         return Err(TokenError::ShortSecret);
     }
@@ -309,10 +316,12 @@ fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, Token
     Ok(Some(hmac::Key::new(kind, secret)))
 }
 
+/// Signs `message` with the private key in the PEM text `key`.
 fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>, TokenError> {
     let (label, der) = pem::decode_block(key).ok_or(TokenError::UnreadableKey)?;
     let is_pkcs8 = label == "PRIVATE KEY";
     let random = SystemRandom::new();
+
     let sign_rsa = |padding: &'static dyn RsaEncoding| -> Result<Vec<u8>, TokenError> {
         let pair = if is_pkcs8 {
             RsaKeyPair::from_pkcs8(&der)
@@ -325,6 +334,7 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
             .map_err(|_| TokenError::SigningFailed)?;
         Ok(output)
     };
+
     let sign_ecdsa = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
         let pair = match pem::curve_pair(&der).filter(|_| !is_pkcs8) {
             Some((private, public)) => {
@@ -340,6 +350,7 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
             .as_ref()
             .to_vec())
     };
+
     match algorithm {
         "RS256" => sign_rsa(&signature::RSA_PKCS1_SHA256),
         "RS384" => sign_rsa(&signature::RSA_PKCS1_SHA384),

@@ -1,9 +1,9 @@
-//! The directory in which a node notes what it has given to its app: instances of actors, and running
-//! handlers.
+//! The directory in which a node records the actor instances and running handlers of its app.
 //!
-//! The next node of the same app process must find these notes. It finds a data directory that the
-//! user has named. But nodes of one app may swap their default directories at a restart, and an
-//! ephemeral node gets a new one. For those, the directory is named after the app's address.
+//! The next node of the same app process must find these records. That works if the user has
+//! specified a data directory. But nodes of one app may swap their default directories at a
+//! restart, and an ephemeral node gets a new one. For those, the directory is named after the app's
+//! address.
 
 use std::fs::File;
 use std::io;
@@ -15,32 +15,34 @@ use super::data_dir::{DataDirChoice, lock_if_free};
 use super::private_dir;
 use crate::discovery;
 
-/// Names of nodes and clusters have no `@`.
+/// The parent of all app directories. It cannot collide with a node or a cluster, whose names have
+/// no `@`.
 const HOSTS: &str = "@hosts";
 
 /// Whether a node has run with a directory before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DirectoryAge {
-    /// Nothing shows that.
+    /// There is no sign of an earlier node.
     New,
-    /// A node has. So a file that it lacks is lost.
+    /// A node has used the directory, so a missing file has been lost.
     Used,
 }
 
-/// Such a directory. No other process uses it while this exists.
+/// A locked app directory. No other process uses it while this value exists.
 #[derive(Debug)]
 pub struct HeldAppDir {
-    /// It exists, and only the node's user can enter it.
+    /// The path of the directory, which exists and is accessible only to the node's user.
     pub path: PathBuf,
     _lock: File,
 }
 
-/// Makes and locks the directory. `None`: the notes belong into the data directory, or another node
-/// has the same app.
+/// Creates and locks the directory.
+///
+/// Returns `None` if the records belong in the data directory, or if another node has the same app.
 ///
 /// # Errors
 ///
-/// The directory cannot be made.
+/// The directory cannot be created.
 pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAppDir>> {
     let Some(app) = &config.app else {
         return Ok(None);
@@ -55,6 +57,7 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
         | DataDirChoice::Advertised { directory, .. }
         | DataDirChoice::Shared { directory, .. } => directory.clone(),
     };
+
     let address = app
         .loopback_address()
         .map_or_else(|| app.address.clone(), |address| address.ip().to_string());
@@ -62,6 +65,7 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
     let path = parent
         .join(HOSTS)
         .join(name.replace(|c: char| c == '/' || !c.is_ascii_graphic(), "_"));
+
     private_dir::create(&path)?;
     Ok(lock_if_free(&path)?.map(|lock| HeldAppDir { path, _lock: lock }))
 }

@@ -37,8 +37,8 @@ use super::supervisor;
 pub const PREFIX: &str = "== APP == ";
 /// Longer lines are copied in pieces of this size.
 const MAX_LINE: u64 = 64 << 10;
-/// In the environment of a node: variables for its app, as a JSON object. They have priority over
-/// those that the node sets.
+/// The environment variable of a node that holds the variables for its app, as a JSON object. They
+/// override those that the node sets.
 pub const APP_VARIABLES: &str = "CALLBOARD_APP_VARIABLES";
 /// Exit code if the app's own exit code is not known.
 const UNKNOWN_EXIT: u8 = 1;
@@ -46,7 +46,7 @@ const UNKNOWN_EXIT: u8 = 1;
 const KILLED: u8 = 128 + 9;
 /// The exit codes after SIGINT and SIGTERM.
 const SIGNAL_EXIT_CODES: [u8; 2] = [128 + 2, 128 + 15];
-/// If a program signals the app and the node together, both have the signal within this time.
+/// How long the node waits for its own signal after a signal has ended the app.
 const SIGNAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The app's command line.
@@ -54,7 +54,7 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct AppCommand {
     /// A path, or a name that is searched in `PATH`.
     pub program: OsString,
-    /// The program gets them as they are: no shell reads them.
+    /// The arguments, which are passed verbatim, without a shell.
     pub args: Vec<OsString>,
     /// Where its output goes.
     pub output: AppOutput,
@@ -69,15 +69,15 @@ pub struct AppCommand {
 /// Where the app's stdout and stderr go.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppOutput {
-    /// To the node's own stdout and stderr.
+    /// Both go to the node's own stdout and stderr.
     Inherited,
     /// Both go to stderr, so that they do not mix with a result on stdout.
     Stderr,
-    /// Through the node, which adds a prefix or writes a file.
+    /// Both pass through the node, which adds a prefix or writes a file.
     Lines(LineOutput),
 }
 
-/// Both streams are copied line by line.
+/// The destinations of output that is copied line by line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LineOutput {
     /// Prefix of each line on stdout. `None`: the lines are not written to stdout.
@@ -87,7 +87,8 @@ pub struct LineOutput {
 }
 
 impl AppCommand {
-    /// `None` for an empty command line.
+    /// Creates a command from a program followed by its arguments. Returns `None` for an empty
+    /// command line.
     pub fn from_args(args: impl IntoIterator<Item = OsString>, output: AppOutput) -> Option<Self> {
         let mut args = args.into_iter();
         let program = args.next()?;
@@ -138,6 +139,7 @@ impl AppCommand {
                 .join(program)
                 .exists();
         }
+
         let path = std::env::var_os("PATH");
         path.is_some_and(|path| {
             !std::env::split_paths(&path).any(|directory| directory.join(program).exists())
@@ -182,13 +184,14 @@ impl AppCommand {
         command.envs(
             descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())),
         );
-        // They are for nodes only. `run -f` starts nodes, and these get the variables of their apps
-        // in one of their own.
+        // These variables are only for nodes. If `env` has `APP_VARIABLES`, the child is a node
+        // that `run -f` starts.
         if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
             for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
                 command.env_remove(variable);
             }
         }
+
         command.stdin(if io::stdin().is_terminal() {
             Stdio::null()
         } else {
@@ -197,6 +200,7 @@ impl AppCommand {
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
+
         let pumps = TaskTracker::new();
         let output: fn() -> Stdio = match &self.output {
             AppOutput::Inherited => Stdio::inherit,
@@ -204,6 +208,7 @@ impl AppCommand {
             AppOutput::Lines(_) => Stdio::piped,
         };
         let mut child = command.stdout(output()).stderr(output()).spawn()?;
+
         if let AppOutput::Lines(lines) = &self.output {
             let out = child
                 .stdout
@@ -218,6 +223,7 @@ impl AppCommand {
             }
         }
         pumps.close();
+
         let group = child
             .id()
             .and_then(|id| i32::try_from(id).ok())
@@ -233,11 +239,11 @@ impl AppCommand {
 /// How the app has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppEnd {
-    /// It exited by itself, with this code.
+    /// The app exited by itself, with this code.
     ByItself(u8),
-    /// It exited after the node had asked it to.
+    /// The app exited at the node's request.
     Requested,
-    /// It did not exit within its grace period and was killed.
+    /// The app did not exit within its grace period and was killed.
     Killed,
 }
 
@@ -275,6 +281,7 @@ impl AppGroup {
             // The supervisor itself was killed and could not end its group.
             self.signal(Signal::KILL);
         }
+
         let code = status
             .code()
             .or_else(|| status.signal().map(|signal| 128 + signal));
@@ -299,8 +306,8 @@ impl AppGroup {
         }
     }
 
-    /// Waits for the first of two events. If the app exits by itself, the node is told to drain. If
-    /// `drained` is cancelled first, the app is stopped.
+    /// Waits until the app exits or the node has drained. If the app exits by itself, this starts
+    /// the node's graceful shutdown. If `drained` is cancelled first, the app is stopped.
     pub async fn run_until_drained(
         mut self,
         drained: &CancellationToken,
@@ -312,6 +319,7 @@ impl AppGroup {
             code = self.exited() => Some(code),
             () = drained.cancelled() => None,
         };
+
         if let Some(code) = exited {
             if SIGNAL_EXIT_CODES.contains(&code) {
                 // systemd and terminals signal the app and the node together.
@@ -328,9 +336,11 @@ impl AppGroup {
                     return AppEnd::Requested;
                 }
             }
+
             shutdown.graceful.cancel();
             return AppEnd::ByItself(code);
         }
+
         if self.stop(grace).await == KILLED {
             AppEnd::Killed
         } else {
@@ -352,6 +362,7 @@ pub fn environment(config: &Config, ports: &BoundPorts) -> Vec<(String, String)>
         ("DAPR_GRPC_PORT", ports.grpc.to_string()),
         ("NAMESPACE", config.namespace.clone()),
     ];
+
     if let Some(app) = &config.app {
         env.push(("APP_PORT", app.port.to_string()));
         env.push(("APP_PROTOCOL", app.protocol.as_str().to_owned()));
@@ -365,6 +376,7 @@ pub fn environment(config: &Config, ports: &BoundPorts) -> Vec<(String, String)>
     ] {
         env.extend(token.clone().map(|token| (name, token)));
     }
+
     env.into_iter()
         .map(|(name, value)| (name.to_owned(), value))
         .collect()
@@ -382,6 +394,7 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
     let prefix = lines.prefix.clone();
     let open = |path: &PathBuf| File::options().create(true).append(true).open(path);
     let file = lines.file.as_ref().map(open).transpose()?;
+
     let copy = move || {
         // The app has closed its side. The node notices the app's exit elsewhere.
         let _ = pump_lines(
@@ -392,6 +405,7 @@ fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<(
         );
         drop(token);
     };
+
     std::thread::Builder::new()
         .name("app-output".into())
         .spawn(copy)
@@ -411,10 +425,11 @@ fn pump_lines<W: Write>(
         if from.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
             return Ok(());
         }
-        // If the file or the console takes no more, the node drops this line and reads the next
-        // one. If the node stopped reading, the pipe would break, and the operating system would
-        // end the app when it writes its next line.
+
+        // Drop the line if the file or the console cannot be written. If the node stopped reading,
+        // the pipe would break, and the operating system would end the app at its next write.
         let _ = file.as_mut().map(|file| file.write_all(&line));
+
         let Some(prefix) = prefix else { continue };
         let mut to = to();
         let prefix_result = if at_line_start {

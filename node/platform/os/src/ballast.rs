@@ -1,11 +1,11 @@
-//! The ballast: a file without content that holds some of the disk, and gives it back when the disk
-//! is full.
+//! The ballast: a file without content that reserves disk space, and releases it when the disk is
+//! full.
 //!
-//! The reserve only limits the node itself, so another program can fill the disk. But a node must
-//! write in order to start and to delete. It then shrinks the ballast by itself, and makes it again
-//! when there is room.
+//! The reserve limits only the node itself, so another program can still fill the disk. But a node
+//! must write in order to start and to delete. It then shrinks the ballast automatically, and grows
+//! it again when there is free space.
 //!
-//! The ballast grows with the store, because a small store needs little room for a start or a
+//! The ballast grows with the store, because a small store needs little space for a start or a
 //! compaction.
 //!
 //! Source: "Automatic ballast files" in CockroachDB's manual. There, an operator removes the file.
@@ -21,26 +21,26 @@ use rustix::fs::FallocateFlags;
 use super::disk_space::free_bytes;
 
 const FILE: &str = "emergency-ballast";
-/// Enough for the small files that a start writes.
+/// The minimum size of the ballast, which is enough for the small files written at startup.
 const MIN_BYTES: u64 = 2 << 20;
-/// A disk that loses more between two looks is being filled by another program, which would take
-/// the ballast's room, too.
+/// The loss of free space between two checks which shows that another program is filling the disk.
+/// That program would take the ballast's space, too.
 const FILLING_THRESHOLD: u64 = 1 << 20;
 
-/// What a running node knows when it looks at its ballast. All numbers are bytes.
+/// The measurements from which a running node sizes its ballast, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct BallastFacts {
     /// The plan for the disk.
     pub plan: DiskPlan,
-    /// What the ballast has.
+    /// The current size of the ballast.
     pub held: u64,
-    /// What the files of the store have.
+    /// The size of the store's files.
     pub store: u64,
-    /// What the next compactions need beyond the reserve.
+    /// The space that the next compactions need beyond the reserve.
     pub debt: u64,
-    /// What is free on the disk.
+    /// The free space on the disk.
     pub free: u64,
-    /// What was free at the look before.
+    /// The free space at the previous check.
     pub free_before: u64,
 }
 
@@ -56,30 +56,33 @@ impl BallastFacts {
             free,
             free_before,
         } = self;
+
         if free < held && free_before.saturating_sub(free) < FILLING_THRESHOLD {
             return held / 4;
         }
+
         let needed = (2 * store.min(plan.ballast()))
             .next_power_of_two()
             .clamp(MIN_BYTES, plan.ballast());
-        // It takes all above the reserve, so it is whole again before writes return.
+        // Take all space above the reserve, so that the ballast is complete again before writes
+        // resume.
         let spare = free.saturating_sub(plan.reserve() + debt) / MIN_BYTES * MIN_BYTES;
         needed.clamp(held, held + spare)
     }
 }
 
-/// The bytes that the ballast in this data directory holds. The copy of a directory may have a
-/// sparse file.
+/// Returns the bytes allocated to the ballast in this data directory. In a copied directory the
+/// file may be sparse.
 pub fn allocated_bytes(dir: &Path) -> u64 {
     std::fs::metadata(dir.join(FILE))
         .map_or(0, |file| file.len().min(file.blocks().saturating_mul(512)))
 }
 
-/// Gives the ballast in this data directory a size. It may block.
+/// Resizes the ballast in this data directory. May block.
 ///
 /// # Errors
 ///
-/// The disk has no room, or its file system cannot allocate space without a write.
+/// The disk is full, or its file system cannot allocate space without a write.
 pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
     let file = File::options()
         .write(true)
@@ -87,10 +90,12 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
         .truncate(false)
         .mode(0o600)
         .open(dir.join(FILE))?;
+
     if bytes <= allocated_bytes(dir) {
         tracing::warn!(dir = %dir.display(), kept_bytes = bytes, "the disk is full: the node uses the room of its ballast");
         return file.set_len(bytes);
     }
+
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     // ZFS reports success, and allocates nothing.
     if allocated_bytes(dir) < bytes {

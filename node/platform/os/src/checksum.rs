@@ -1,4 +1,4 @@
-//! Lines of text, and bytes, that end with their checksum.
+//! Appends and verifies CRC-32C checksums on lines of text and on bytes.
 
 use std::io;
 
@@ -17,12 +17,12 @@ impl CorruptFile {
     }
 }
 
-/// The line with its checksum.
+/// Returns the line with its checksum appended.
 pub fn seal(line: &str) -> String {
     format!("{line} {}", checksum(line))
 }
 
-/// As [`seal`], in place: the line is the end of `text`, from byte `start` on.
+/// Appends a checksum like [`seal`], but in place. The line is `text[start..]`.
 pub fn seal_from(text: &mut Vec<u8>, start: usize) {
     let checksum = crc32c::crc32c(text.get(start..).unwrap_or_default());
     let mut digits = [0; 8];
@@ -36,7 +36,7 @@ fn checksum(line: &str) -> String {
     format!("{:08x}", crc32c::crc32c(line.as_bytes()))
 }
 
-/// The line without its checksum.
+/// Verifies a sealed line and returns it without its checksum.
 ///
 /// # Errors
 ///
@@ -48,14 +48,14 @@ pub fn open(sealed: &str) -> io::Result<&str> {
     }
 }
 
-/// The bytes with their checksum.
+/// Appends a checksum to the bytes.
 pub fn seal_bytes(mut bytes: Vec<u8>) -> Vec<u8> {
     let checksum = crc32c::crc32c(&bytes);
     bytes.extend(checksum.to_be_bytes());
     bytes
 }
 
-/// The bytes without their checksum. `None`: they have changed since they were written.
+/// Verifies sealed bytes and returns them without their checksum, or `None` if they are corrupt.
 pub fn open_bytes(sealed: &[u8]) -> Option<&[u8]> {
     let (bytes, checksum) = sealed.split_last_chunk()?;
     (crc32c::crc32c(bytes).to_be_bytes() == *checksum).then_some(bytes)

@@ -11,16 +11,21 @@
 //! named like the node, or with `-2`, `-3` and so on if that directory is locked. So several nodes
 //! of one app on one machine find their own directories again if they start in the same order.
 //!
-//! [`check`] tells whether a directory could be used and changes nothing: it may run while a node
-//! uses the directory.
+//! [`check`] reports whether a directory could be used. It changes nothing, so it may run while a
+//! node uses the directory.
 //!
-//! Beside the store, the directory has these files. `node` is the node's id, `join-token` lets
-//! others into a cluster with mTLS, `operator-token` and `reader-token` of a storage node are for
-//! commands, `opened` lists actors whose instances the app may still hold, `handlers` those whose
-//! handlers it may still run, `callback-routes` the routes that it has last named (without
-//! `--data-dir` these three are in the directory that `app-dir` names: `app_dir.rs`), `past-events`
-//! keeps listed problems across a restart, `claimed-by` names the cluster for which the node has
-//! stopped, `place` has what it needs to join again without its store.
+//! Besides the store, the directory has these files:
+//!
+//! - `node`: the node's id.
+//! - `join-token`: admits other nodes to a cluster with mTLS.
+//! - `operator-token` and `reader-token`: the tokens of a storage node for commands.
+//! - `opened`: the actors whose instances the app may still hold.
+//! - `handlers`: the actors whose handlers the app may still run.
+//! - `callback-routes`: the routes that the app last declared.
+//! - `app-dir`: without `--data-dir`, the directory that has the previous three (`app_dir.rs`).
+//! - `past-events`: keeps listed problems across a restart.
+//! - `claimed-by`: the cluster for which the node has stopped.
+//! - `place`: what the node needs to join again without its store.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -46,15 +51,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAINING: &str = "draining";
 /// The file with the cluster's name.
 const CLUSTER: &str = "cluster";
-/// Most nodes with the same name on one machine.
+/// The maximum number of nodes with the same name on one machine.
 const MAX_SAME_NAME: u32 = 64;
 /// Directories beside those of nodes. Names of nodes have no `@`.
 const SHARED: &str = "@shared";
 const APPS: &str = "@apps";
-/// In the directory of the shared store: the data directory of the node that runs it.
+/// The subdirectory of the shared store that is the data directory of the node that runs it.
 pub const DATA: &str = "data";
-/// In that data directory: a file with the cluster's id, written when its node has joined or formed
-/// a cluster.
+/// The file in the shared store's data directory that holds the cluster's id. It is written when
+/// the node has joined or formed a cluster.
 pub const BOOTSTRAPPED: &str = "founded";
 
 /// Where a node keeps its data, according to its flags.
@@ -62,33 +67,33 @@ pub const BOOTSTRAPPED: &str = "founded";
 pub enum DataDirChoice {
     /// `--data-dir`, or the default directory of an explicit `--node-name`.
     Explicit(PathBuf),
-    /// The first of `<folder>/<name>`, `<folder>/<name>-2`, ... that no process has locked. It has
-    /// its own store.
+    /// The first of `<directory>/<name>`, `<directory>/<name>-2`, ... that no process has locked.
+    /// It has its own store.
     Default {
         /// The directory of the cluster's nodes.
         directory: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// For a single node (`--standalone`): the store that the nodes of this machine have shared so
-    /// far, if it exists and is not locked. Otherwise as `Default`.
+    /// The store that the nodes of this machine have shared so far, taken over by a single node
+    /// (`--standalone`). Falls back to `Default` if that store is missing or locked.
     Standalone {
         /// The directory of the cluster's nodes.
         directory: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// For a node that other machines can reach: the shared store of this machine as its own data
-    /// directory, if it is not locked. Otherwise as `Shared`. A node that already has its own data
-    /// keeps using that.
+    /// The shared store of this machine, taken over by a node that other machines can reach. Falls
+    /// back to `Shared` if that store is locked. A node that already has its own data keeps using
+    /// that.
     Advertised {
         /// The directory of the cluster's nodes.
         directory: PathBuf,
         /// The node's name.
         name: String,
     },
-    /// The store below `directory` that the nodes of this cluster share on this machine. The data of
-    /// the app is in a directory beside it, found as for `Default`.
+    /// The store under `directory` that the nodes of this cluster share on this machine. The data
+    /// of the app is in a directory beside it, found as for `Default`.
     Shared {
         /// The directory of the cluster's nodes.
         directory: PathBuf,
@@ -158,8 +163,8 @@ impl HeldDataDir {
         self.shared.as_deref()
     }
 
-    /// Notes in the lock file that the directory will soon be free, so that the next process waits
-    /// for it. Errors are ignored: then that process fails or takes another directory.
+    /// Records in the lock file that the directory will soon be free, so that the next process
+    /// waits for it. Errors are ignored: then that process fails or takes another directory.
     pub fn mark_draining(&self) {
         // The next process tries the lock of the parent directory first, if that is locked, too.
         let parent = self.path.parent().filter(|_| self._shared_lock.is_some());
@@ -190,6 +195,7 @@ pub fn user_data_root(env: &ProcessEnv) -> PathBuf {
         env.get("STATE_DIRECTORY")
             .and_then(|path| absolute(path.split(':').next()?))
     };
+
     let base = env
         .get("XDG_DATA_HOME")
         .and_then(absolute)
@@ -199,7 +205,7 @@ pub fn user_data_root(env: &ProcessEnv) -> PathBuf {
         .join("callboard")
 }
 
-/// The data directories below `base` that have a store: those of single nodes and that of the
+/// Lists the data directories under `base` that have a store: those of single nodes and that of the
 /// shared store.
 pub fn list_with_data(base: &Path) -> Vec<PathBuf> {
     let children = |path: PathBuf| {
@@ -210,6 +216,7 @@ pub fn list_with_data(base: &Path) -> Vec<PathBuf> {
             .map(|entry| entry.path())
     };
     let has_store = |path: &PathBuf| !path.is_symlink() && path.join("store").is_dir();
+
     let mut found: Vec<_> = children(base.to_owned())
         .flat_map(|cluster| children(cluster.clone()).chain([cluster.join(SHARED).join(DATA)]))
         .filter(has_store)
@@ -231,7 +238,7 @@ pub enum Error {
         /// Whether that process drains, and will soon release the directory.
         is_draining: bool,
     },
-    /// It has the data of a cluster with another name.
+    /// The directory has the data of a cluster with another name.
     #[error("--data-dir {path}: belongs to cluster {found:?}, not {wanted:?}; give --cluster \
              {found} or another folder", path = .path.display())]
     OtherCluster {
@@ -242,7 +249,7 @@ pub enum Error {
         /// This node's `--cluster`.
         wanted: String,
     },
-    /// Its store has a format that this program no longer reads.
+    /// The store has a format that this program no longer reads.
     #[error(
         "data folder {path}: a build before 0.4.0 has written it, and this version cannot read \
          it. The folder is unchanged. To keep the data, start that build and run its `callboard \
@@ -263,7 +270,9 @@ pub enum Error {
         /// The name without a number.
         name: String,
     },
-    /// The text contains `why`, so it must not be a `source`: it would be printed twice.
+    /// A file system operation failed.
+    ///
+    /// The message contains `why`, so that field must not be a `source`: it would be printed twice.
     #[error("data folder {path}: cannot {tried}: {why}; give another with --data-dir", path = .path.display())]
     Unusable {
         /// The directory.
@@ -347,8 +356,10 @@ fn hold_beside_shared(directory: &Path, name: &str, cluster: &str) -> Result<Hel
     })
 }
 
-/// Whether a node has its own data. Beside a shared store its directory may hold an empty store, so
-/// only then the store is opened, after the last process of the node has ended.
+/// Whether a node has its own data.
+///
+/// If there is also a shared store, the node's own store may be empty. Only in that case is it
+/// opened, after the node's previous process has ended.
 fn has_own_data(directory: &Path, name: &str, cluster: &str, list_groups: ListGroups) -> bool {
     let node_dir = directory.join(name);
     let has_partitions = || {
@@ -425,6 +436,7 @@ pub fn holds_data(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> 
     let Some(_lock) = lock_if_free(path)? else {
         return Ok(false);
     };
+
     let stores = callboard_storage::open(&store, &callboard_storage::OpenOptions::default())?;
     let groups = list_groups(&*stores.state)?;
     Ok(groups
@@ -432,6 +444,7 @@ pub fn holds_data(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> 
         .any(|group| matches!(group, GroupId::Partition(_))))
 }
 
+/// Locks the first free directory among `name`, `name-2`, `name-3` and so on.
 fn hold_default(directory: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
     for number in 1..=MAX_SAME_NAME {
         let name = if number == 1 {
@@ -453,6 +466,7 @@ fn hold_path(path: &Path, cluster: &str, name: Option<String>) -> Result<HeldDat
     wait_for_lock(|| try_hold(path, cluster)).map(|held| HeldDataDir { name, ..held })
 }
 
+/// Retries `hold` while the directory is in use: briefly, or for longer if its holder is draining.
 fn wait_for_lock(hold: impl Fn() -> Result<HeldDataDir, Error>) -> Result<HeldDataDir, Error> {
     let (mut timeout, mut drain_timeout) = (LOCK_TIMEOUT, DRAIN_TIMEOUT);
     loop {
@@ -480,6 +494,7 @@ pub fn try_hold(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     check_format(path)?;
     let canonical = fs::create_dir_all(path).and_then(|()| path.canonicalize());
     let path = canonical.map_err(|error| Error::unusable(path, describe_creation(path), error))?;
+
     let file = path.join(LOCK);
     let failed =
         |tried: &str, error| Error::unusable(&path, format!("{tried} {}", file.display()), error);
@@ -502,6 +517,7 @@ pub fn try_hold(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
         }
         Err(TryLockError::Error(error)) => return Err(failed("lock", error)),
     }
+
     ballast::release_if_full(&path);
     write_holder(&mut lock).map_err(|error| failed("write", error))?;
     ensure_cluster(&path, cluster)?;
@@ -538,7 +554,7 @@ pub fn check_format(path: &Path) -> Result<(), Error> {
 /// The process that has locked a directory, according to the lock file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataDirHolder {
-    /// `None` if the lock file does not name it.
+    /// The process id, or `None` if the lock file does not have it.
     pub pid: Option<u32>,
     /// The content of the lock file, for messages.
     pub text: String,
@@ -558,7 +574,7 @@ pub fn find_holder(path: &Path) -> Option<DataDirHolder> {
 }
 
 /// Whether the process that has locked the directory last still runs. Unlike [`find_holder`], this
-/// never locks it, so that it cannot keep away a node that starts at this moment.
+/// never locks it, so that it cannot lock out a node that starts at this moment.
 pub fn is_in_use(path: &Path) -> bool {
     let holder_pid = File::open(path.join(LOCK))
         .ok()
@@ -575,7 +591,7 @@ fn parse_pid(holder: &str) -> Option<u32> {
         .ok()
 }
 
-/// Notes in the lock file that this process will soon release the directory, so that the next
+/// Records in the lock file that this process will soon release the directory, so that the next
 /// process waits for it. Errors are ignored.
 pub fn mark_draining(path: &Path) {
     let lock = OpenOptions::new().append(true).open(path.join(LOCK));
@@ -608,6 +624,7 @@ fn write_holder(lock: &mut File) -> io::Result<()> {
     writeln!(lock, "{holder}")
 }
 
+/// Checks that the directory belongs to `cluster`, and records that if it has no cluster yet.
 fn ensure_cluster(path: &Path, cluster: &str) -> Result<(), Error> {
     if verify_cluster(path, cluster)?.is_some() {
         return Ok(());
@@ -626,6 +643,7 @@ fn verify_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
         Ok(text) if text.trim().is_empty() => return Ok(None),
         read => read.and_then(|text| checksum::open(text.trim()).map(str::to_owned)),
     };
+
     match read {
         Ok(found) if found == cluster => Ok(Some(found)),
         Ok(found) => Err(Error::OtherCluster {
@@ -690,6 +708,7 @@ pub fn check(choice: &DataDirChoice, cluster: &str) -> Result<(), Error> {
 
 fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
     check_format(path)?;
+
     let directory = nearest_existing(path);
     if !directory.is_dir() {
         return Err(Error::unusable(
@@ -698,6 +717,7 @@ fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
             io::ErrorKind::NotADirectory.into(),
         ));
     }
+
     check_access(&directory, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| {
         let tried = if directory == path {
             "write in it".to_owned()
@@ -706,6 +726,7 @@ fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
         };
         Error::unusable(path, tried, error)
     })?;
+
     for (name, access) in [
         (LOCK, Access::READ_OK | Access::WRITE_OK),
         (CLUSTER, Access::READ_OK),
@@ -730,6 +751,7 @@ fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
             Ok(()) | Err(_) => {}
         }
     }
+
     verify_cluster(path, cluster).map(drop)
 }
 

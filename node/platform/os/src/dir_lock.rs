@@ -4,7 +4,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::path::Path;
 
-/// Locked by the node that uses the directory.
+/// The name of the file that a node locks while it uses the directory.
 pub const LOCK: &str = "lock";
 
 /// Locks a data directory. `None` if a process uses it.
@@ -19,6 +19,7 @@ pub fn lock_if_free(path: &Path) -> io::Result<Option<File>> {
         .create(true)
         .truncate(false)
         .open(path.join(LOCK))?;
+
     match lock.try_lock() {
         Ok(()) => Ok(Some(lock)),
         Err(TryLockError::WouldBlock) => Ok(None),

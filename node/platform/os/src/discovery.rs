@@ -1,21 +1,22 @@
 //! The registry of this user's nodes on this machine: nodes find each other here without a flag,
 //! and commands find nodes.
 //!
-//! Each cluster name has a directory below the user's runtime directory, and nodes that are clusters
-//! of their own share one. A node keeps one file there, locked for the life of its process. The
-//! file says where other nodes reach it, which cluster it belongs to, and what commands such as
-//! `callboard list` need (`running_nodes`). The kernel unlocks the file however the process ends,
-//! so a file without a lock is from a node that has ended, and the next reader removes it.
+//! Each cluster name has a directory below the user's runtime directory, and nodes that are
+//! clusters of their own share one. A node keeps one file there, locked for the life of its
+//! process. The file says where other nodes reach it, which cluster it belongs to, and what
+//! commands such as `callboard list` need (`running_nodes`). The kernel unlocks the file however
+//! the process ends, so a file without a lock is from a node that has ended, and the next reader
+//! removes it.
 //!
-//! A node that has no data takes the *forming* lock first. The holder of that lock looks at the
-//! others: if one of them has a cluster it joins that one. Otherwise it makes the cluster, and
-//! unlocks when its own file names it. So exactly one node makes the cluster, and the others find
-//! it.
+//! A node that has no data takes the *forming* lock first. The holder of that lock checks the other
+//! nodes: if one of them has a cluster, it joins that cluster. Otherwise it bootstraps one, and
+//! unlocks once its own file names it. So exactly one node bootstraps the cluster, and the others
+//! find it.
 //!
-//! The directory says what runs here at this moment. What belongs to the cluster is in data
-//! directories. Deliberately absent: other machines, and other users of this one; a directory that
-//! belongs to another user is refused. Only the commands of root also find the nodes that systemd
-//! runs (`services`).
+//! The directory shows only what is running now. The cluster's state is in the data directories.
+//! Other machines and other users are deliberately not covered, and a directory that belongs to
+//! another user is refused. Only root's commands also find the nodes that systemd runs
+//! (`services`).
 
 mod api_address;
 mod directory;
@@ -42,7 +43,7 @@ pub use peer_filter::PeerFilter;
 pub use running_nodes::NodeRegistry;
 use tokio::sync::watch;
 
-/// How often a node looks for changes in the directory.
+/// How often a node polls for changes in the directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The nodes of this user on this machine with one cluster name. Clones share the directory.
@@ -53,8 +54,8 @@ pub struct LocalNodes {
 }
 
 impl LocalNodes {
-    /// The directory of `cluster` below `$XDG_RUNTIME_DIR/callboard`, or below `callboard-<uid>` in
-    /// the temporary directory.
+    /// Opens the directory of `cluster` below `$XDG_RUNTIME_DIR/callboard`, or below
+    /// `callboard-<uid>` in the temporary directory.
     ///
     /// # Errors
     ///
@@ -63,8 +64,8 @@ impl LocalNodes {
         Self::open_in(&directory::user_directory(), cluster)
     }
 
-    /// The directory of the nodes that are clusters of their own. Commands find them there; nodes do
-    /// not look there.
+    /// Opens the directory of standalone nodes, each of which is its own cluster. Only commands
+    /// search it.
     ///
     /// # Errors
     ///
@@ -80,7 +81,7 @@ impl LocalNodes {
         })
     }
 
-    /// The same below another directory than the user's.
+    /// Opens the directory of `cluster` under `base` instead of the user's runtime directory.
     ///
     /// # Errors
     ///
@@ -99,7 +100,7 @@ impl LocalNodes {
         Self { filter, ..self }
     }
 
-    /// Shows `entry` to the others until the registration is dropped or the process ends.
+    /// Publishes `entry` to the other nodes until the registration is dropped or the process ends.
     ///
     /// # Errors
     ///
@@ -108,7 +109,8 @@ impl LocalNodes {
         self.directory.register(entry)
     }
 
-    /// An earlier process that runs as the node of `current`, which is registered.
+    /// Finds a process that started earlier and runs as the same node as the registered entry
+    /// `current`.
     pub fn earlier_process(&self, current: &LocalEntry) -> Option<LocalEntry> {
         let is_earlier = |entry: &LocalEntry| {
             entry.node == current.node
@@ -118,12 +120,12 @@ impl LocalNodes {
         self.directory.all_entries().into_iter().find(is_earlier)
     }
 
-    /// The running nodes that pass the filter, sorted by id. This one is not left out.
+    /// Lists the running nodes that pass the filter, including this one, sorted by id.
     pub fn peers(&self) -> Vec<LocalEntry> {
         self.filter.apply(self.directory.entries())
     }
 
-    /// Waits at most `timeout` until no other process forms the cluster.
+    /// Takes the forming lock, waiting at most `timeout` for another process to release it.
     ///
     /// # Errors
     ///
@@ -132,7 +134,7 @@ impl LocalNodes {
         forming::acquire(self.directory.path(), timeout).await
     }
 
-    /// The nodes that run, looked up again every second until `tasks` stop.
+    /// Watches the running nodes, polling every second until `tasks` stop.
     pub fn watch(&self, tasks: &Tasks) -> watch::Receiver<Arc<Vec<LocalEntry>>> {
         let (sender, receiver) = watch::channel(Arc::new(self.peers()));
         let (local, stop) = (self.clone(), tasks.clone());
@@ -143,11 +145,13 @@ impl LocalNodes {
                     () = stop.stopping() => return,
                     () = clock::next_beat(POLL_INTERVAL) => {}
                 }
+
                 let local = local.clone();
-                // After a panic the next look tries again.
+                // After a panic the next poll tries again.
                 let Ok(found) = tokio::task::spawn_blocking(move || local.peers()).await else {
                     continue;
                 };
+
                 sender.send_if_modified(|current| {
                     let changed = **current != found;
                     if changed {

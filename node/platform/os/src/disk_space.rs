@@ -1,4 +1,4 @@
-//! Notices when the disk of a data directory is nearly full. On a full disk the node could only
+//! Detects when the disk of a data directory is nearly full. On a full disk the node could only
 //! stop.
 //!
 //! The limits follow from the reserve of the disk ([`DiskPlan::reserve`]):
@@ -6,12 +6,12 @@
 //! | free | the disk is | what follows |
 //! |---|---|---|
 //! | less than the reserve | short | owners on this node refuse to store more |
-//! | less than half of it | full | the copies here take no more entries with data from other nodes, and only small snapshots |
+//! | less than half of it | full | the local replicas accept no more entries with data from other nodes, and only small snapshots |
 //!
-//! Room that overdue compactions and unapplied entries will need does not count as free.
+//! Space that overdue compactions and unapplied entries will need does not count as free.
 //!
-//! Topics stop earlier ([`TopicPressure`]), so that state and actors go on. Their retained events
-//! go before that ([`DiskMonitor::evicts_events`]).
+//! Topics stop earlier ([`TopicPressure`]), so that state and actors keep working. Their retained
+//! events are evicted before that ([`DiskMonitor::evicts_events`]).
 
 use callboard_base::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,14 +27,14 @@ use callboard_types::GroupId;
 use parking_lot::RwLock;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// With less room than this above the reserve, writes may fill the rest within that interval.
+/// The headroom below which writes may use it up within `CHECK_INTERVAL`.
 const LOW_HEADROOM: u64 = 1 << 30;
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A write in flight counts this many times: it goes to the log and to the state, and other owners
 /// write here, too.
 const WRITE_AMPLIFICATION: u64 = 6;
 
-/// Whether there is room for more data. Clones share it.
+/// Tracks whether the disk has space for more data. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct DiskMonitor(Arc<DiskMonitorState>);
 
@@ -42,13 +42,13 @@ pub struct DiskMonitor(Arc<DiskMonitorState>);
 struct DiskMonitorState {
     is_short: AtomicBool,
     is_full: AtomicBool,
-    /// As of the last check. `None`: the system does not say.
+    /// The result of the last check, or `None` if the system does not report free space.
     space: RwLock<Option<DiskSpace>>,
     /// The bytes of all [`PendingBytes`].
     in_flight: AtomicU64,
-    /// The size of the events in all copies on this node, without the retained ones.
+    /// The size of the events in all replicas on this node, without the retained ones.
     topic_bytes: AtomicU64,
-    /// The size of the retained ones.
+    /// The size of the retained events.
     retained_bytes: AtomicU64,
     limited: RwLock<LimitedGroups>,
 }
@@ -62,30 +62,30 @@ struct DiskSpace {
 /// The groups that this node leads, and that the disks of other nodes limit.
 #[derive(Debug, Default)]
 pub struct LimitedGroups {
-    /// Most of their copies have no room.
+    /// The groups in which most replicas are out of space.
     pub out_of_space: BTreeSet<GroupId>,
-    /// The node of a copy needs the room of retained events.
+    /// The groups in which a replica's node needs the space of retained events.
     pub evicting: BTreeSet<GroupId>,
-    /// The highest pressure on the nodes of their copies.
+    /// The highest topic pressure among the nodes of each group's replicas.
     pub topic_pressure: BTreeMap<GroupId, TopicPressure>,
 }
 
-/// How much the topics have taken of their room: the space that would be free above the reserve
-/// without them.
+/// How much of their available space the topics use. That is the space that would be free above the
+/// reserve without them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicPressure {
-    /// Up to half of it, which is their budget.
+    /// The topics use at most half of the space, which is their budget.
     WithinBudget,
-    /// More. Only shards without a backlog take events, so that one unread topic does not stop the
-    /// others.
+    /// The topics use more than half. Only shards without a backlog accept events, so that one
+    /// unread topic does not stop the others.
     OverBudget,
-    /// More than three quarters. No shard takes events.
+    /// The topics use more than three quarters. No shard accepts events.
     AtLimit,
 }
 
 impl TopicPressure {
-    /// A shard with more bytes has a backlog. Topics with less together are always within their
-    /// budget.
+    /// The size above which a shard has a backlog. Topics whose total is below it are always within
+    /// their budget.
     pub const BACKLOG_BYTES: u64 = 1 << 20;
 
     fn from_usage(topic_bytes: u64, headroom: u64) -> Self {
@@ -116,8 +116,8 @@ impl Drop for PendingBytes {
 }
 
 impl DiskMonitor {
-    /// Looks at the disk of `dir` at once, and then until the tasks stop. `debt` returns the bytes
-    /// that the next compactions need beyond the reserve.
+    /// Checks the disk of `dir` immediately, and then periodically until the tasks stop. `debt`
+    /// returns the bytes that the next compactions need beyond the reserve.
     pub fn watch(
         dir: PathBuf,
         debt: impl Fn(DiskPlan) -> u64 + Send + Sync + 'static,
@@ -127,8 +127,10 @@ impl DiskMonitor {
             let (free, size) = free_bytes(dir)?;
             Some((free.saturating_sub(debt(DiskPlan::new(size))), size))
         };
+
         let monitor = Self::default();
         monitor.record(&dir, usable(&dir));
+
         let watched = monitor.clone();
         let stopping = tasks.clone();
         tasks.spawn(TaskKind::Service, "disk-room", async move {
@@ -143,7 +145,7 @@ impl DiskMonitor {
         monitor
     }
 
-    /// How often the disk needs a look. With little room, that is more often.
+    /// Returns how often the disk must be checked. The interval is shorter when headroom is low.
     pub fn check_interval(&self) -> Duration {
         if self.headroom() < LOW_HEADROOM {
             FAST_CHECK_INTERVAL
@@ -167,8 +169,10 @@ impl DiskMonitor {
         self.0.is_full.load(Ordering::Relaxed)
     }
 
-    /// The bytes of entries that copies which are behind may take until the next check. They leave
-    /// 3/8 of the reserve, which is one compaction. `None`: the system does not say.
+    /// Returns how many bytes of entries lagging replicas may accept until the next check, or
+    /// `None` if the free space is unknown.
+    ///
+    /// They leave 3/8 of the reserve free, which is enough for one compaction.
     pub fn space_for_backlog(&self) -> Option<u64> {
         self.0
             .space
@@ -176,15 +180,16 @@ impl DiskMonitor {
             .map(|space| space.free.saturating_sub(space.reserve / 8 * 3) / WRITE_AMPLIFICATION)
     }
 
-    /// The same for snapshots. They leave half of the reserve, because a flush and a compaction may
-    /// run beside them. They can take all the rest at once, so this looks at the disk of `dir`
-    /// again.
+    /// Returns how many bytes snapshots may use, or `None` if the free space is unknown.
+    ///
+    /// They leave half of the reserve free, because a flush and a compaction may run concurrently.
+    /// They can use all the rest at once, so this checks the disk of `dir` again.
     pub fn space_for_snapshots(&self, dir: &Path) -> Option<u64> {
         let (space, (free, _)) = (*self.0.space.read()).zip(free_bytes(dir))?;
         Some(free.min(space.free).saturating_sub(space.reserve / 2))
     }
 
-    /// Whether a group that this node leads must not store more. There is no room here or on most
+    /// Whether a group that this node leads must not store more. There is no space here or on most
     /// other nodes, or the writes in flight may use it up.
     pub fn is_short_for(&self, group: GroupId) -> bool {
         let expected = self
@@ -194,18 +199,19 @@ impl DiskMonitor {
             .saturating_mul(WRITE_AMPLIFICATION);
         let would_fill =
             |space: DiskSpace| space.free.saturating_sub(expected) < space.reserve / 4 * 3;
+
         self.is_short()
             || self.0.space.read().is_some_and(would_fill)
             || self.0.limited.read().out_of_space.contains(&group)
     }
 
-    /// Whether a group that this node leads has no room on most of its copies. Another leader would
-    /// refuse writes, too.
+    /// Whether a group that this node leads is out of space on most of its replicas. Another leader
+    /// would refuse writes, too.
     pub fn has_group_out_of_space(&self) -> bool {
         !self.0.limited.read().out_of_space.is_empty()
     }
 
-    /// Notes a write that is on its way to the disk.
+    /// Counts a write as in flight until the returned guard is dropped.
     pub fn track_write(&self, bytes: u64) -> PendingBytes {
         self.0.in_flight.fetch_add(bytes, Ordering::Relaxed);
         PendingBytes {
@@ -214,7 +220,7 @@ impl DiskMonitor {
         }
     }
 
-    /// How much of this disk the topics have taken. The room of retained events counts as free.
+    /// How much of this disk the topics have taken. The space of retained events counts as free.
     pub fn topic_pressure(&self) -> TopicPressure {
         let headroom = self
             .headroom()
@@ -222,7 +228,7 @@ impl DiskMonitor {
         TopicPressure::from_usage(self.0.topic_bytes.load(Ordering::Relaxed), headroom)
     }
 
-    /// The same for a group that this node leads. The disks of its other copies count, too.
+    /// Returns the highest topic pressure among the replicas of a group that this node leads.
     pub fn topic_pressure_for(&self, group: GroupId) -> TopicPressure {
         let local = self.topic_pressure();
         self.0
@@ -233,8 +239,10 @@ impl DiskMonitor {
             .map_or(local, |others| local.max(*others))
     }
 
-    /// Whether retained events must go: with them, the topics have more than a quarter of their
-    /// room. That is long before any refusal, because only a compaction frees their room.
+    /// Whether retained events must be evicted: including them, the topics use more than a quarter
+    /// of their space.
+    ///
+    /// This happens long before any refusal, because only a compaction frees the space.
     pub fn evicts_events(&self) -> bool {
         let retained = self.0.retained_bytes.load(Ordering::Relaxed);
         retained > 0
@@ -242,17 +250,17 @@ impl DiskMonitor {
                 > self.headroom() / 3
     }
 
-    /// The same for a group that this node leads. The disks of its other copies count, too.
+    /// Whether any replica of a group that this node leads needs retained events to be evicted.
     pub fn evicts_events_for(&self, group: GroupId) -> bool {
         self.evicts_events() || self.0.limited.read().evicting.contains(&group)
     }
 
-    /// Sets the size of the retained events in all copies on this node.
+    /// Sets the size of the retained events in all replicas on this node.
     pub fn set_retained_bytes(&self, bytes: u64) {
         self.0.retained_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Sets the size of all other events in these copies.
+    /// Sets the size of the events in all replicas on this node, without the retained ones.
     pub fn set_topic_bytes(&self, bytes: u64) {
         self.0.topic_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -270,12 +278,14 @@ impl DiskMonitor {
             .map_or(u64::MAX, |space| space.free.saturating_sub(space.reserve))
     }
 
-    /// `space`: free bytes and the size of the disk. `None`: the system does not say.
+    /// Records the result of a check, and logs changes of state. `space` is the free bytes and the
+    /// size of the disk, if known.
     fn record(&self, dir: &Path, space: Option<(u64, u64)>) {
         let Some((free, size)) = space else { return };
         let reserve = DiskPlan::new(size).reserve();
         *self.0.space.write() = Some(DiskSpace { free, reserve });
-        // A state ends only when there is clearly more room. Otherwise, partitions would move back
+
+        // A state ends only when there is clearly more space. Otherwise, partitions would move back
         // and forth.
         let update_flag = |state: &AtomicBool, set_below: u64, clear_at: u64| {
             let limit = if state.load(Ordering::Relaxed) {
@@ -286,6 +296,7 @@ impl DiskMonitor {
             let is_below = free < limit;
             (state.swap(is_below, Ordering::Relaxed) != is_below).then_some(is_below)
         };
+
         let dir = dir.display();
         let free_mib = free >> 20;
         match update_flag(&self.0.is_short, reserve, reserve / 4 * 5) {
@@ -297,13 +308,14 @@ impl DiskMonitor {
             Some(false) => tracing::info!(%dir, free_mib, "the disk has room again"),
             None => {}
         }
+
         if update_flag(&self.0.is_full, reserve / 2, reserve) == Some(true) {
             tracing::error!(%dir, free_mib, "the disk is full: the copies here take no more data from other nodes");
         }
     }
 }
 
-/// How much the files in a directory take. What cannot be read counts as nothing.
+/// Returns the total size of the files under a directory. Unreadable entries count as 0.
 pub fn directory_size(directory: &Path) -> u64 {
     let size = |entry: DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => directory_size(&entry.path()),
@@ -313,7 +325,7 @@ pub fn directory_size(directory: &Path) -> u64 {
     std::fs::read_dir(directory).map_or(0, |entries| entries.flatten().map(size).sum())
 }
 
-/// How much of the disk is free, and its size. `None`: the system does not say.
+/// Returns the free bytes and the size of the disk, or `None` if the system does not report them.
 pub fn free_bytes(dir: &Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir)
         .ok()

@@ -13,11 +13,11 @@ pub const NODE_SECRETS: [&str; 5] = [
     "CALLBOARD_BACKUP_TO",
 ];
 
-/// It is global, as the environment is.
+/// The variables that give access to the backup bucket. This is global, like the environment.
 static BUCKET_VARIABLES: OnceLock<Vec<String>> = OnceLock::new();
 
-/// Closes the variables by which this process reaches the bucket of its backups. Call it before
-/// resources are read. Only the first call counts.
+/// Marks the variables that give access to the backup bucket as node secrets. Call it before
+/// resources are read. Only the first call has an effect.
 pub fn protect_bucket_variables(names: &[String]) {
     BUCKET_VARIABLES.get_or_init(|| names.to_vec());
 }
@@ -30,24 +30,29 @@ pub fn is_node_secret(name: &str) -> bool {
             .is_some_and(|names| names.iter().any(|protected| protected == name))
 }
 
-/// Variables by name. Without values that are not UTF-8: no setting can have one.
+/// A snapshot of environment variables. Values that are not UTF-8 are omitted, because no setting
+/// can have one.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessEnv(BTreeMap<String, String>);
 
 impl ProcessEnv {
-    /// The environment of this process. Without `HOME`, which services often lack, it has the
-    /// user's home from the system. `PWD` is the working directory. A program that starts another
-    /// one in a directory often leaves the variable as it was.
+    /// Captures the environment of this process.
+    ///
+    /// If `HOME` is missing, as it often is for services, the system supplies the user's home.
+    /// `PWD` is set to the working directory, because a parent that starts this process in another
+    /// directory often leaves the variable unchanged.
     pub fn from_process() -> Self {
         let variables = std::env::vars_os()
             .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
         let mut env = Self(variables.collect());
+
         if env.get("HOME").is_none()
             && let Some(home) =
                 std::env::home_dir().and_then(|home| home.into_os_string().into_string().ok())
         {
             env.0.insert("HOME".to_owned(), home);
         }
+
         if let Some(directory) = std::env::current_dir()
             .ok()
             .and_then(|path| path.into_os_string().into_string().ok())

@@ -23,65 +23,66 @@ use super::port_holder::{self, PortTransport};
 /// The ports that were bound.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BoundPorts {
-    /// 0 with `--unix-domain-socket`, as `grpc`.
+    /// The port of the HTTP API. Like `grpc`, it is 0 with `--unix-domain-socket`.
     pub http: u16,
     /// The port of the gRPC API.
     pub grpc: u16,
     /// The port for other nodes, for both TCP and UDP.
     pub peer: u16,
-    /// `None` with `--enable-metrics=false`.
+    /// The metrics port, or `None` with `--enable-metrics=false`.
     pub metrics: Option<u16>,
-    /// The first one of `--registry-port`.
+    /// The first port of `--registry-port`.
     pub registry: Option<u16>,
-    /// The second one.
+    /// The second port of `--registry-port`.
     pub configuration: Option<u16>,
     /// `--nacos-port`.
     pub nacos: Option<u16>,
-    /// That port + 1000.
+    /// The gRPC port of Nacos, which is `--nacos-port` + 1000.
     pub nacos_grpc: Option<u16>,
-    /// The first one of `--ingress-port`.
+    /// The first port of `--ingress-port`.
     pub ingress: Option<u16>,
-    /// The second one.
+    /// The second port of `--ingress-port`.
     pub ingress_tls: Option<u16>,
     /// Where clients of the registry reach the node's app.
     pub app_endpoint: Option<u16>,
-    /// `None`: the node has no console.
+    /// The console's port, or `None` if the node has no console.
     pub console: Option<u16>,
 }
 
-/// Most free numbers that are tried until one is free on all addresses.
+/// How many port numbers are tried to find one that is free on all addresses.
 const MAX_BIND_ATTEMPTS: usize = 64;
 
 /// Every listener of the node, ready to accept.
 #[derive(Debug, Default)]
 pub struct BoundListeners {
-    /// One per listen address, all on `ports.http`. None with `--unix-domain-socket`.
+    /// The listeners of the HTTP API, one per address, all on `ports.http`. Empty with
+    /// `--unix-domain-socket`.
     pub http: Vec<BoundTcp>,
-    /// Like `http`, on `ports.grpc`.
+    /// The listeners of the gRPC API, like `http` but on `ports.grpc`.
     pub grpc: Vec<BoundTcp>,
-    /// For the links of other nodes. Empty after [`take_peer`](Self::take_peer).
+    /// The listeners for links from other nodes. Empty after [`take_peer`](Self::take_peer).
     pub peer: Vec<BoundTcp>,
-    /// On `ports.peer`, one for each address family of `peer`.
+    /// The gossip sockets on `ports.peer`, one for each address family of `peer`.
     pub gossip: Vec<BoundUdp>,
-    /// Empty with `--enable-metrics=false`.
+    /// The metrics listeners. Empty with `--enable-metrics=false`.
     pub metrics: Vec<BoundTcp>,
-    /// Serves only health and metadata.
+    /// The listeners that serve only health and metadata.
     pub public: Vec<BoundTcp>,
-    /// With `--registry-port`.
+    /// The listeners of `--registry-port`.
     pub registry: Vec<BoundTcp>,
-    /// For gRPC of Nacos. The port of `--nacos-port` itself is in `registry`.
+    /// The gRPC listeners of Nacos. The port of `--nacos-port` itself is in `registry`.
     pub nacos_grpc: Vec<BoundTcp>,
     /// Where clients of the registry reach the node's app, if it has one.
     pub app_endpoint: Vec<BoundTcp>,
-    /// With `--ingress-port`.
+    /// The listeners of the first port in `--ingress-port`.
     pub ingress: Vec<BoundTcp>,
-    /// With a second port in `--ingress-port`.
+    /// The listeners of the second port in `--ingress-port`.
     pub ingress_tls: Vec<BoundTcp>,
-    /// Empty if the node has no console.
+    /// The console's listeners. Empty if the node has no console.
     pub console: Vec<BoundTcp>,
-    /// With `--unix-domain-socket`.
+    /// The socket of the HTTP API with `--unix-domain-socket`.
     pub http_unix: Option<UnixSocket>,
-    /// With `--unix-domain-socket`.
+    /// The socket of the gRPC API with `--unix-domain-socket`.
     pub grpc_unix: Option<UnixSocket>,
     /// The numbers of the ports, which may differ from those in the settings.
     pub ports: BoundPorts,
@@ -92,9 +93,9 @@ pub struct BoundListeners {
 pub struct PeerListeners {
     /// The number that all these sockets have.
     pub port: u16,
-    /// One for each listen address.
+    /// The TCP listeners, one for each listen address.
     pub links: Vec<BoundTcp>,
-    /// One for each address family of `links`.
+    /// The UDP sockets, one for each address family of `links`.
     pub gossip: Vec<BoundUdp>,
 }
 
@@ -131,13 +132,13 @@ impl BoundListeners {
 /// A listener on a unix socket. Its file is removed when this is dropped.
 #[derive(Debug)]
 pub struct UnixSocket {
-    /// It is non-blocking and listens already.
+    /// The listener, which is non-blocking and already listening.
     pub listener: UnixListener,
     path: PathBuf,
 }
 
 impl UnixSocket {
-    /// `<dir>/dapr-<app id>-<api>.socket`.
+    /// The path of the socket: `<dir>/dapr-<app id>-<api>.socket`.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -160,7 +161,7 @@ pub enum Error {
     InUse {
         /// The flag of the port, without dashes in front.
         flag: &'static str,
-        /// Its number.
+        /// The port number.
         port: u16,
         /// Whether it is in use for TCP or for UDP.
         transport: PortTransport,
@@ -174,7 +175,7 @@ pub enum Error {
     Refused {
         /// The flag of the port, without dashes in front.
         flag: &'static str,
-        /// Its number.
+        /// The port number.
         port: u16,
         /// The address that was tried.
         address: SocketAddr,
@@ -199,7 +200,7 @@ pub enum Error {
         /// The addresses that need the same port.
         addresses: Vec<IpAddr>,
     },
-    /// A Unix socket cannot be made, or another process answers on it.
+    /// A Unix socket cannot be created, or another process listens on it.
     #[error("--unix-domain-socket: cannot listen on {path}: {source}")]
     Unix {
         /// The file of the socket.
@@ -236,16 +237,20 @@ impl BoundSockets {
 }
 
 impl ListenSpec {
+    /// Binds an explicit port as it is. Otherwise tries the default port and then free ones,
+    /// skipping those in `avoid`.
     fn bind(&self, avoid: &[u16]) -> Result<BoundSockets, Error> {
         if self.port.explicit && self.port.number != 0 {
             return self.bind_at(self.port.number);
         }
+
         if self.port.number != 0 && !avoid.contains(&self.port.number) {
             match self.bind_at(self.port.number) {
                 Err(Error::InUse { .. }) => {}
                 other => return other,
             }
         }
+
         for _ in 0..MAX_BIND_ATTEMPTS {
             let number = self.find_free_port()?;
             if avoid.contains(&number) {
@@ -256,6 +261,7 @@ impl ListenSpec {
                 other => return other,
             }
         }
+
         Err(Error::NoneFree {
             flag: self.flag,
             addresses: self.addresses.clone(),
@@ -286,6 +292,7 @@ impl ListenSpec {
             // Gossip uses the first address of each family, and other machines must reach it.
             addresses.sort_by_key(IpAddr::is_loopback);
         }
+
         for ip in &addresses {
             let address = SocketAddr::new(*ip, number);
             match BoundTcp::bind(address) {
@@ -295,6 +302,7 @@ impl ListenSpec {
                 }
                 Err(error) => return Err(self.bind_error(PortTransport::Tcp, address, error)),
             }
+
             let is_same_family = |other: &BoundUdp| {
                 other
                     .local_addr()
@@ -306,6 +314,7 @@ impl ListenSpec {
                 sockets.gossip.push(socket);
             }
         }
+
         if sockets.listeners.is_empty() {
             return Err(Error::NoAddress {
                 flag: self.flag,
@@ -413,6 +422,8 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
     let mut avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
     let mut bound: [BoundSockets; 12] = Default::default();
     let public = bind_public(&config.http.public)?;
+
+    // Bind explicit ports first, so that no default port takes their numbers.
     for explicit in [true, false] {
         for (slot, spec) in bound.iter_mut().zip(&specs) {
             if let Some(spec) = spec.as_ref().filter(|spec| spec.port.explicit == explicit) {
@@ -421,6 +432,7 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
             }
         }
     }
+
     let (http_unix, grpc_unix) = match &config.http.unix_dir {
         Some(dir) => (
             Some(bind_unix(dir, &config.app_id, "http")?),
@@ -428,6 +440,7 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         ),
         None => (None, None),
     };
+
     let [
         http,
         grpc,
@@ -457,6 +470,7 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         app_endpoint: app_endpoint.port(),
         console: console.port(),
     };
+
     registry
         .listeners
         .extend(configuration.listeners.into_iter().chain(nacos.listeners));
@@ -491,6 +505,7 @@ pub fn bind_peer(config: &Config) -> Result<PeerListeners, Error> {
         addresses: config.peer_listen.clone(),
         gossips: true,
     };
+
     let avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
     let peer = spec.bind(&avoid)?;
     Ok(PeerListeners {
@@ -504,6 +519,7 @@ fn bind_public(addresses: &[SocketAddr]) -> Result<Vec<BoundTcp>, Error> {
     let Some(first) = addresses.first() else {
         return Ok(Vec::new());
     };
+
     let ips: Vec<_> = addresses.iter().map(SocketAddr::ip).collect();
     let spec = ListenSpec {
         flag: "dapr-public-port",
@@ -514,8 +530,8 @@ fn bind_public(addresses: &[SocketAddr]) -> Result<Vec<BoundTcp>, Error> {
     spec.bind(&[]).map(|sockets| sockets.listeners)
 }
 
-/// `<dir>/dapr-<app id>-<api>.socket`, where Dapr's SDKs look for it. If a socket file exists and
-/// no process answers on it, a crash has left it and it is replaced.
+/// Binds `<dir>/dapr-<app id>-<api>.socket`, where Dapr's SDKs expect it. A socket file on which no
+/// process listens is left over from a crash, and is replaced.
 fn bind_unix(dir: &Path, app_id: &str, api: &str) -> Result<UnixSocket, Error> {
     let path = dir.join(format!("dapr-{app_id}-{api}.socket"));
     let bind = || {
@@ -526,10 +542,12 @@ fn bind_unix(dir: &Path, app_id: &str, api: &str) -> Result<UnixSocket, Error> {
         if path.exists() {
             std::fs::remove_file(&path)?;
         }
+
         let listener = UnixListener::bind(&path)?;
         listener.set_nonblocking(true)?;
         Ok(listener)
     };
+
     match bind() {
         Ok(listener) => Ok(UnixSocket { listener, path }),
         Err(source) => Err(Error::Unix { path, source }),

@@ -1,4 +1,4 @@
-//! Notices that the machine, or the container or systemd unit of this process, is short of memory.
+//! Detects that the machine, or the container or systemd unit of this process, is short of memory.
 
 use callboard_base::clock;
 use std::path::{Path, PathBuf};
@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
 
-/// Memory is short when less than this part of it is free.
+/// Memory is short when less than the total divided by this is free.
 const MIN_FREE_DIVISOR: u64 = 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether memory is short. Clones share it.
+/// Tracks whether memory is short. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryMonitor(Arc<AtomicBool>);
 
 impl MemoryMonitor {
-    /// Looks at the memory until the tasks stop.
+    /// Checks the memory periodically until the tasks stop.
     pub fn watch(tasks: &Tasks) -> Self {
         let monitor = Self::default();
         let (watched, stopping) = (monitor.clone(), tasks.clone());
@@ -47,14 +47,15 @@ impl MemoryMonitor {
     }
 }
 
-/// The most memory that this process can get, in bytes.
+/// Returns the maximum memory that this process can get, in bytes.
 pub fn memory_size() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine = u64::from(machine.mem_unit).saturating_mul(machine.totalram as u64);
     memory_limits(Path::new("/")).fold(machine, u64::min)
 }
 
-/// Those of the control groups. With version 1, a container sees its own group as the root.
+/// Returns the memory limits of the control groups. With version 1, a container sees its own group
+/// as the root.
 fn memory_limits(root: &Path) -> impl Iterator<Item = u64> {
     let groups = control_groups(root)
         .into_iter()
@@ -65,10 +66,14 @@ fn memory_limits(root: &Path) -> impl Iterator<Item = u64> {
     ))
 }
 
-/// `root`: the directory with `proc` and `sys`. If a file is missing there, memory counts as enough.
+/// Whether the machine or one of the control groups is short of memory.
+///
+/// `root` is the directory with `proc` and `sys`. If a file is missing there, memory counts as
+/// sufficient.
 fn is_short(root: &Path) -> bool {
     let machine = read(root, "proc/meminfo");
     let machine = parse_field(&machine, "MemAvailable:").zip(parse_field(&machine, "MemTotal:"));
+
     let groups = control_groups(root).into_iter().filter_map(|group| {
         let (limit, used) = (
             read_number(&group, "memory.max")?,
@@ -78,14 +83,15 @@ fn is_short(root: &Path) -> bool {
         let cached = parse_field(&read(&group, "memory.stat"), "inactive_file").unwrap_or_default();
         Some((limit.saturating_sub(used.saturating_sub(cached)), limit))
     });
+
     machine
         .into_iter()
         .chain(groups)
         .any(|(free, total)| free < total / MIN_FREE_DIVISOR)
 }
 
-/// The directories of this process's control group (version 2) and of those above it. Each may have a
-/// limit.
+/// The directories of this process's control group (version 2) and of those above it. Each may have
+/// a limit.
 fn control_groups(root: &Path) -> Vec<PathBuf> {
     let groups = read(root, "proc/self/cgroup");
     let own_group = Path::new(

@@ -1,14 +1,14 @@
 //! The files that belong to nodes. No binding, secret store or environment of the ingress reaches
 //! them.
 //!
-//! | kind | what | closed to |
+//! | kind | what | protected from |
 //! |---|---|---|
 //! | secret | the data directory of any node, keys, backups and their credentials, `/proc` | all of them |
 //! | setting | resource files, Configurations, bundles, certificates, the program | file bindings, which could replace them |
 //!
 //! A path is judged after its symbolic links are resolved. Files are also compared by device and
-//! inode, so a second mount of a directory opens nothing. Nothing is cached, because Kubernetes
-//! replaces a key by changing a link.
+//! inode, so a second mount of a directory does not bypass the check. Nothing is cached, because
+//! Kubernetes replaces a key by changing a link.
 //!
 //! All calls here block.
 
@@ -24,26 +24,26 @@ use super::data_dir;
 use super::env::ProcessEnv;
 use crate::discovery;
 
-/// Has the variables, the command line and the memory of the node.
+/// The directory that exposes the node's variables, command line and memory.
 pub const PROC_DIR: &str = "/proc";
 /// The reason of each refusal.
 pub const REFUSAL_REASON: &str = "it belongs to the node itself";
 
-/// The files and directories of a node, as its user has named them. They need not exist. `/proc` and
-/// data directories are closed even if they are not listed.
+/// The files and directories of a node, as its user has named them. They need not exist. `/proc`
+/// and data directories are protected even if they are not listed.
 #[derive(Debug, Clone, Default)]
 pub struct OwnFiles {
-    /// Their content gives rights, or is the data of other apps.
+    /// The files that grant rights, or hold the data of other apps.
     pub secrets: Vec<PathBuf>,
-    /// Their content decides what the node does.
+    /// The files that control the node's behaviour.
     pub settings: Vec<PathBuf>,
-    /// The YAML files in these directories are settings. Apps may keep other files there.
+    /// The directories whose YAML files are settings. Apps may keep other files there.
     pub resource_directories: Vec<PathBuf>,
 }
 
 impl OwnFiles {
-    /// The files that `config` names, and the directories in which the other nodes of this user keep
-    /// theirs.
+    /// Collects the files that `config` names, and the directories in which the other nodes of this
+    /// user keep theirs.
     pub fn from_config(config: &Config) -> Self {
         let env = ProcessEnv::from_process();
         let mut secrets = vec![data_dir::user_data_root(&env), discovery::user_directory()];
@@ -51,6 +51,7 @@ impl OwnFiles {
         if let DataDir::Path(path) = &config.data {
             secrets.push(path.clone());
         }
+
         if let Some(files) = &config.mtls.files {
             secrets.push(files.key.clone());
             settings.extend([files.certificate.clone(), files.authority.clone()]);
@@ -59,6 +60,7 @@ impl OwnFiles {
             secrets.push(files.key.clone());
             settings.push(files.chain.clone());
         }
+
         if let Some(backup) = &config.backup {
             secrets.extend(backup.key_file.clone());
             secrets.extend(backup.directory.clone());
@@ -70,6 +72,7 @@ impl OwnFiles {
                     .filter(|path| path.is_absolute() || path.is_file()),
             );
         }
+
         secrets.extend(config.kubernetes_credentials.clone());
         secrets.extend(
             config
@@ -81,12 +84,14 @@ impl OwnFiles {
         secrets.extend(config.ingress.environment.clone());
         settings.extend(config.ingress.proxies.clone());
         settings.extend(std::env::current_exe().ok());
+
         let (resource_directories, single_files): (Vec<_>, Vec<_>) = config
             .resources
             .iter()
             .cloned()
             .partition(|path| path.is_dir());
         settings.extend(single_files);
+
         Self {
             secrets,
             settings,
@@ -108,7 +113,7 @@ impl OwnFiles {
         Ok(file)
     }
 
-    /// What a file binding may not use at this moment.
+    /// Resolves the files that a file binding may not use at this moment.
     pub fn protected_from_bindings(&self) -> ProtectedFiles {
         // A resource file may be a link to another directory.
         let entries = self
@@ -121,6 +126,7 @@ impl OwnFiles {
             .map(|entry| entry.path())
             .filter(|path| is_yaml(path))
             .collect();
+
         ProtectedFiles::new(
             self.secrets.iter().chain(&self.settings).chain(&resources),
             &self.resource_directories,
@@ -128,11 +134,11 @@ impl OwnFiles {
     }
 }
 
-/// Where closed files are at one moment. Each refusal has the kind
+/// A snapshot of the locations of protected files. Each refusal has the kind
 /// [`io::ErrorKind::PermissionDenied`].
 #[derive(Debug)]
 pub struct ProtectedFiles {
-    /// Each is closed with all that is below it.
+    /// The paths that are protected with everything under them.
     trees: Vec<ResolvedFile>,
     resource_directories: Vec<ResolvedFile>,
 }
@@ -158,7 +164,7 @@ impl ProtectedFiles {
     ///
     /// # Errors
     ///
-    /// It leads to a closed file, or into a closed directory.
+    /// The path leads to a protected file, or into a protected directory.
     pub fn check(&self, path: &Path) -> io::Result<()> {
         if resolve(path).ancestors().any(|part| self.contains(part)) {
             Err(refusal())
@@ -172,7 +178,7 @@ impl ProtectedFiles {
     ///
     /// # Errors
     ///
-    /// As [`Self::check`], or the system does not tell the path.
+    /// As [`Self::check`], or the system does not report the path.
     pub fn check_open(&self, file: impl AsFd) -> io::Result<PathBuf> {
         let path = std::fs::read_link(format!("{PROC_DIR}/self/fd/{}", file.as_fd().as_raw_fd()))?;
         self.check(&path).map(|()| path)
@@ -182,7 +188,7 @@ impl ProtectedFiles {
     ///
     /// # Errors
     ///
-    /// As [`Self::check`], or the node may need the entry on its way to a closed file.
+    /// As [`Self::check`], or the entry is an ancestor of a protected file.
     pub fn check_change(&self, path: &Path) -> io::Result<()> {
         let path = resolve(path);
         let is_ancestor = self
@@ -197,7 +203,7 @@ impl ProtectedFiles {
         }
     }
 
-    /// Whether an entry of a directory that is not closed is closed itself. `path` must have no links.
+    /// Whether `path` itself is protected, regardless of its ancestors. It must contain no links.
     pub fn contains(&self, path: &Path) -> bool {
         let has_resources =
             |directory: &Path| ResolvedFile::new(directory).is_among(&self.resource_directories);
@@ -218,7 +224,7 @@ pub fn is_yaml(path: &Path) -> bool {
 
 #[derive(Debug)]
 struct ResolvedFile {
-    /// Absolute, and without links.
+    /// The absolute path without links.
     path: PathBuf,
     /// Device and inode. `None`: it does not exist.
     identity: Option<(u64, u64)>,
@@ -254,6 +260,7 @@ fn resolve(path: &Path) -> PathBuf {
         }
         resolved.canonicalize().unwrap_or(resolved)
     };
+
     path.canonicalize().unwrap_or_else(|_| {
         path.components()
             .fold(std::env::current_dir().unwrap_or_default(), step)

@@ -22,9 +22,9 @@ use rustix::process::{Pid, geteuid, getpgrp, getpid};
 /// The protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortTransport {
-    /// Only sockets that listen count.
+    /// TCP, for which only listening sockets count.
     Tcp,
-    /// Only sockets that are not connected count.
+    /// UDP, for which only unconnected sockets count.
     Udp,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for PortTransport {
     }
 }
 
-/// Most characters of a command line that are shown.
+/// The maximum number of characters displayed of a command line.
 const MAX_COMMAND: usize = 120;
 /// The unit of times in `/proc`, in milliseconds: `USER_HZ` is 100 on x86-64 and arm64.
 const TICK_MS: u64 = 10;
@@ -55,9 +55,9 @@ const TICK_MS: u64 = 10;
 /// A process with its pid and command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortHolder {
-    /// As this process's pid namespace shows it.
+    /// The process id in this process's pid namespace.
     pub pid: u32,
-    /// Shortened, and without join tokens. Empty if the process has ended.
+    /// The command line, shortened and without join tokens. Empty if the process has ended.
     pub command: String,
 }
 
@@ -67,7 +67,7 @@ impl fmt::Display for PortHolder {
     }
 }
 
-/// The process that uses `port` on an address that conflicts with `ip`.
+/// Finds the process that uses `port` on an address that conflicts with `ip`.
 pub fn find(transport: PortTransport, ip: IpAddr, port: u16) -> Option<PortHolder> {
     holders(transport, ip, port).next().map(|pid| PortHolder {
         pid,
@@ -87,12 +87,14 @@ pub fn listener_started(address: SocketAddr) -> Option<Duration> {
     Some(Duration::from_millis(ticks.saturating_mul(TICK_MS)))
 }
 
-/// The workers of a server may share a socket, or each have one.
+/// Lists the processes that use the port. The workers of a server may share a socket, or each have
+/// one.
 fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Item = u32> {
     let (tables, open) = transport.tables();
     let is_conflicting = |row: &SocketRow<'_>| {
         row.state == open && row.local.port() == port && conflicts(row.local.ip(), ip)
     };
+
     let tables: Vec<_> = tables
         .into_iter()
         .filter_map(|table| fs::read_to_string(table).ok())
@@ -105,6 +107,7 @@ fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Ite
     let sockets: Vec<_> = rows
         .map(|row| PathBuf::from(format!("socket:[{}]", row.inode)))
         .collect();
+
     processes().filter(move |pid| {
         !sockets.is_empty() && descriptors(*pid).any(|link| sockets.contains(&link))
     })
@@ -131,6 +134,7 @@ pub fn is_from_other_user(local: SocketAddr, remote: SocketAddr) -> bool {
                 .map(|row| row.user)
         })
     };
+
     // The kernel may leave a row out while other sockets come and go.
     (local.ip().is_loopback() || is_local_address(remote.ip()))
         && (0..3).find_map(|_| user()) != Some(geteuid().as_raw())
@@ -149,6 +153,7 @@ pub fn listening_addresses(group: i32) -> BTreeSet<SocketAddr> {
         .filter_map(SocketRow::parse)
         .collect();
     let open: Vec<_> = sockets.iter().filter(|row| row.state == open).collect();
+
     let members = processes()
         .filter(|pid| stat(*pid).is_some_and(|fields| fields.get(2) == Some(&group.to_string())));
     let held: BTreeSet<PathBuf> = members.flat_map(descriptors).collect();
@@ -169,13 +174,14 @@ pub(crate) fn command_line(pid: u32) -> String {
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect();
+
     match line.char_indices().nth(MAX_COMMAND) {
         Some((cut, _)) => format!("{}...", &line[..cut]),
         None => line,
     }
 }
 
-/// Removes a join token from the word, because it is secret.
+/// Removes a join token from an argument, because it is secret.
 fn redact_token(arg: &str) -> String {
     match arg.split_once(JOIN_TOKEN_PREFIX) {
         Some((before, _)) => format!("{before}{JOIN_TOKEN_PREFIX}..."),
@@ -183,8 +189,8 @@ fn redact_token(arg: &str) -> String {
     }
 }
 
-/// When `pid` started, in clock ticks since boot. Together with the pid it identifies a process for
-/// good. `None` if the process has ended, even if its parent has not waited for it yet.
+/// When `pid` started, in clock ticks since boot. Together with the pid it identifies a process
+/// uniquely. `None` if the process has ended, even if its parent has not waited for it yet.
 pub fn start_ticks(pid: u32) -> Option<u64> {
     let fields = stat(pid)?;
     if has_ended(&fields) {
@@ -295,7 +301,7 @@ fn conflicts(held: IpAddr, requested: IpAddr) -> bool {
             && (held.is_unspecified() || requested.is_unspecified()))
 }
 
-/// The kernel prints addresses as hexadecimal 32-bit words in the machine's byte order.
+/// Parses an address as the kernel prints it: hexadecimal 32-bit words in the machine's byte order.
 fn parse_ip(hex: &str) -> Option<IpAddr> {
     let word = |index: usize| {
         Some(
@@ -304,9 +310,11 @@ fn parse_ip(hex: &str) -> Option<IpAddr> {
                 .to_ne_bytes(),
         )
     };
+
     if hex.len() == 8 {
         return Some(IpAddr::V4(Ipv4Addr::from(word(0)?)));
     }
+
     let bytes: Vec<u8> = [word(0)?, word(1)?, word(2)?, word(3)?].concat();
     let bytes: [u8; 16] = bytes.try_into().ok()?;
     let ip = Ipv6Addr::from(bytes);

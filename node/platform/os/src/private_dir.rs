@@ -1,11 +1,11 @@
-//! Folders that only the node's user can enter. They hold the state of actors and the keys of the
-//! cluster.
+//! Directories that only the node's user can enter. They hold the state of actors and the keys of
+//! the cluster.
 
 use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// Makes the directory with mode 0700, or gives an existing one that mode.
+/// Creates the directory with mode 0700, or gives an existing one that mode.
 ///
 /// # Errors
 ///

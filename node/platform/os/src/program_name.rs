@@ -1,4 +1,4 @@
-//! Under which of its three names the binary was called.
+//! Detects under which of its three names the binary was called.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 /// The name in `argv[0]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgramName {
-    /// Own flags, subcommands and defaults.
+    /// Callboard's own flags, subcommands and defaults.
     Callboard,
     /// The launcher of Dapr: `dapr run`, `stop`, `list`, `invoke`.
     Dapr,

@@ -1,4 +1,4 @@
-//! Commands that the node writes for its user, who copies them into a shell.
+//! Shell quoting for the commands that the node prints for its user to copy.
 
 use std::ffi::OsStr;
 

@@ -65,7 +65,8 @@ fn has_window(program: ProgramName) -> bool {
     program != ProgramName::Daprd && io::stdin().is_terminal()
 }
 
-/// As [`watch`], for a node. `reload` is notified at each SIGHUP that does not end it.
+/// Watches the signals of a node, like [`watch`]. `reload` is notified at each SIGHUP that does not
+/// end it.
 ///
 /// # Errors
 ///
@@ -83,6 +84,7 @@ pub fn watch_node(
         reload,
     };
     IS_STARTING.store(false, Ordering::SeqCst);
+
     let shutdown = shutdown.clone();
     let mut watcher = JoinSet::new();
     watcher.spawn(async move { relay(signals, &shutdown).await });
@@ -110,6 +112,7 @@ impl SignalWatch {
     }
 }
 
+/// Turns the first signal into a graceful shutdown, and the second into a forced one.
 async fn relay(mut signals: SignalWatch, shutdown: &ShutdownSignal) {
     let mut signal = signals.next().await;
     // The first signal does not cut off a drain that has begun for another reason: Kubernetes sends
@@ -123,6 +126,7 @@ async fn relay(mut signals: SignalWatch, shutdown: &ShutdownSignal) {
         while let Ok(_same) = tokio::time::timeout(Duration::ZERO, signals.next()).await {}
         signal = signals.next().await;
     }
+
     tracing::warn!(signal, "the node ends at once");
     shutdown.forced.cancel();
 }

@@ -1,4 +1,4 @@
-//! Small files of the data directory. Each is written whole or not at all, and some are for the
+//! Small files of the data directory. Each is written atomically, and some are for the
 //! node's user only. Lines have a checksum, because one changed bit would give the node another id.
 
 use std::fs::{File, OpenOptions};
@@ -17,14 +17,14 @@ pub fn write_line(path: &Path, line: &str) -> std::io::Result<()> {
     write_atomic(path, format!("{}\n", checksum::seal(line)).as_bytes())
 }
 
-/// What [`write_line`] has written. `None`: there is no such file.
+/// Reads the line that [`write_line`] has written, or returns `None` if there is no such file.
 ///
 /// # Errors
 ///
 /// The file cannot be read, or has changed since.
 pub fn read_line(path: &Path) -> std::io::Result<Option<String>> {
     match std::fs::read(path) {
-        // Bytes that are no text are damage, too.
+        // Invalid UTF-8 counts as corruption, too.
         Ok(bytes) => {
             checksum::open(String::from_utf8_lossy(&bytes).trim()).map(|line| Some(line.to_owned()))
         }
@@ -42,7 +42,7 @@ pub fn write_atomic(path: &Path, content: &[u8]) -> std::io::Result<()> {
     write_with_mode(0o666, path, content)
 }
 
-/// The same for a file that only the node's user may read.
+/// Atomically replaces a file that only the node's user may read.
 ///
 /// # Errors
 ///
@@ -51,7 +51,7 @@ pub fn write_secret(path: &Path, content: &[u8]) -> std::io::Result<()> {
     write_with_mode(0o600, path, content)
 }
 
-/// The file gets this mode, without the bits of the user's umask.
+/// Atomically replaces a file, which gets `mode` without the bits of the user's umask.
 fn write_with_mode(mode: u32, path: &Path, content: &[u8]) -> std::io::Result<()> {
     let temp_path = path.with_extension("next");
     let mut file = OpenOptions::new()
@@ -62,6 +62,7 @@ fn write_with_mode(mode: u32, path: &Path, content: &[u8]) -> std::io::Result<()
         .open(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
+
     std::fs::rename(&temp_path, path)?;
     path.parent()
         .map_or(Ok(()), |directory| File::open(directory)?.sync_all())

@@ -46,7 +46,7 @@ const LEFT_BEHIND_GRACE: Duration = Duration::from_secs(5);
 const ORPHAN_GRACE: Duration = Duration::from_secs(2);
 /// Time between two checks for remaining processes in the group.
 const GROUP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often the remaining processes are killed. They may start new ones meanwhile.
+/// How many times the remaining processes are killed. They may start new ones meanwhile.
 const MAX_KILL_ROUNDS: u32 = 50;
 /// Without `pidfd` (old kernels, some sandboxes) the supervisor polls app and node this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -67,17 +67,20 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         eprintln!("callboard: {SUBCOMMAND} is internal; use `callboard run -- <command>`");
         return ExitCode::from(CANNOT_RUN);
     };
+
     let parent = ParentProcess::new(node);
     // The supervisor ends its whole process group, so the group must not contain other processes.
     if getpgrp() != getpid() && setpgid(None, None).is_err() {
         eprintln!("callboard: cannot give the app a process group of its own");
         return ExitCode::from(CANNOT_RUN);
     }
+
     let got_sigterm = Arc::default();
     if let Err(error) = outlive_signals(&got_sigterm) {
         eprintln!("callboard: cannot set up signals for the app: {error}");
         return ExitCode::from(CANNOT_RUN);
     }
+
     let grace = std::env::var(GRACE_MS)
         .ok()
         .and_then(|grace| grace.parse().ok())
@@ -114,8 +117,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Makes this process ignore signals to the group, which are meant for the app. It sets handlers
-/// and not "ignore", because the app would inherit "ignore".
+/// Makes this process survive signals to the group, which are meant for the app. It installs
+/// handlers instead of `SIG_IGN`, which the app would inherit.
 fn outlive_signals(got_sigterm: &Arc<AtomicBool>) -> io::Result<()> {
     signal_hook::flag::register(Signal::TERM.as_raw(), Arc::clone(got_sigterm))?;
     for signal in [Signal::INT, Signal::HUP] {
@@ -124,6 +127,7 @@ fn outlive_signals(got_sigterm: &Arc<AtomicBool>) -> io::Result<()> {
     Ok(())
 }
 
+/// Waits for the app and returns its exit code. If the node ends first, kills the whole group.
 fn supervise(
     mut child: Child,
     parent: &ParentProcess,
@@ -134,10 +138,11 @@ fn supervise(
         .ok()
         .and_then(Pid::from_raw)
         .and_then(open_pidfd);
+
     loop {
         if let Ok(Some(status)) = child.try_wait() {
             // A wrapper such as `npm run` ends before its program. A second signal would disturb
-            // that one's shutdown.
+            // the program's shutdown.
             if !got_sigterm.load(Ordering::SeqCst) {
                 let _ = kill_current_process_group(Signal::TERM);
             }
@@ -147,9 +152,11 @@ fn supervise(
                 .or_else(|| status.signal().map(|signal| 128 + signal));
             return code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
         }
+
         if parent.is_gone() {
             end_group(child_fd.as_ref());
         }
+
         let fds: Vec<_> = [child_fd.as_ref(), parent.fd.as_ref()]
             .into_iter()
             .flatten()
@@ -163,8 +170,8 @@ fn supervise(
     }
 }
 
-/// Kills the processes that are still in the group after `grace`. This one must survive to return
-/// the app's exit code.
+/// Kills the processes that are still in the group after `grace`. This process must survive to
+/// return the app's exit code.
 fn kill_left_behind(grace: Duration) {
     let checks =
         u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);
@@ -173,6 +180,7 @@ fn kill_left_behind(grace: Duration) {
         if remaining.is_empty() {
             return;
         }
+
         if check >= checks {
             for pid in remaining {
                 let _ = kill_process(pid, Signal::KILL);
@@ -221,7 +229,7 @@ impl ParentProcess {
         }
     }
 
-    /// When its parent ends, a process gets a new parent.
+    /// Whether the node has ended, in which case this process has a new parent.
     fn is_gone(&self) -> bool {
         getppid() != Some(self.pid)
     }

@@ -1,4 +1,4 @@
-//! The data directories of nodes that keep nothing: temporary directories, removed at exit.
+//! The temporary data directories of ephemeral nodes, which are removed at exit.
 
 use std::fs;
 use std::io;
@@ -8,11 +8,12 @@ use tempfile::TempDir;
 
 use super::dir_lock::{LOCK, lock_if_free};
 
-/// How the names of these directories begin, and no directory that a user has named.
+/// The name prefix that distinguishes these directories from those of users.
 const PREFIX: &str = "callboard-ephemeral-";
 
-/// Makes a directory below `parent`, and removes those of nodes that were killed. Otherwise a node
-/// that is killed again and again, as in a container with too little memory, would fill the disk.
+/// Creates a directory under `parent`, and removes those of nodes that were killed. Otherwise a
+/// node that is killed again and again, as in a container with too little memory, would fill the
+/// disk.
 pub fn create(parent: &Path) -> io::Result<TempDir> {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_temporary = entry
@@ -25,11 +26,12 @@ pub fn create(parent: &Path) -> io::Result<TempDir> {
             let _ = fs::remove_dir_all(entry.path());
         }
     }
+
     tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)
 }
 
-/// Whether the node of this directory has ended. One that is just starting has not signed its lock
-/// yet.
+/// Whether the node of this directory has ended. One that is just starting has not written its lock
+/// file yet.
 fn is_left_behind(directory: &Path) -> bool {
     let has_holder = fs::metadata(directory.join(LOCK)).is_ok_and(|lock| lock.len() > 0);
     has_holder && matches!(lock_if_free(directory), Ok(Some(_)))

@@ -1,12 +1,14 @@
 //! Access control: which callers may call which operations of an app.
 //!
 //! A list has one policy per calling app (its id, namespace and trust domain), and each policy has
-//! operations. An operation is a path of names: `/orders` covers itself and everything below it,
-//! `/orders/*` one more name, `/orders/**` any number of names, and a `*` inside a name any
-//! letters. The path of a call is compared name by name; where several names match, the one written
-//! first counts. The first operation found on that path decides, so a shorter one decides over
-//! those below it. If no operation matches, the policy's default action decides, and for callers
-//! without a policy that of the whole list.
+//! operations. An operation is a path pattern: `/orders` covers itself and everything below it,
+//! `/orders/*` one more segment, `/orders/**` any number of segments, and a `*` inside a segment
+//! any characters.
+//!
+//! The path of a call is compared segment by segment. Where several segments match, the one written
+//! first wins. The first operation found on that path decides, so a shorter one overrides those
+//! below it. If no operation matches, the policy's default action applies. Callers without a policy
+//! get the default action of the whole list.
 //!
 //! For an app that speaks HTTP, letter case does not matter and an operation counts for the verbs
 //! that it lists; for one that speaks gRPC, names are exact and there are no verbs.
@@ -26,8 +28,8 @@ use serde::Deserialize;
 /// The trust domain of nodes whose configuration names none.
 pub const DEFAULT_TRUST_DOMAIN: &str = "public";
 
-/// `spec.accessControl` of a Configuration resource, as it is written. [`AccessList::from_spec`] checks
-/// it.
+/// `spec.accessControl` of a Configuration resource, as it is written. [`AccessList::from_spec`]
+/// checks it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct AccessSpec {
@@ -37,7 +39,7 @@ pub struct AccessSpec {
 }
 
 impl AccessSpec {
-    /// The first rule that would have no effect.
+    /// Describes the first rule that would have no effect, if there is one.
     pub fn find_ineffective_rule(&self) -> Option<String> {
         let mut seen = BTreeMap::new();
         self.policies.iter().flatten().find_map(|policy| {
@@ -48,6 +50,7 @@ impl AccessSpec {
             {
                 return Some(format!("the app {app:?} has two policies"));
             }
+
             let operations = policy.operations.iter().flatten();
             let denying = operations
                 .filter(|operation| AccessAction::parse(&operation.action) == AccessAction::Deny);
@@ -86,7 +89,7 @@ struct OperationSpec {
     action: String,
 }
 
-/// The text is Dapr's.
+/// An access policy is missing its app id, namespace or trust domain. The message is Dapr's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid access control spec. missing trustdomain for apps: [{}], missing namespace for \
@@ -103,7 +106,8 @@ pub struct IncompleteIdentity {
 /// The app that calls, as other nodes identify it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallerIdentity {
-    /// A policy applies only to callers of its own trust domain; see [`DEFAULT_TRUST_DOMAIN`].
+    /// The caller's trust domain. A policy applies only to callers of its own trust domain; see
+    /// [`DEFAULT_TRUST_DOMAIN`].
     pub trust_domain: String,
     /// The namespace of the caller's node.
     pub namespace: String,
@@ -121,12 +125,12 @@ impl Display for CallerIdentity {
     }
 }
 
-/// The called operation as the app sees it, without empty names in the path.
+/// The called operation as the app sees it, without empty segments in the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CalledOperation<'a> {
     /// The app speaks HTTP.
     Http {
-        /// Decoded, without the first slash.
+        /// The decoded path, without the leading slash.
         path: &'a str,
         /// The HTTP method, such as `GET`.
         verb: &'a str,
@@ -145,7 +149,7 @@ enum AccessAction {
 }
 
 impl AccessAction {
-    /// Every text but `allow` denies.
+    /// Parses an action. Any text other than `allow` denies.
     fn parse(text: &str) -> Self {
         if text.eq_ignore_ascii_case("allow") {
             AccessAction::Allow
@@ -163,7 +167,7 @@ impl AccessAction {
 #[derive(Debug, Clone, PartialEq)]
 pub struct AccessList {
     default: AccessAction,
-    /// By namespace, then by app id.
+    /// The policies by namespace, then by app id.
     policies: BTreeMap<String, BTreeMap<String, AppPolicy>>,
 }
 
@@ -174,7 +178,7 @@ struct AppPolicy {
     operations: Vec<OperationNode>,
 }
 
-/// One name on the path of an operation.
+/// One path segment in the tree of a policy's operations.
 #[derive(Debug, Clone, PartialEq)]
 struct OperationNode {
     name: OperationSegment,
@@ -208,17 +212,19 @@ impl AccessList {
         }
     }
 
-    /// `None`: the specification is empty, and every caller may call everything.
+    /// Builds the list from its specification. Returns `None` if the specification is empty, which
+    /// allows every call.
     ///
     /// # Errors
     ///
-    /// A policy lacks its app id, namespace or trust domain.
+    /// A policy is missing its app id, namespace or trust domain.
     pub fn from_spec(spec: &AccessSpec) -> Result<Option<Self>, IncompleteIdentity> {
         let policy_specs = spec.policies.as_deref().unwrap_or_default();
         if spec.trust_domain.is_empty() && spec.default_action.is_empty() && policy_specs.is_empty()
         {
             return Ok(None);
         }
+
         let apps_where = |predicate: fn(&PolicySpec) -> bool| {
             policy_specs
                 .iter()
@@ -237,6 +243,7 @@ impl AccessList {
         {
             return Err(incomplete);
         }
+
         // Without a default action, a list denies, unless it says explicitly that it has no
         // policies.
         let is_empty = spec.policies.as_ref().is_some_and(Vec::is_empty);
@@ -245,6 +252,7 @@ impl AccessList {
         } else {
             AccessAction::Deny
         };
+
         let mut policies: BTreeMap<String, BTreeMap<String, AppPolicy>> = BTreeMap::new();
         for policy in policy_specs {
             let app_policy = AppPolicy::from_spec(policy);
@@ -253,13 +261,14 @@ impl AccessList {
                 .or_default()
                 .insert(policy.app_id.clone(), app_policy);
         }
+
         Ok(Some(Self {
             default: AccessAction::parse_optional(&spec.default_action).unwrap_or(implicit_default),
             policies,
         }))
     }
 
-    /// Whether the caller, if it is known, may do this.
+    /// Whether the caller may perform the operation. `caller` is `None` if it is not identified.
     pub fn allows(&self, caller: Option<&CallerIdentity>, operation: CalledOperation<'_>) -> bool {
         let action = match self.policy(caller) {
             Some(policy) => policy
@@ -290,6 +299,7 @@ impl AppPolicy {
             let segments: Vec<&str> = operation.name.trim_matches('/').split('/').collect();
             let rule = rule_entry(&mut operations, &segments);
             let action = AccessAction::parse(&operation.action);
+
             // If an operation is written twice, the stricter action counts.
             let stricter = |existing: AccessAction| {
                 if existing == AccessAction::Deny {
@@ -303,6 +313,7 @@ impl AppPolicy {
                 verbs: BTreeMap::new(),
             });
             rule.action = stricter(rule.action);
+
             let mut verbs = operation.http_verb.clone().unwrap_or_default();
             if action == AccessAction::Deny {
                 verbs
@@ -317,6 +328,7 @@ impl AppPolicy {
                 *existing = stricter(*existing);
             }
         }
+
         Self {
             trust_domain: spec.trust_domain.clone(),
             default: AccessAction::parse_optional(&spec.default_action),
@@ -324,13 +336,14 @@ impl AppPolicy {
         }
     }
 
-    /// The action of the matching operation; `None`: there is none.
+    /// Returns the action of the matching operation, if there is one.
     fn action(&self, operation: CalledOperation<'_>) -> Option<AccessAction> {
         match operation {
             CalledOperation::Http { path, verb } => {
                 let path = path.to_lowercase();
                 let segments: Vec<&str> = path.split('/').collect();
                 let verbs = &find_rule(&self.operations, &segments, LetterCase::Folded)?.verbs;
+
                 // Some apps read `post` as `POST`.
                 let denied = verbs
                     .get(&verb.to_ascii_uppercase())
@@ -339,6 +352,7 @@ impl AppPolicy {
                 let as_get = verbs
                     .get("GET")
                     .filter(|action| verb == "HEAD" && **action == AccessAction::Deny);
+
                 denied
                     .or_else(|| verbs.get(verb))
                     .or(as_get)
@@ -361,7 +375,7 @@ enum LetterCase {
     Folded,
 }
 
-/// The rule of an operation. Inserts its names if they do not exist.
+/// Returns the slot for the rule of an operation, inserting missing segments into the tree.
 fn rule_entry<'a>(
     nodes: &'a mut Vec<OperationNode>,
     segments: &[&str],
@@ -370,6 +384,7 @@ fn rule_entry<'a>(
         .split_first()
         .map_or(("", segments), |(name, rest)| (*name, rest));
     let name = OperationSegment::parse(name);
+
     let index = nodes
         .iter()
         .position(|node| node.name == name)
@@ -381,6 +396,7 @@ fn rule_entry<'a>(
             });
             nodes.len() - 1
         });
+
     let node = &mut nodes[index];
     if rest.is_empty() {
         &mut node.rule
@@ -389,6 +405,7 @@ fn rule_entry<'a>(
     }
 }
 
+/// Finds the rule of the first operation that matches the path `segments`.
 fn find_rule<'a>(
     nodes: &'a [OperationNode],
     segments: &[&str],
@@ -402,7 +419,7 @@ fn find_rule<'a>(
         .iter()
         .filter(|node| node.matches(name, is_last, case))
         .find_map(|node| {
-            // A single `*` covers one more name, not several.
+            // A single `*` covers one more segment, not several.
             if let Some(rule) = node
                 .rule
                 .as_ref()
@@ -410,6 +427,7 @@ fn find_rule<'a>(
             {
                 return Some(rule);
             }
+
             if is_last {
                 // `/orders/*` also covers `/orders`, unless another operation does.
                 let wildcard = node.children.iter().find(|node| {
@@ -461,6 +479,7 @@ fn matches_pattern(name: &str, pattern: &str) -> bool {
     let Some(last) = parts.next_back() else {
         return rest.is_empty();
     };
+
     // The earliest match of each part leaves the most text for the later parts.
     for part in parts {
         let Some(index) = rest.find(part) else {

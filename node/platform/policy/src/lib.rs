@@ -13,7 +13,7 @@
 //!
 //! # Guarantees
 //!
-//! - An app of another node calls only what the access list allows (`access.rs`, asked in
+//! - An app of another node calls only what the access list allows (`access.rs`, checked in
 //!   `node/blocks/invoke/src/local.rs`).
 //! - A rule about a path holds for every reading of that path; an id from outside has only one
 //!   (`path_readings.rs`).

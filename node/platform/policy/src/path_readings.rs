@@ -1,21 +1,21 @@
-//! The ways in which a server may read a path. Every rule that decides by a path asks here.
+//! The ways in which a server may read a path. Every rule that decides by a path uses this module.
 //!
-//! A rule sees `/admin%2Fusers` as one name. The server behind it may see `/admin/users`, and then
-//! the rule for `/admin` has not run. Servers differ:
+//! A rule sees `/admin%2Fusers` as one segment. The server behind it may see `/admin/users`, and
+//! then the rule for `/admin` has not run. Servers differ:
 //!
-//! | a server may | as does |
+//! | a server may | examples |
 //! |---|---|
 //! | decode an escaped slash before it looks for the handler | nginx, FastAPI |
 //! | decode twice, or end the path at a decoded `?` | a proxy in front of another server |
-//! | drop what follows a `;` in a name, and blanks around it | Tomcat, Jetty, Spring |
+//! | drop what follows a `;` in a segment, and blanks around it | Tomcat, Jetty, Spring |
 //! | take `\` for `/` | IIS, Node.js |
-//! | drop empty names and `.` | most of them |
+//! | drop empty segments and `.` | most of them |
 //!
 //! The node does not know the server. So it decides on all [`readings`], and refuses a path if they
-//! lead to different decisions ([`evaluate_unambiguous`]). A path with `..` in any reading ([`has_traversal`]) is
-//! refused whatever the rules are.
+//! lead to different decisions ([`evaluate_unambiguous`]). A path with `..` in any reading
+//! ([`has_traversal`]) is refused whatever the rules are.
 //!
-//! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are no
+//! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are not
 //! further readings of the path, because they change how a rule is read, too. A rule that guards a
 //! path compares both sides [`fold_case`].
 //!
@@ -27,7 +27,7 @@ use callboard_util::parse::names;
 use hex::FromHex;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-/// What a client must escape in a path.
+/// The characters that a client must escape in a path.
 const ESCAPED: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -52,12 +52,14 @@ pub fn is_plain(path: &str) -> bool {
         && !path.split('/').any(|segment| segment == ".")
 }
 
-/// All readings, decoded, each once. They keep `..`. The first one has the names that the client
-/// has sent, so an escaped slash stays `%2F` in it.
+/// Returns all distinct readings of the path, decoded and with `..` preserved.
+///
+/// The first one has the segments that the client sent, so an escaped slash stays `%2F` in it.
 pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
     if is_plain(path) {
         return vec![Cow::Borrowed(path)];
     }
+
     let decoded = |path: &str| {
         [
             decode_segments(path),
@@ -70,6 +72,7 @@ pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
         &mut all,
         [decoded(path), decoded(&strip_parameters(path))].concat(),
     );
+
     for step in [strip_query, replace_backslashes, strip_parameters] {
         let more = all.iter().map(|reading| step(reading)).collect();
         extend_unique(&mut all, more);
@@ -77,8 +80,8 @@ pub fn readings(path: &str) -> Vec<Cow<'_, str>> {
     all.into_iter().map(Cow::Owned).collect()
 }
 
-/// Whether a reading has the name `..`. A server could then leave the part of its paths that a rule
-/// has allowed.
+/// Whether a reading has the segment `..`. A server could then leave the part of its paths that a
+/// rule has allowed.
 pub fn has_traversal(path: &str) -> bool {
     path.contains(['.', '%'])
         && readings(path)
@@ -86,8 +89,8 @@ pub fn has_traversal(path: &str) -> bool {
             .any(|reading| reading.split('/').any(|segment| segment == ".."))
 }
 
-/// The result of `rule` for the path as it was sent. The rule may be written with escapes, or
-/// without.
+/// Evaluates `rule` for the path as it was sent, and checks that all readings agree. The rule may
+/// be written with escapes, or without.
 ///
 /// # Errors
 ///
@@ -100,13 +103,15 @@ pub fn evaluate_unambiguous(
     if is_plain(path) {
         return Ok(as_sent);
     }
+
     let holds =
         |reading: &str| rule(reading) || rule(&utf8_percent_encode(reading, ESCAPED).to_string());
-    // A reading that has the names of the sent path is only another spelling of it.
+    // A reading that has the segments of the sent path is only another spelling of it.
     let same_segments = decode_segments(path);
     let agrees = |reading: &Cow<'_, str>| {
         (as_sent && *reading == same_segments) || holds(reading) == as_sent
     };
+
     if readings(path).iter().all(agrees) {
         Ok(as_sent)
     } else {
@@ -130,8 +135,8 @@ pub fn check_external_id(id: &str) -> Result<(), names::Error> {
     }
 }
 
-/// The text as a server that ignores case compares it. Some servers compare capital letters, so `ſ`
-/// counts as `s`.
+/// Folds the text the way a case-insensitive server does. Some servers compare capital letters, so
+/// `ſ` counts as `s`.
 pub fn fold_case(text: &str) -> Cow<'_, str> {
     let is_folded = text
         .bytes()
@@ -148,6 +153,7 @@ pub fn decode_fully(text: &str) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
     }
+
     let mut decoded = Vec::with_capacity(text.len());
     for byte in text.bytes() {
         decoded.push(byte);
@@ -192,6 +198,7 @@ fn replace_backslashes(path: &str) -> String {
     path.replace('\\', "/")
 }
 
+/// Removes `;` parameters and surrounding whitespace from each segment.
 fn strip_parameters(path: &str) -> String {
     let segments = path
         .split('/')
@@ -199,12 +206,13 @@ fn strip_parameters(path: &str) -> String {
     segments.collect::<Vec<_>>().join("/")
 }
 
-/// A slash at the beginning or the end stays.
+/// Removes empty and `.` segments, but keeps a leading or trailing slash.
 fn remove_empty_segments(path: &str) -> String {
     let segments: Vec<&str> = path
         .split('/')
         .filter(|segment| !matches!(*segment, "" | "."))
         .collect();
+
     let begin = if path.starts_with('/') { "/" } else { "" };
     let end = if !segments.is_empty() && (path.ends_with('/') || path.ends_with("/.")) {
         "/"

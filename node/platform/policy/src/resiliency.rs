@@ -3,16 +3,16 @@
 //!
 //! ```text
 //!   spec      what one resource defines
-//!   retry     which failed calls are tried again, and after which pauses
+//!   retry     which failed calls are tried again, and after which delays
 //!   breaker   whether a call may go out while others fail
 //!   ejection  which of several servers get no calls for a time
 //! ```
 //!
 //! This file decides which policies apply to which target. All resources share one set of policy
 //! names, and the last definition of a name counts. A target that a resource names has the policies
-//! named there, and no others. Every other target has the default policies, the closer name first:
-//! `DefaultAppRetryPolicy`, then `DefaultRetryPolicy`. The format and these names are those of
-//! Dapr's reference, "Resiliency spec".
+//! named there, and no others. Every other target has the default policies, the more specific name
+//! first: `DefaultAppRetryPolicy`, then `DefaultRetryPolicy`. The format and these names are those
+//! of Dapr's reference, "Resiliency spec".
 
 pub mod breaker;
 pub mod ejection;
@@ -26,13 +26,13 @@ use breaker::BreakerSettings;
 use retry::RetryPolicy;
 use spec::{BreakerScope, ResiliencyResource, TargetPolicies};
 
-/// How many breakers are kept if a resource does not say it: one per method of an app, one per
+/// How many breakers are kept if a resource does not specify it: one per method of an app, one per
 /// actor of an actor type.
 const DEFAULT_APP_BREAKERS: usize = 100;
 const DEFAULT_ACTOR_BREAKERS: usize = 5_000;
 
-/// The policy for the search for an app that has no node. A resource may replace it, but not with
-/// fewer retries.
+/// The name of the policy for looking up an app that has no node. A resource may replace it, but
+/// not with fewer retries.
 const LOOKUP_RETRY_POLICY: &str = "DaprBuiltInServiceRetries";
 /// Other built-in policies of Dapr's runtime. They have no effect here, because no retry is needed
 /// or the reminder has its own.
@@ -51,32 +51,33 @@ pub static DEFAULT_LOOKUP_RETRY: RetryPolicy =
 /// The policies of one target, or of all that no resource names.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ResiliencyRule {
-    /// For operators: `app_<id>`, `actor_<type>` or `component_<name>`. For targets that no
-    /// resource names: `app`, `actor`, `pubsub` or `binding`.
+    /// The label that operators see: `app_<id>`, `actor_<type>` or `component_<name>`. For targets
+    /// that no resource names: `app`, `actor`, `pubsub` or `binding`.
     pub target: String,
     /// The name of the resource that defines them. Default policies of several resources have the
     /// last one's.
     pub resource: String,
-    /// A resource names the target, so the built-in search for the app is not used.
+    /// Whether a resource names the target. If so, the built-in retry of the app's lookup is not
+    /// used.
     pub is_named: bool,
     /// The time limit of each attempt. `None`: there is none.
     pub timeout: Option<Duration>,
-    /// `None`: a failed call is not repeated.
+    /// The retry policy. If `None`, a failed call is not retried.
     pub retry: Option<RetryPolicy>,
-    /// `None`: calls are never refused.
+    /// The circuit breaker's settings. If `None`, calls are never refused.
     pub breaker: Option<BreakerSettings>,
-    /// Only for actors: which of them share a breaker.
+    /// Which actors share a breaker. Other targets ignore this.
     pub scope: BreakerScope,
-    /// Breakers kept at a time.
+    /// The maximum number of breakers kept at a time.
     pub max_breakers: usize,
 }
 
 /// The rules of one kind of target.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TargetRules<T = ResiliencyRule> {
-    /// By app id or actor type.
+    /// The rules of named targets, by app id or actor type.
     pub named: BTreeMap<String, T>,
-    /// For all other targets. `None`: there is no default policy.
+    /// The rule for all other targets, or `None` if there is no default policy.
     pub others: Option<T>,
 }
 
@@ -91,7 +92,7 @@ impl<T> TargetRules<T> {
         self.named.values().chain(&self.others)
     }
 
-    /// The same targets, with each rule converted.
+    /// Converts each rule, keeping the targets.
     pub fn map<U>(self, mut convert: impl FnMut(T) -> U) -> TargetRules<U> {
         TargetRules {
             named: self
@@ -133,7 +134,7 @@ impl<T> ComponentRules<T> {
             .chain(&self.bindings)
     }
 
-    /// The same components, with each rule converted.
+    /// Converts each rule, keeping the components.
     pub fn map<U>(self, convert: impl Fn(T) -> U) -> ComponentRules<U> {
         ComponentRules {
             named: self
@@ -150,13 +151,13 @@ impl<T> ComponentRules<T> {
 /// The policies of all resources together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ResiliencyPolicies {
-    /// For invocations and proxied gRPC calls.
+    /// The rules for invocations and proxied gRPC calls.
     pub apps: TargetRules,
-    /// For calls of actor methods.
+    /// The rules for calls of actor methods.
     pub actors: TargetRules,
-    /// For deliveries of events to the app.
+    /// The rules for deliveries of events to the app.
     pub inbound: ComponentRules,
-    /// For publishes, and for calls of bindings.
+    /// The rules for publishes, and for calls of bindings.
     pub outbound: ComponentRules,
     /// How the node repeats the lookup of an app that it does not find.
     pub lookup_retry: RetryPolicy,
@@ -168,7 +169,7 @@ pub struct ResiliencyPolicies {
 }
 
 impl ResiliencyPolicies {
-    /// From the resources in their order.
+    /// Merges the resources in order. A later definition of a name replaces an earlier one.
     pub fn from_resources<'a>(resources: impl IntoIterator<Item = &'a ResiliencyResource>) -> Self {
         let mut merged = ResiliencyResource::default();
         for resource in resources {
@@ -191,6 +192,7 @@ impl ResiliencyPolicies {
             merged.inbound.extend(inbound);
             merged.outbound.extend(outbound);
         }
+
         let mut missing = Vec::new();
         let apps = merged.rules(
             "App",
@@ -208,6 +210,7 @@ impl ResiliencyPolicies {
         );
         let inbound = merged.component_rules("Inbound", &merged.inbound, &mut missing);
         let outbound = merged.component_rules("Outbound", &merged.outbound, &mut missing);
+
         let mut lookup_retry = merged
             .retries
             .get(LOOKUP_RETRY_POLICY)
@@ -216,6 +219,7 @@ impl ResiliencyPolicies {
         lookup_retry.max_retries = lookup_retry
             .max_retries
             .map(|max| max.max(MIN_LOOKUP_RETRIES));
+
         let without_effect = IGNORED_BUILT_INS
             .into_iter()
             .filter(|name| merged.retries.contains_key(*name))
@@ -248,7 +252,8 @@ impl ResiliencyResource {
         }
     }
 
-    /// A component has one breaker in each direction.
+    /// Builds the rules of components for one direction. A component has one breaker in each
+    /// direction.
     fn component_rules(
         &self,
         direction: &str,
@@ -264,6 +269,7 @@ impl ResiliencyResource {
                 DEFAULT_APP_BREAKERS,
             )
         };
+
         let named = self.named_rules("component", targets, 1, missing);
         ComponentRules {
             named,
@@ -272,6 +278,7 @@ impl ResiliencyResource {
         }
     }
 
+    /// Builds the rule of each target, and adds the names of undefined policies to `missing`.
     fn named_rules(
         &self,
         kind: &str,
@@ -295,6 +302,7 @@ impl ResiliencyResource {
                     .filter(|name| !self.breakers.contains_key(*name)),
             ];
             missing.extend(undefined.into_iter().flatten().cloned());
+
             (
                 name.clone(),
                 self.rule(format!("{kind}_{name}"), target, max_breakers),
@@ -303,7 +311,8 @@ impl ResiliencyResource {
         named.collect()
     }
 
-    /// The rule of the targets that no resource names. The closest of the `levels` comes first.
+    /// The rule of the targets that no resource names. The most specific of the `levels` comes
+    /// first.
     fn default_rule(
         &self,
         levels: &[&str],
@@ -317,6 +326,7 @@ impl ResiliencyResource {
             breaker: find_default(levels, "CircuitBreakerPolicy", &self.breakers),
             ..TargetPolicies::default()
         };
+
         let has_default =
             others.timeout.is_some() || others.retry.is_some() || others.breaker.is_some();
         has_default.then(|| ResiliencyRule {
@@ -349,7 +359,7 @@ impl ResiliencyResource {
     }
 }
 
-/// The name of the default policy that exists: of this kind of target, or of all.
+/// Returns the name of the most specific default policy that is defined.
 fn find_default<T>(
     levels: &[&str],
     suffix: &str,

@@ -1,13 +1,14 @@
-//! The verbs that a server may read in a request. Every rule that decides by a verb asks here.
+//! The verbs that a server may read in a request. Every rule that decides by a verb uses this
+//! module.
 //!
-//! | a server may | as does |
+//! | a server may | examples |
 //! |---|---|
 //! | take `post` for `POST` | Flask, Django, ASP.NET |
 //! | take the verb from a header such as `X-HTTP-Method-Override` | Rails, Symfony, grpc-gateway |
 //! | take it from `_method` in the query or in a form | Rails, Laravel, Express with `method-override` |
 //!
 //! Nearly all servers also run the handler of `GET` for `HEAD` (RFC 9110, section 9.3.2). Honest
-//! clients rely on that, so rules treat it apart, and do not refuse it.
+//! clients rely on that, so rules treat it separately, and do not refuse it.
 //!
 //! *Deliberately absent:* `_method` in multipart and JSON bodies. Uploads stream, and no rule sees
 //! them.
@@ -16,10 +17,11 @@ use std::collections::BTreeSet;
 
 use super::path_readings::decode_fully;
 
-/// A rule refuses a request that has more other verbs, so that a client cannot multiply its work.
+/// The maximum number of other verbs in a request. A rule refuses more, so that a client cannot
+/// multiply its work.
 pub const MAX_OTHER_VERBS: usize = 2;
 
-/// A parameter counts with so many verbs, and each with so many letters. A form may have megabytes.
+/// The maximum number of verbs read from one parameter. A form may be megabytes long.
 const MAX_LISTED: usize = 16;
 const MAX_VERB_CHARS: usize = 64;
 
@@ -29,8 +31,9 @@ const OVERRIDES: [&str; 3] = [
     "x-method-override",
 ];
 
-/// The verbs besides `verb` that a server may read, in capital letters. Usually there are none. The
-/// names of `headers` are in small letters. `query` has no `?`.
+/// Returns the verbs besides `verb` that a server may read, in upper case. Usually there are none.
+///
+/// The names of `headers` must be in lower case, and `query` must not include the `?`.
 pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
     verb: &str,
     headers: impl IntoIterator<Item = (N, V)>,
@@ -43,6 +46,7 @@ pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
                 .map(|candidate| candidate.trim().to_uppercase()),
         )
     };
+
     if verb.bytes().any(|byte| byte.is_ascii_lowercase()) {
         add(verb);
     }
@@ -53,10 +57,12 @@ pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
         add(&String::from_utf8_lossy(value.as_ref()));
     }
     verbs.extend(method_parameters(query.as_bytes()));
+
     normalize_others(verb, verbs)
 }
 
-/// As [`other_verbs`], for a URL-encoded body. It stops when it has more than [`MAX_OTHER_VERBS`].
+/// Returns the other verbs in a URL-encoded body, like [`other_verbs`]. It stops when it has more
+/// than [`MAX_OTHER_VERBS`].
 pub fn verbs_in_form(verb: &str, form: &[u8]) -> BTreeSet<String> {
     let mut verbs = BTreeSet::new();
     for candidate in
@@ -82,6 +88,7 @@ fn method_parameters(pairs: &[u8]) -> impl Iterator<Item = String> {
         );
         is_method.then(|| decode_fully(value).to_uppercase())
     });
+
     lists.flat_map(|list| {
         list.splitn(MAX_LISTED, ',')
             .map(|candidate| candidate.trim().chars().take(MAX_VERB_CHARS).collect())
@@ -89,6 +96,7 @@ fn method_parameters(pairs: &[u8]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Removes `verb` itself and empty entries, and adds `GET` where `HEAD` implies it.
 fn normalize_others(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String> {
     verbs.retain(|other| !other.is_empty() && other != verb);
     if verbs.contains("HEAD") && verb != "GET" {
@@ -97,7 +105,7 @@ fn normalize_others(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String>
     verbs
 }
 
-/// CGI and WSGI servers take `_` in the name of a header for `-`.
+/// Whether the header overrides the verb. CGI and WSGI servers read `_` in a header name as `-`.
 fn is_override(header: &str) -> bool {
     let normalized = || {
         header

@@ -1,4 +1,4 @@
-//! What an app decides about its workflows: how many run at a time, how long they are kept, what
+//! An app's workflow settings: how many run at a time, how long they are kept, what
 //! other apps may do.
 
 use std::collections::BTreeMap;
@@ -12,37 +12,37 @@ pub const ACCESS_DENIED: &str = "access denied by workflow access policy";
 /// `spec.workflow` of a Configuration. The default has no limits, and keeps instances for ever.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkflowSettings {
-    /// For the turns of instances.
+    /// The limits for the turns of workflow instances.
     pub workflows: InvocationLimits,
-    /// For activities.
+    /// The limits for activities.
     pub activities: InvocationLimits,
     /// When finished instances are purged.
     pub retention: WorkflowRetention,
 }
 
-/// How many work items of one kind the workers of an app may have at a time. No limit is 0.
+/// How many work items of one kind the workers of an app may have at a time. A limit is never 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InvocationLimits {
-    /// At one node.
+    /// The limit on one node.
     pub per_node: Option<u32>,
-    /// At all nodes of the app.
+    /// The limit across all nodes of the app.
     pub global: Option<u32>,
-    /// At all nodes of the app, by the name of the workflow or activity.
+    /// The limits across all nodes of the app, by the name of the workflow or activity.
     pub by_name: BTreeMap<String, u32>,
 }
 
 /// How long an instance is kept after its end. `None`: for ever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkflowRetention {
-    /// With the status COMPLETED.
+    /// The retention of instances with the status COMPLETED.
     pub completed: Option<Duration>,
-    /// With the status FAILED.
+    /// The retention of instances with the status FAILED.
     pub failed: Option<Duration>,
-    /// With the status TERMINATED.
+    /// The retention of instances with the status TERMINATED.
     pub terminated: Option<Duration>,
 }
 
-/// What a WorkflowAccessPolicy can allow another app.
+/// An operation that a WorkflowAccessPolicy can allow another app to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WorkflowOperation {
@@ -50,17 +50,17 @@ pub enum WorkflowOperation {
     Schedule,
     /// Terminate an instance.
     Terminate,
-    /// Send it an event.
+    /// Send an event to an instance.
     Raise,
-    /// Suspend it.
+    /// Suspend an instance.
     Pause,
-    /// Resume it.
+    /// Resume an instance.
     Resume,
-    /// Delete it.
+    /// Delete an instance.
     Purge,
-    /// Read its state, or wait for it.
+    /// Read an instance's state, or wait for it.
     Get,
-    /// Start a copy of it from one of its events.
+    /// Start a copy of an instance from one of its events.
     Rerun,
     /// Run an activity.
     Activity,

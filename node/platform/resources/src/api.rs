@@ -33,7 +33,7 @@ const GROUPS: [(&str, &[&str]); 18] = [
     ("workflows", &["v1", "v1alpha1", "v1beta1"]),
 ];
 
-/// All versions of these groups can do the same, so a rule for one counts for the others.
+/// The groups whose versions are equivalent, so that a rule for one version applies to all.
 const SAME_IN_ALL_VERSIONS: [&str; 4] = ["configuration", "jobs", "publish", "workflows"];
 
 /// `spec.api` of a Configuration. The default offers everything.
@@ -64,9 +64,9 @@ pub enum ApiProtocol {
 /// Endpoints that are allowed or denied together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EndpointGroup {
-    /// As rules name it, such as `invoke` or `state`.
+    /// The name that rules use, such as `invoke` or `state`.
     pub name: &'static str,
-    /// `v1`, `v1alpha1`...
+    /// The API version, such as `v1` or `v1alpha1`.
     pub version: &'static str,
 }
 
@@ -79,7 +79,8 @@ impl ApiRule {
         self.protocol.is_empty() || self.protocol.eq_ignore_ascii_case(name)
     }
 
-    /// The version may also be written as in a path: `v1.0`, `v1.0-alpha1`.
+    /// Whether the rule applies to `version`. A rule may also write it as in a path: `v1.0`,
+    /// `v1.0-alpha1`.
     fn has_version(&self, version: &str) -> bool {
         let configured = self.version.to_ascii_lowercase();
         let short = configured
@@ -117,7 +118,7 @@ impl ApiRules {
         }
     }
 
-    /// The first rule that would leave open what its user wants to close.
+    /// Describes the first rule that would fail to restrict what it is meant to, if there is one.
     pub(super) fn find_ineffective_rule(&self) -> Option<String> {
         let mut all = self.allowed.iter().chain(&self.denied).flatten();
         if let Some(rule) = all.find(|rule| {
@@ -128,6 +129,7 @@ impl ApiRules {
                 rule.protocol
             ));
         }
+
         let ApiRule { name, version, .. } = self
             .denied
             .iter()

@@ -34,7 +34,7 @@ use super::files::read_referenced;
 use super::misspelling::resembles;
 use super::secrets::SecretStores;
 
-/// The types of bindings begin with this.
+/// The prefix of all binding types.
 pub(super) const TYPE_PREFIX: &str = "bindings.";
 const CRON: &str = "bindings.cron";
 const HTTP: &str = "bindings.http";
@@ -53,7 +53,7 @@ const MAIL_SETTINGS: [&str; 6] = [
     "priority",
 ];
 const TLS_SETTINGS: [&str; 3] = ["MTLSRootCA", "MTLSClientCert", "MTLSClientKey"];
-/// What is escaped in the route of an input binding.
+/// The characters that are escaped in the route of an input binding.
 const ROUTE_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
@@ -69,11 +69,12 @@ pub struct BindingComponent {
     pub name: String,
     /// `spec.type`, one of [`BINDING_TYPES`].
     pub kind: String,
-    /// What it is bound to. `None`: its `direction` leaves out the only one that its type has.
+    /// The type-specific settings, or `None` if `direction` excludes the only direction that the
+    /// type supports.
     pub target: Option<BindingTarget>,
 }
 
-/// Only the name, never secrets.
+/// Prints only the name, never secrets.
 impl fmt::Debug for BindingComponent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("BindingComponent").field(&self.name).finish()
@@ -96,20 +97,21 @@ pub enum BindingTarget {
 pub struct DirectoryBinding {
     /// `rootPath`. A relative path begins at the node's working directory.
     pub root: PathBuf,
-    /// They stay closed, also if they are below `root`.
+    /// The node's own files, which stay protected even if they are under `root`.
     pub own_files: OwnFiles,
 }
 
 /// The settings of `bindings.cron`.
 #[derive(Debug, Clone)]
 pub struct CronBinding {
-    /// As the schedule of a job.
+    /// The schedule, in the same format as that of a job.
     pub schedule: String,
     /// The name of the job that makes the ticks.
     pub job: String,
     /// The path at an app that speaks HTTP.
     pub route: Uri,
-    /// `direction` says that the app wants the ticks, so the node does not ask it.
+    /// Whether `direction` declares that the app wants the ticks, so that the node need not query
+    /// the app.
     pub is_declared: bool,
 }
 
@@ -133,8 +135,8 @@ pub struct HttpBinding {
 pub struct SmtpBinding {
     /// The name or the address of the server.
     pub host: String,
-    /// On port 465 the connection begins with TLS. On others it changes to TLS if the server offers
-    /// that.
+    /// The server's port. On port 465 the connection begins with TLS. On others it upgrades to TLS
+    /// if the server offers that.
     pub port: u16,
     /// `user` and `password`.
     pub login: Option<(String, String)>,
@@ -144,8 +146,7 @@ pub struct SmtpBinding {
     pub defaults: Vec<(&'static str, String)>,
 }
 
-/// The settings of one Component that have not been used yet. Their names may have any capital
-/// letters.
+/// The settings of one Component that have not been used yet. Their names are case-insensitive.
 struct UnusedSettings(Vec<(String, String)>);
 
 impl UnusedSettings {
@@ -175,6 +176,7 @@ impl BindingComponent {
         let name = document.metadata.name.clone();
         let secret_store = document.secret_store().map(str::to_owned);
         let spec: ComponentSpec = document.spec()?;
+
         let mut settings = UnusedSettings(Vec::new());
         for item in spec.settings() {
             let text = match item.value.secret() {
@@ -198,6 +200,7 @@ impl BindingComponent {
             }
             settings.0.push((item.name.clone(), text));
         }
+
         let direction = settings
             .take("direction")
             .map(|text| text.to_ascii_lowercase());
@@ -220,6 +223,7 @@ impl BindingComponent {
             ),
             kind => return Err(format!("components of type {kind} are not supported").into()),
         };
+
         if !settings.0.is_empty() {
             let unused: Vec<_> = settings.0.iter().map(|(name, _)| name.as_str()).collect();
             tracing::warn!(
@@ -228,6 +232,7 @@ impl BindingComponent {
                 unused.join(", ")
             );
         }
+
         let has_effect = direction.is_none_or(|direction| direction.contains(required_direction));
         if !has_effect {
             tracing::warn!(
@@ -235,6 +240,7 @@ impl BindingComponent {
                 "the binding has no effect: its direction lacks {required_direction}"
             );
         }
+
         Ok(Self {
             name,
             kind: spec.kind,
@@ -252,7 +258,8 @@ impl BindingComponent {
     }
 }
 
-/// Where Dapr would send the events of a binding. `None`: its `direction` says that it has none.
+/// Returns the route to which Dapr would send the binding's events, or `None` if its `direction`
+/// excludes input.
 pub(super) fn input_route(document: &ResourceDocument) -> Option<String> {
     let is_input = document
         .plain_setting("direction")
@@ -272,15 +279,18 @@ fn parse_cron(
 ) -> Result<CronBinding, String> {
     let schedule = settings.require("schedule")?.replace("@midnight", "@daily");
     JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|error| error.to_string())?;
+
     let job = job::cron_binding_job_name(name, crc32c::crc32c(schedule.as_bytes()));
     names::check_reminder_name(&job)
         .map_err(|error| format!("its name cannot be part of a job's name: {error}"))?;
+
     let route = settings.take("route").unwrap_or_else(|| name.to_owned());
     let route = format!(
         "/{}",
         utf8_percent_encode(route.trim_start_matches('/'), ROUTE_ESCAPES)
     );
     let route = Uri::try_from(route).map_err(|error| format!("route: {error}"))?;
+
     Ok(CronBinding {
         schedule,
         job,
@@ -367,6 +377,7 @@ fn parse_http(
     let mut hasher = DefaultHasher::new();
     tls.hash(&mut hasher);
     let (name, base_url) = (name.to_owned(), format!("{scheme}://{host}"));
+
     let timeout = settings
         .take("responseTimeout")
         .map(|text| parse_go_duration(text.trim()))
@@ -383,6 +394,7 @@ fn parse_http(
         .take("maxResponseBodySize")
         .map_or(Ok(DEFAULT_MAX_RESPONSE_BYTES), parse_size);
     let response_bytes = response_bytes.map_err(|error| format!("maxResponseBodySize: {error}"))?;
+
     Ok(HttpBinding {
         endpoint: HttpEndpoint {
             name,
@@ -408,7 +420,7 @@ fn parse_http(
     })
 }
 
-/// A header that does not follow a redirect to another host.
+/// Creates a sensitive header value, which does not follow a redirect to another host.
 fn secret_header(text: &str) -> Result<HeaderValue, String> {
     let mut value = HeaderValue::try_from(text)
         .map_err(|_| "securityToken is not valid in a header".to_owned())?;
@@ -416,7 +428,7 @@ fn secret_header(text: &str) -> Result<HeaderValue, String> {
     Ok(value)
 }
 
-/// The text itself if it is PEM, or else the content of the file that it names.
+/// Returns the text itself if it is PEM, or else the content of the file that it names.
 fn load_pem(name: &str, text: String, own_files: &OwnFiles) -> Result<String, String> {
     if text.contains("-----BEGIN") {
         return Ok(text);
@@ -433,6 +445,7 @@ fn parse_smtp(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
         .ok()
         .filter(|port| *port > 0);
     let port = port.ok_or_else(|| "port is no number from 1 to 65535".to_owned())?;
+
     let login = match (settings.take("user"), settings.take("password")) {
         (Some(user), Some(password)) => Some((user, password)),
         (None, None) => None,
@@ -440,6 +453,7 @@ fn parse_smtp(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
             return Err("give both user and password, or none of them".to_owned());
         }
     };
+
     let trusts_any = settings
         .take("skipTLSVerify")
         .is_some_and(|text| is_truthy(&text));

@@ -1,6 +1,6 @@
 //! Finds where the built-in broker cannot stand in for the one that a Component names.
 //!
-//! No text has an address, because that may come from a secret.
+//! No message contains an address, because that may come from a secret.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ const REMOTE: &str =
 const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \
                       or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata";
 
-/// The Components that name a broker on another host, and lack the setting `builtInBroker`.
+/// Lists the Components that name a broker on another host, and lack the setting `builtInBroker`.
 pub(super) fn unconfirmed_remote(components: &[Arc<PubsubComponent>]) -> Vec<String> {
     let remote = components
         .iter()
@@ -21,12 +21,12 @@ pub(super) fn unconfirmed_remote(components: &[Arc<PubsubComponent>]) -> Vec<Str
     remote.map(|component| component.name.clone()).collect()
 }
 
-/// The line of `--check` for such a Component.
+/// Formats the `--check` line for a Component that names a remote broker.
 pub(super) fn remote_fault(name: &str) -> String {
     format!("Component {name:?}: it {REMOTE}; {ADVICE}")
 }
 
-/// The listed problem of such a Component.
+/// Builds the problem for a Component that names a remote broker.
 pub(super) fn remote_problem(name: String) -> Problem {
     Problem::new(
         ProblemKind::BrokerNotReached,
@@ -36,7 +36,7 @@ pub(super) fn remote_problem(name: String) -> Problem {
     .with_subject(name)
 }
 
-/// A line of `--check` for each subscription that the broker cannot obey.
+/// Returns a `--check` line for each subscription that the broker cannot honour.
 pub(super) fn refused_subscriptions(
     components: &[Arc<PubsubComponent>],
     subscriptions: &[Arc<TopicSubscription>],

@@ -33,7 +33,7 @@ const HOT_RELOAD: &str = "HotReload";
 /// A feature that users rely on for safety, and that the node does not have.
 const HISTORY_SIGNING: &str = "WorkflowHistorySigning";
 
-/// All files of `--config` together.
+/// The merged settings of all `--config` files.
 #[derive(Debug, PartialEq)]
 pub struct Configuration {
     /// The features that the files switch on.
@@ -56,7 +56,7 @@ pub struct Configuration {
     pub(super) app_pipeline: PipelineSpec,
     /// `spec.components.deny`: types, each with or without `/` and a version.
     denied_components: Vec<String>,
-    /// `spec.mtls.enabled`. It counts only at the start.
+    /// `spec.mtls.enabled`. It takes effect only at startup.
     pub(super) wants_mtls: bool,
 }
 
@@ -141,7 +141,7 @@ impl Configuration {
         })
     }
 
-    /// Adds a document. Returns the parts of it that have no effect.
+    /// Merges a document into this configuration. Returns the parts of it that have no effect.
     pub(super) fn merge(
         &mut self,
         document: ResourceDocument,
@@ -152,6 +152,8 @@ impl Configuration {
             return Err(reason);
         }
         let spec: ConfigurationSpec = document.spec()?;
+
+        // An error in one of these parts makes the whole file unusable.
         if let Some(part) = spec.http_pipeline {
             self.api_pipeline =
                 deserialize(part).map_err(|reason| format!("spec.httpPipeline: {reason}"))?;
@@ -173,6 +175,7 @@ impl Configuration {
             return Err(format!("spec.features: {HISTORY_SIGNING} is not supported"));
         }
         self.wants_mtls = spec.mtls.as_ref().map_or(self.wants_mtls, is_enabled);
+
         let mut reasons: Vec<_> = spec
             .other
             .iter()
@@ -198,6 +201,8 @@ impl Configuration {
                 .filter(|feature| feature.enabled && feature.name != HOT_RELOAD);
             self.features = on.map(|feature| feature.name).collect();
         }
+
+        // An error in one of these parts denies everything that the part guards.
         if let Some(part) = spec.access_control {
             self.trust_domain =
                 parse_trust_domain(&part).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
@@ -225,11 +230,12 @@ impl Configuration {
             let rules = deserialize_checked(part, SecretRules::find_ineffective_rule);
             self.secrets = or_deny_all("secrets", rules, SecretRules::deny_all(), &mut reasons);
         }
+
         Ok(reasons)
     }
 }
 
-/// Whether `spec.features` switches the signing on, also if the list has an error.
+/// Whether `spec.features` switches the signing on, even if the list has an error.
 fn wants_signing(features: &Value) -> bool {
     let mut features = features.as_sequence().into_iter().flatten();
     features.any(|feature| mentions(feature, HISTORY_SIGNING) && is_enabled(feature))
@@ -239,7 +245,7 @@ fn deserialize<T: DeserializeOwned>(value: Value) -> Result<T, String> {
     serde_yaml_ng::from_value(value).map_err(|error| error.to_string())
 }
 
-/// Reads rules, unless `fault` finds an error in them.
+/// Deserializes rules, and fails if `fault` finds an error in them.
 fn deserialize_checked<T: DeserializeOwned>(
     value: Value,
     fault: fn(&T) -> Option<String>,
@@ -251,7 +257,7 @@ fn deserialize_checked<T: DeserializeOwned>(
     }
 }
 
-/// The rules of a part. If they cannot be read, notes the error and returns `deny_all`.
+/// Unwraps the rules of a part. If they cannot be read, records the error and returns `deny_all`.
 fn or_deny_all<T>(
     part: &str,
     rules: Result<T, String>,
@@ -287,7 +293,7 @@ fn ignored_parts(key: &str, value: &Value) -> Vec<IgnoreReason> {
     }
 }
 
-/// The error in a part that another module reads.
+/// Validates a part that another module reads, and returns its error, if any.
 fn validate_part<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
     let error = serde_yaml_ng::from_value::<Option<T>>(value.clone()).err();
     error
@@ -309,8 +315,8 @@ pub(crate) struct PipelineHandler {
     pub(crate) name: String,
     #[serde(rename = "type")]
     pub(crate) kind: String,
-    /// Each type has only one version.
+    /// Ignored, because each type has only one version.
     version: serde_yaml_ng::Value,
-    /// It has no effect in Dapr either.
+    /// Ignored, as in Dapr.
     selector: serde_yaml_ng::Value,
 }

@@ -16,6 +16,7 @@ use super::{misspelling, unquoted};
 /// Looks up an environment variable.
 pub type EnvVars = fn(&str) -> Option<String>;
 
+/// A parsed resource document whose `spec` has not been interpreted yet.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ResourceDocument {
@@ -32,7 +33,7 @@ pub(crate) struct ResourceDocument {
     pub scopes: Option<Vec<String>>,
     #[serde(default)]
     auth: Option<ResourceAuth>,
-    /// All fields, also the unknown ones, to find errors in them.
+    /// The whole document, including unknown fields, for finding misspellings.
     #[serde(skip)]
     pub whole: serde_yaml_ng::Value,
 }
@@ -40,7 +41,7 @@ pub(crate) struct ResourceDocument {
 /// The kind of the resource that guards the workflows of an app.
 pub(crate) const WORKFLOW_POLICY: &str = "WorkflowAccessPolicy";
 
-/// The kinds of resources that the node knows. It accepts any capital letters in them.
+/// The kinds of resources that the node knows. They are case-insensitive.
 const KINDS: [&str; 6] = [
     "Component",
     "Configuration",
@@ -60,10 +61,10 @@ struct ResourceAuth {
 /// `metadata` of a resource.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct ResourceMetadata {
-    /// Unique among the resources of its kind that a node uses.
+    /// The name, which is unique among the resources of its kind that a node uses.
     #[serde(default)]
     pub name: String,
-    /// Empty: the resource is meant for every namespace.
+    /// The namespace. If it is empty, the resource applies to every namespace.
     #[serde(default)]
     pub namespace: String,
 }
@@ -118,7 +119,7 @@ pub(super) struct ComponentSpec {
     metadata: Option<Vec<NameValue>>,
 }
 
-/// Fields in Dapr's spelling. Like Dapr, the node accepts any capital letters in them, as in
+/// Fields in Dapr's spelling. Like Dapr, the node accepts them in any letter case, as in
 /// `baseURL`. A field that is missing here is lost in such a file, and it may be an access rule.
 const FIELDS: &[&str] = &[
     "apiVersion",
@@ -130,7 +131,7 @@ const FIELDS: &[&str] = &[
     "scopes",
     "auth",
     "secretStore",
-    // Of components and endpoints.
+    // Fields of components and endpoints.
     "type",
     "version",
     "value",
@@ -144,7 +145,7 @@ const FIELDS: &[&str] = &[
     "certificate",
     "privateKey",
     "renegotiation",
-    // Of a Configuration.
+    // Fields of a Configuration.
     "features",
     "enabled",
     "accessControl",
@@ -191,7 +192,7 @@ const FIELDS: &[&str] = &[
     "appHttpPipeline",
     "handlers",
     "selector",
-    // Of a Resiliency.
+    // Fields of a Resiliency.
     "timeouts",
     "retries",
     "policy",
@@ -229,6 +230,7 @@ pub fn merge_keys(value: &mut serde_yaml_ng::Value) -> Result<(), serde_yaml_ng:
     let Some(fields) = value.as_mapping_mut() else {
         return Ok(());
     };
+
     // Inner maps come first: the library does not apply a merge key of a map that is itself merged.
     fields.values_mut().try_for_each(merge_keys)?;
     if fields.contains_key("<<") {
@@ -238,7 +240,7 @@ pub fn merge_keys(value: &mut serde_yaml_ng::Value) -> Result<(), serde_yaml_ng:
     }
 }
 
-/// Renames fields that differ from [`FIELDS`] only in capital letters, and removes fields without a
+/// Renames fields that differ from [`FIELDS`] only in letter case, and removes fields without a
 /// value: for Dapr these are the same as missing ones.
 fn normalize_fields(value: &mut serde_yaml_ng::Value) {
     if let Some(items) = value.as_sequence_mut() {
@@ -247,6 +249,7 @@ fn normalize_fields(value: &mut serde_yaml_ng::Value) {
     let Some(fields) = value.as_mapping_mut() else {
         return;
     };
+
     fields.retain(|_, field| !field.is_null());
     let renames: Vec<_> = fields
         .keys()
@@ -259,6 +262,7 @@ fn normalize_fields(value: &mut serde_yaml_ng::Value) {
             fields.insert(field.into(), value);
         }
     }
+
     for (key, field) in fields {
         match key.as_str() {
             Some("value" | "regex") => {}
@@ -297,17 +301,19 @@ pub(super) fn split(text: &str) -> Vec<&str> {
         }
         offset += line.len();
     }
+
     documents.push(&text[start..]);
     documents
 }
 
 impl ResourceDocument {
-    /// Reads a document of a resource directory. Returns `None` if it has only comments, or is a file
-    /// of Docker Compose.
+    /// Reads a document of a resource directory. Returns `None` if it has only comments, or is a
+    /// file of Docker Compose.
     pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
         let Some(document) = Self::parse_configuration(text)? else {
             return Ok(None);
         };
+
         if document.kind.is_empty() {
             let is_compose_file = document.whole.get("services").is_some();
             return if is_compose_file {
@@ -319,6 +325,7 @@ impl ResourceDocument {
         if document.metadata.name.is_empty() {
             return Err(format!("a {} without metadata.name", document.kind));
         }
+
         if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY]
             .contains(&document.kind.as_str())
             && let Some(reason) = misspelling::find_misplaced_limit(&document.whole)
@@ -338,13 +345,16 @@ impl ResourceDocument {
         if value.is_null() {
             return Ok(None);
         }
+
         merge_keys(&mut value).map_err(|error| error.to_string())?;
         normalize_fields(&mut value);
         unquoted::quote_names(&mut value);
+
         let whole = misspelling::without_anchors(&value, text);
         let mut document: Self =
             serde_yaml_ng::from_value(value).map_err(|error| error.to_string())?;
         document.whole = whole;
+
         if let Some(kind) = KINDS
             .into_iter()
             .find(|kind| kind.eq_ignore_ascii_case(document.kind.trim()))
@@ -361,6 +371,7 @@ impl ResourceDocument {
         (self.kind.clone(), self.metadata.name.clone())
     }
 
+    /// Whether the document's namespace and scopes include the node of `reader`.
     pub(super) fn is_for(&self, reader: ResourceReader<'_>) -> bool {
         let namespace = &self.metadata.namespace;
         let is_other_namespace = reader
@@ -396,8 +407,8 @@ impl ResourceDocument {
             .unwrap_or("v1")
     }
 
-    /// Whether this is a Configuration with rules. `spec.mtls` is none: it is meant for Dapr's
-    /// control plane.
+    /// Whether this is a Configuration with rules. `spec.mtls` does not count: it is meant for
+    /// Dapr's control plane.
     pub(super) fn has_rules(&self) -> bool {
         let is_present = |part: &str| part != "mtls" && self.spec.get(part).is_some();
         self.kind == "Configuration" && misspelling::RULE_PARTS.into_iter().any(is_present)
@@ -436,17 +447,19 @@ impl ResourceValue {
     }
 
     /// The value as text, from the file or from an environment variable. A number or a boolean
-    /// becomes text in its usual form: `1.10` is `1.1`. A list or a map becomes JSON.
+    /// becomes text in its canonical form: `1.10` is `1.1`. A list or a map becomes JSON.
     pub(crate) fn text(&self, env: EnvVars) -> Result<Option<String>, String> {
         if self.secret().is_some() {
             return Err("a secretKeyRef is not supported here".to_owned());
         }
+
         if let Some(name) = self.variable() {
             if !may_be_read(name) {
                 return Err(format!("envRef may not name {name}"));
             }
             return Ok(Some(env(name).unwrap_or_default()));
         }
+
         let Some(value) = &self.value else {
             return Ok(None);
         };
@@ -522,6 +535,7 @@ pub(super) fn expand(text: &str, env: EnvVars) -> String {
                 after.split_at(end)
             }
         };
+
         if name.is_empty() {
             expanded.push('$');
         } else if !is_node_secret(name) {
@@ -529,6 +543,7 @@ pub(super) fn expand(text: &str, env: EnvVars) -> String {
         }
         rest = tail;
     }
+
     expanded.push_str(rest);
     expanded
 }
@@ -544,11 +559,11 @@ pub struct ResourceReader<'a> {
     pub env: EnvVars,
     /// Where the secrets of stores that are not local come from.
     pub secrets: &'a SecretsConfig,
-    /// No resource reaches these files.
+    /// The node's own files, which no resource may access.
     pub own_files: &'a OwnFiles,
     /// `--ignore-middleware`.
     pub ignored_middleware: &'a [String],
-    /// Such an app can have no `appHttpPipeline`.
+    /// Whether the app speaks gRPC, in which case it cannot have an `appHttpPipeline`.
     pub app_speaks_grpc: bool,
 }
 

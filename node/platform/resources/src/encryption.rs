@@ -17,6 +17,7 @@ use super::secrets::SecretStores;
 pub const PRIMARY: &str = "primaryEncryptionKey";
 pub const SECONDARY: &str = "secondaryEncryptionKey";
 
+/// The encryption keys of one state store.
 #[derive(Debug)]
 pub struct StateEncryption {
     primary: LessSafeKey,
@@ -29,7 +30,7 @@ pub struct StateEncryption {
 pub struct DecryptionError;
 
 impl StateEncryption {
-    /// Returns `None` if the component has no key.
+    /// Reads the keys from a component's settings. Returns `None` if it has no key.
     pub(super) fn from_spec(
         spec: &ComponentSpec,
         secret_store: Option<&str>,
@@ -51,6 +52,7 @@ impl StateEncryption {
                 .map(Some)
                 .ok_or_else(|| format!("{name} is not a key of 32 or 64 hexadecimal digits").into())
         };
+
         match (read_key(PRIMARY)?, read_key(SECONDARY)?) {
             (Some(primary), secondary) => Ok(Some(Self { primary, secondary })),
             (None, Some(_)) => Err(format!("there is a {SECONDARY} but no {PRIMARY}").into()),
@@ -58,6 +60,7 @@ impl StateEncryption {
         }
     }
 
+    /// Encrypts a value with the primary key. The result is the nonce, the ciphertext and the tag.
     pub fn seal(&self, value: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = rand::random();
         let mut sealed = value.to_vec();
@@ -71,10 +74,12 @@ impl StateEncryption {
         [&nonce[..], &sealed].concat()
     }
 
+    /// Decrypts a value with the primary key, or else with the secondary one.
     pub fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, DecryptionError> {
         let (nonce, value) = sealed
             .split_first_chunk::<NONCE_LEN>()
             .ok_or(DecryptionError)?;
+
         let opened = [Some(&self.primary), self.secondary.as_ref()]
             .into_iter()
             .flatten()
@@ -95,7 +100,7 @@ impl StateEncryption {
     }
 }
 
-/// Whether a text speaks of encryption, in any spelling. No other setting of Dapr's state stores
+/// Whether a text mentions encryption, in any spelling. No other setting of Dapr's state stores
 /// does.
 pub(super) fn is_mentioned_in(text: &str) -> bool {
     text.to_ascii_lowercase().contains("crypt")
@@ -111,6 +116,7 @@ fn parse_key(text: &str) -> Option<LessSafeKey> {
         64 => &AES_256_GCM,
         _ => return None,
     };
+
     let bytes: Option<Vec<u8>> = (0..text.len())
         .step_by(2)
         .map(|index| u8::from_str_radix(&text[index..index + 2], 16).ok())

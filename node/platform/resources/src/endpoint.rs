@@ -14,11 +14,11 @@ use super::secrets::SecretStores;
 /// An endpoint, with its secrets and variables resolved.
 #[derive(Debug, Clone)]
 pub struct HttpEndpoint {
-    /// Callers use it in the place of an app id.
+    /// The name that callers use instead of an app id.
     pub name: String,
     /// The URL, without trailing slashes.
     pub base_url: String,
-    /// Set on each request. They replace the caller's headers.
+    /// The headers that are set on each request. They replace the caller's headers.
     pub headers: Vec<(HeaderName, HeaderValue)>,
     /// `clientTLS`. The default trusts the machine's authorities and has no client certificate.
     pub tls: ClientTls,
@@ -92,6 +92,7 @@ impl HttpEndpoint {
             store: document.secret_store().map(str::to_owned),
             missing_secret: None,
         };
+
         let spec: EndpointSpec = document.spec()?;
         let base_url = spec.base_url.trim_end_matches('/').to_owned();
         if !(base_url.starts_with("http://") || base_url.starts_with("https://")) {
@@ -100,6 +101,7 @@ impl HttpEndpoint {
                 spec.base_url
             ));
         }
+
         let mut headers = Vec::new();
         for header in spec.headers.into_iter().flatten() {
             let value = resolver
@@ -110,6 +112,7 @@ impl HttpEndpoint {
                 .zip(HeaderValue::try_from(value).ok());
             headers.push(parsed.ok_or_else(|| format!("header {:?} is not valid", header.name))?);
         }
+
         let tls = spec.client_tls.map_or_else(
             || Ok(ClientTls::default()),
             |tls| tls.resolve(&name, &mut resolver),
@@ -117,6 +120,7 @@ impl HttpEndpoint {
         if let Some(reason) = &resolver.missing_secret {
             tracing::warn!(name, "calls of the endpoint will fail: {reason}");
         }
+
         let mut hasher = DefaultHasher::new();
         tls.hash(&mut hasher);
         Ok(Self {
@@ -154,6 +158,7 @@ impl TlsSpec {
                 }
                 Ok(text)
             };
+
         if let Some(mode) = self.renegotiation.as_ref().and_then(|value| value.as_str())
             && !mode.is_empty()
             && mode != "RenegotiateNever"
@@ -163,11 +168,13 @@ impl TlsSpec {
                 "clientTLS.renegotiation {mode}: connections never renegotiate here"
             );
         }
+
         let tls = ClientTls {
             root_ca: text("clientTLS.rootCA", self.root_ca)?,
             certificate: text("clientTLS.certificate", self.certificate)?,
             private_key: text("clientTLS.privateKey", self.private_key)?,
         };
+
         // Check the settings now, so that an error is reported at the start and not at the first
         // call. If a secret is missing, the endpoint is not used anyway.
         if resolver.missing_secret.is_none() {

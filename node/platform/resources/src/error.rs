@@ -16,9 +16,9 @@ pub enum Error {
     /// Two resources for this node have the same kind and name.
     #[error("the {kind} resource {name:?} is defined twice, the second time in {}", path.display())]
     Duplicate {
-        /// Their `kind`.
+        /// The shared `kind`.
         kind: String,
-        /// Their `metadata.name`.
+        /// The shared `metadata.name`.
         name: String,
         /// The file of the second one.
         path: PathBuf,
@@ -54,14 +54,14 @@ pub(crate) enum IgnoreReason {
     /// The resource needs a secret that cannot be read.
     NoSecret {
         reason: String,
-        /// For readers of the cluster API. It has only names.
+        /// The message for readers of the cluster API, which contains only names.
         public: String,
     },
-    /// A part of the resource has an error. The other parts count.
+    /// A part of the resource has an error. The other parts still apply.
     BrokenPart(String),
     /// The rules in a part cannot be read, so everything that they guard is denied.
     Closed(String),
-    /// A Configuration file is of this kind.
+    /// A Configuration file declares this other kind.
     OtherKind(String),
     /// A part of the resource is not supported.
     UnsupportedPart(String),
@@ -107,6 +107,7 @@ impl IgnoredResource {
             reason,
         } = self;
         let path = path.display();
+
         match reason {
             IgnoreReason::Unsupported(reason)
             | IgnoreReason::Broken(reason)

@@ -1,11 +1,11 @@
-//! Runs calls under the user's resiliency policies: asks a circuit breaker before each attempt, and
-//! retries failed attempts.
+//! Runs calls under the user's resiliency policies: consults a circuit breaker before each attempt,
+//! and retries failed attempts.
 //!
 //! The rules are pure code in [`callboard_policy::resiliency`]. A [`PolicyExecutor`] applies one
 //! rule and keeps the state of its circuit breakers. It runs everything that is a
 //! [`RepeatableCall`]: invocations, proxied gRPC calls, and calls of actors. The call itself
-//! applies the time limit of an attempt ([`PolicyExecutor::with_timeout`]), because each kind of call
-//! ends at another point.
+//! applies the time limit of an attempt ([`PolicyExecutor::with_timeout`]), because each kind of
+//! call ends at another point.
 //!
 //! If the user's policy demands a retry, a call is sent again even if the attempt before may have
 //! had an effect. Without a policy, calls do not come through here.
@@ -36,9 +36,11 @@ const BREAKER: &str = "circuitbreaker";
 /// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptOutcome {
-    /// The response goes to the caller, and counts for the circuit breaker as a success.
+    /// The attempt succeeded. Its response goes to the caller, and the circuit breaker counts a
+    /// success.
     Succeeded,
-    /// The retry policy decides by the kind whether another attempt follows.
+    /// The attempt failed. The retry policy decides from the kind of failure whether another
+    /// follows.
     Failed(FailureKind),
     /// The attempt failed, and a retry would fail as well, because the call is wrong or forbidden.
     Refused,
@@ -47,14 +49,14 @@ pub enum AttemptOutcome {
 /// Why a call has no response, and how its policies count that.
 #[derive(Debug)]
 pub struct CallFailure {
-    /// What the caller gets if no attempt follows. Boxed, to keep results small.
+    /// The error that the caller gets if no attempt follows. Boxed, to keep results small.
     pub error: Box<ApiError>,
-    /// Never [`AttemptOutcome::Succeeded`].
+    /// How the failure counts. Never [`AttemptOutcome::Succeeded`].
     pub outcome: AttemptOutcome,
 }
 
 impl CallFailure {
-    /// Boxes the error.
+    /// Creates a failure, boxing the error.
     pub fn new(error: ApiError, outcome: AttemptOutcome) -> Self {
         Self {
             error: Box::new(error),
@@ -83,7 +85,7 @@ pub trait RepeatableCall {
     /// How the retry policy and the circuit breaker count this response.
     fn outcome(response: &Self::Response) -> AttemptOutcome;
 
-    /// The response if the circuit breaker allows no attempt.
+    /// Builds the response for when the circuit breaker allows no attempt.
     fn refused(&self, refusal: BreakerRefusal) -> Self::Response;
 }
 
@@ -95,15 +97,15 @@ pub struct CallTimeout(pub Duration);
 /// The executors of the current policies, by target.
 #[derive(Debug)]
 pub struct PolicyExecutors {
-    /// What the executors were made from.
+    /// The policies from which the executors were built.
     pub policies: ResiliencyPolicies,
-    /// By app id.
+    /// The executors for invocations, by app id.
     pub apps: TargetRules<PolicyExecutor>,
-    /// By actor type.
+    /// The executors for actor calls, by actor type.
     pub actors: TargetRules<PolicyExecutor>,
-    /// For deliveries to the app, by component.
+    /// The executors for deliveries to the app, by component.
     pub inbound: ComponentRules<PolicyExecutor>,
-    /// For calls of the app to a component.
+    /// The executors for calls from the app to a component.
     pub outbound: ComponentRules<PolicyExecutor>,
 }
 
@@ -117,7 +119,8 @@ pub struct PolicyExecutor {
     /// cannot change a value in place. `lru` costs no build time, because the gossip library needs
     /// it, too.
     breakers: Mutex<LruCache<String, CircuitBreaker>>,
-    /// By the state of the call's breaker. Without a breaker, it counts as closed.
+    /// The number of calls by the state of their breaker. A call without a breaker counts as
+    /// closed.
     calls: [AtomicU64; BreakerState::ALL.len()],
     retries: AtomicU64,
     timeouts: AtomicU64,
@@ -126,7 +129,7 @@ pub struct PolicyExecutor {
 }
 
 impl PolicyExecutors {
-    /// Executors with closed breakers, and with counts of zero.
+    /// Creates executors with closed breakers and zeroed counters.
     pub fn new(policies: ResiliencyPolicies) -> Self {
         let (apps, actors) = (
             policies.apps.clone().map(PolicyExecutor::new),
@@ -143,8 +146,8 @@ impl PolicyExecutors {
         }
     }
 
-    /// Samples for the metrics page, under Dapr's names. `namespace` returns the namespace of a
-    /// resource.
+    /// Collects samples for the metrics page, under Dapr's names. `namespace` returns the namespace
+    /// of a resource.
     pub fn metrics(&self, namespace: impl Fn(&str) -> String) -> [MetricFamily; 3] {
         let (mut calls, mut activations, mut states) = (Vec::new(), Vec::new(), Vec::new());
         // Default policies apply to components, too. An app that uses none has no samples of them.
@@ -187,6 +190,7 @@ impl PolicyExecutors {
                 ]
             };
             let read = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
+
             for (policy, is_set, activated) in [
                 ("retry", rule.retry.is_some(), retries),
                 ("timeout", rule.timeout.is_some(), timeouts),
@@ -199,6 +203,7 @@ impl PolicyExecutors {
                     activations.push((labels(policy, ""), read(activated)));
                 }
             }
+
             if rule.breaker.is_some() {
                 let current = executor.state();
                 for ((state, call_counts), transitions) in BreakerState::ALL
@@ -239,7 +244,7 @@ impl PolicyExecutors {
 impl PolicyExecutor {
     fn new(rule: ResiliencyRule) -> Self {
         let capacity = NonZeroUsize::new(rule.max_breakers).unwrap_or(NonZeroUsize::MIN);
-        // `LruCache::new` would allocate room for all breakers at once.
+        // `LruCache::new` would allocate capacity for all breakers at once.
         let mut breakers = LruCache::unbounded();
         breakers.resize(capacity);
         let (retries, timeouts) = (AtomicU64::default(), AtomicU64::default());
@@ -265,6 +270,7 @@ impl PolicyExecutor {
                 self.with_breaker(part, settings, |breaker, now| breaker.state(settings, now))
             });
         self.calls[state as usize].fetch_add(1, Ordering::Relaxed);
+
         let retry = self.rule.retry.as_ref().filter(|_| call.can_repeat());
         let mut attempts = retry.map(|retry| RetryAttempts::new(retry, clock::monotonic()));
         loop {
@@ -272,6 +278,7 @@ impl PolicyExecutor {
                 Ok(breaker_attempt) => breaker_attempt,
                 Err(refusal) => return call.refused(refusal),
             };
+
             let response = call.attempt().await;
             let outcome = C::outcome(&response);
             if let Some(breaker_attempt) = breaker_attempt {
@@ -281,6 +288,7 @@ impl PolicyExecutor {
                     CallEnd::Failed
                 });
             }
+
             let AttemptOutcome::Failed(failure) = outcome else {
                 return response;
             };
@@ -290,6 +298,7 @@ impl PolicyExecutor {
             let Some(delay) = attempts.as_mut().and_then(next) else {
                 return response;
             };
+
             tracing::debug!(
                 target = self.rule.target,
                 part,
@@ -298,7 +307,7 @@ impl PolicyExecutor {
                 "a call failed and is retried"
             );
             self.retries.fetch_add(1, Ordering::Relaxed);
-            // The response may hold a connection or a slot, so drop it before the pause.
+            // The response may hold a connection or a slot, so drop it before sleeping.
             drop(response);
             tokio::time::sleep(delay).await;
         }
@@ -308,7 +317,7 @@ impl PolicyExecutor {
     ///
     /// # Errors
     ///
-    /// The time is over. `future` is then dropped, and the timeout is counted.
+    /// The time limit has expired. `future` is then dropped, and the timeout is counted.
     pub async fn with_timeout<T>(&self, future: impl Future<Output = T>) -> Result<T, CallTimeout> {
         let Some(limit) = self.rule.timeout else {
             return Ok(future.await);
@@ -321,16 +330,18 @@ impl PolicyExecutor {
             })
     }
 
-    /// Counts an attempt whose time limit was applied by its caller.
+    /// Counts a timeout, for a caller that applies the time limit itself.
     pub fn record_timeout(&self) {
         self.timeouts.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Asks the circuit breaker for an attempt. `None` if the rule has no breaker.
+    /// Requests permission for an attempt from the circuit breaker. Returns `None` if the rule has
+    /// no breaker.
     fn admit<'a>(&'a self, part: &'a str) -> Result<Option<BreakerAttempt<'a>>, BreakerRefusal> {
         let Some(settings) = &self.rule.breaker else {
             return Ok(None);
         };
+
         let pass =
             self.with_breaker(part, settings, |breaker, now| breaker.admit(settings, now))?;
         Ok(Some(BreakerAttempt {
@@ -341,7 +352,7 @@ impl PolicyExecutor {
         }))
     }
 
-    /// Calls `operation` with the breaker, and logs if that changes the breaker's state.
+    /// Calls `operation` with the breaker of `part`, and logs any change of its state.
     fn with_breaker<T>(
         &self,
         part: &str,
@@ -355,6 +366,7 @@ impl PolicyExecutor {
         let result = operation(breaker, now);
         let after = breaker.last_state();
         drop(breakers);
+
         if before != after {
             self.transitions[after as usize].fetch_add(1, Ordering::Relaxed);
             let (before, after) = (before.as_str(), after.as_str());
@@ -373,6 +385,7 @@ impl PolicyExecutor {
         let Some(settings) = &self.rule.breaker else {
             return closed;
         };
+
         let mut breakers = self.breakers.lock();
         let states = breakers
             .iter_mut()
@@ -381,8 +394,8 @@ impl PolicyExecutor {
     }
 }
 
-/// An attempt that a circuit breaker has allowed. If it is dropped without an end, the caller has
-/// left.
+/// An attempt that a circuit breaker has allowed. If it is dropped unfinished, it counts as
+/// abandoned.
 struct BreakerAttempt<'a> {
     executor: &'a PolicyExecutor,
     settings: &'a BreakerSettings,

@@ -18,7 +18,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     decode(std::fs::read(path)?)
 }
 
-/// As [`read_text`], for a file that a resource names. That must not be a secret of a node.
+/// Reads a file that a resource refers to, like [`read_text`], but refuses the secrets of a node.
 pub(super) fn read_referenced(path: &Path, own_files: &OwnFiles) -> io::Result<String> {
     let mut bytes = Vec::new();
     own_files.open(path)?.read_to_end(&mut bytes)?;
@@ -32,6 +32,7 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
             .map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
         String::from_utf16(&words.collect::<Vec<_>>()).map_err(io::Error::other)
     };
+
     match bytes.as_slice() {
         [0xff, 0xfe, ..] => decode_utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] => decode_utf16(u16::from_be_bytes),
@@ -73,6 +74,7 @@ impl ResourceFiles {
                 }
             }
         }
+
         let configuration = |path: &PathBuf| match read(path) {
             Ok(text) => Ok((path.clone(), text)),
             Err(error) => Err(Error::Configuration {
@@ -84,6 +86,7 @@ impl ResourceFiles {
             .iter()
             .map(configuration)
             .collect::<Result<_, _>>()?;
+
         Ok(Self {
             resources,
             unreadable,
@@ -120,6 +123,7 @@ fn yaml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     if directory.is_file() {
         return Ok(vec![directory.to_owned()]);
     }
+
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
@@ -131,19 +135,19 @@ fn yaml_files(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(files)
 }
 
-/// Whether the path is that of a single file, and the user has deleted it. If its whole directory is
-/// away, that may be only for a moment.
+/// Whether the path is that of a single file, and the user has deleted it. If its whole directory
+/// is missing, that may be only temporary.
 pub fn is_deleted(path: &Path) -> bool {
     is_yaml(path) && matches!(path.try_exists(), Ok(false)) && path.with_file_name(".").is_dir()
 }
 
-/// Shows whether files have changed, without reading them: their paths, their times of change, and
-/// their sizes.
+/// The paths, modification times and sizes of files, which reveal changes without reading the
+/// files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DirectoryState(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
 
 impl DirectoryState {
-    /// `files`: those that are not in one of the directories.
+    /// Captures the state of the YAML files in `directories`, and of the additional `files`.
     pub fn capture<'a>(directories: &[PathBuf], files: impl Iterator<Item = &'a PathBuf>) -> Self {
         let found = directories
             .iter()

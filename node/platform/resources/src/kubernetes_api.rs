@@ -36,7 +36,8 @@ const CONNECTION: PoolLimits = PoolLimits {
 /// Limits the connections of this process to the API server, and the memory for their responses.
 static REQUESTS: Semaphore = Semaphore::const_new(4);
 
-/// Why the API server gives no object. The message quotes no response, because that may have secrets.
+/// Why the API server returned no object. The message quotes no response, because that may have
+/// secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KubernetesError {
     /// The status 404.
@@ -48,7 +49,7 @@ pub enum KubernetesError {
          role for this"
     )]
     Forbidden,
-    /// There is no usable answer, for this reason. A later request may get one.
+    /// There is no usable response, for the given reason. A later request may succeed.
     #[error("cannot use the API server of Kubernetes: {0}")]
     Unavailable(String),
 }
@@ -62,12 +63,13 @@ pub fn is_valid_name(name: &str) -> bool {
         && name.chars().all(|c| is_plain(c) || c == '-' || c == '.')
 }
 
-/// The object at `path`, which must be escaped. `timeout` includes the wait for other requests.
+/// Fetches the object at `path`, which must be escaped. `timeout` includes the wait for other
+/// requests.
 ///
 /// # Errors
 ///
-/// The credentials cannot be read, the server refuses or does not answer, or its response is too
-/// large or no `T`.
+/// The credentials cannot be read, the server refuses or does not respond, or its response is too
+/// large or not a `T`.
 pub async fn get<T: DeserializeOwned>(
     access: &KubernetesAccess,
     path: &str,
@@ -104,6 +106,7 @@ async fn send<T: DeserializeOwned>(
         .await
         .map_err(|_| KubernetesError::Unavailable(format!("no answer within {timeout:?}")))?
         .map_err(|error| KubernetesError::Unavailable(format!("{error:#}")))?;
+
     match status {
         StatusCode::OK | StatusCode::CREATED => serde_json::from_slice(&body)
             .map_err(|_| KubernetesError::Unavailable("its answer is malformed".to_owned())),
@@ -126,6 +129,7 @@ async fn exchange(
         root_ca,
         ..ClientTls::default()
     })?;
+
     let tls = Some(TlsTarget {
         config,
         name: access.host.clone().try_into()?,
@@ -137,10 +141,12 @@ async fn exchange(
         timeout,
         is_external: false,
     };
+
     let request = request
         .header(HOST, address.authority())
         .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
         .body(body)?;
+
     let pool = Http1Pool::new(address, CONNECTION);
     let (head, body) = pool.send(request, OPEN).await?.into_parts();
     let body = body.collect(MAX_RESPONSE).await?;

@@ -36,8 +36,8 @@
 //! and the log names them.
 //!
 //! A resource is skipped if its scopes name only other apps, or if its namespace is not the node's.
-//! It is an error if two resources that are used have the same kind and name, or if a directory or a
-//! whole Configuration file cannot be read. A broken document or file in a resource directory is
+//! It is an error if two resources that are used have the same kind and name, or if a directory or
+//! a whole Configuration file cannot be read. A broken document or file in a resource directory is
 //! reported and skipped, as in Dapr, unless it is a WorkflowAccessPolicy.
 //!
 //! Sources: Dapr's reference pages "Component spec", "Resiliency spec", "HTTPEndpoint spec" and
@@ -45,12 +45,12 @@
 //!
 //! # Guarantees
 //!
-//! - An error in a scope opens no topic; no event makes an expression run for long (`pubsub.rs`;
-//!   `node/platform/dapr/src/pubsub/expression.rs`).
+//! - An error in a scope grants access to no topic; no event makes an expression run for long
+//!   (`pubsub.rs`; `node/platform/dapr/src/pubsub/expression.rs`).
 //! - The secret store of Kubernetes reads only the Secret that is named, and none of the chart
 //!   (`secrets/kubernetes.rs`).
 //! - A broken resource file changes nothing; a pipeline runs with all its handlers; a misspelled
-//!   rule opens nothing (`{resources/reload,resources/pipelines,misspelling}.rs`).
+//!   rule grants no access (`{resources/reload,resources/pipelines,misspelling}.rs`).
 
 pub mod api;
 mod binding;

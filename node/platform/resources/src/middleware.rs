@@ -2,15 +2,16 @@
 //! app.
 //!
 //! ```text
-//!   bearer        asks for a JSON Web Token of one issuer
+//!   bearer        requires a JSON Web Token of one issuer
 //!   issuer_keys   fetches the public keys of that issuer
 //!   rate_limit    limits the requests of each client to each path
 //!   route_alias   replaces paths
 //! ```
 //!
 //! A request passes a pipeline in two steps. [`HttpPipeline::begin`] replaces its path at once, so
-//! that the caller decides route and rights by the final path. [`run_pipeline`] then runs the checks in
-//! their order. Each check sees the path that the request had at its place in the pipeline.
+//! that the caller decides route and rights by the final path. [`run_pipeline`] then runs the
+//! checks in their order. Each check sees the path that the request had at its position in the
+//! pipeline.
 //!
 //! Source: Dapr's page "Configure middleware components".
 
@@ -92,8 +93,8 @@ impl HttpPipeline {
         self.0.iter().any(|middleware| middleware.kind == BEARER)
     }
 
-    /// Applies all aliases to `uri`. The request must then go [`run_pipeline`] the returned checks.
-    /// `client`: the peer of the connection, if the request has one.
+    /// Applies all aliases to `uri`, and returns the checks that [`run_pipeline`] must then run.
+    /// `client` is the peer of the connection, if the request has one.
     pub fn begin(&self, uri: &mut Uri, client: Option<IpAddr>) -> PipelineRun {
         let mut checks = Vec::new();
         for middleware in &self.0 {
@@ -109,8 +110,8 @@ impl HttpPipeline {
 }
 
 impl PipelineRun {
-    /// The status and the text of the first check that refuses. Adds the headers for the response to
-    /// `added`.
+    /// Runs the checks, and returns the status and the text of the first one that refuses. Adds the
+    /// headers for the response to `added`.
     async fn run_checks(
         self,
         headers: &HeaderMap,
@@ -177,6 +178,7 @@ where
 {
     let ((head, content), mut added) = (request.into_parts(), HeaderMap::new());
     let refusal = run.run_checks(&head.headers, &mut added).await;
+
     let mut response = match refusal {
         Some((status, message)) => {
             text(status, message).map(|_| body(Bytes::from_static(message.as_bytes())))

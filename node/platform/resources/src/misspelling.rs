@@ -54,7 +54,7 @@ const LIMITS: [(&str, Option<&str>); 4] = [
     ("namespace", None),
 ];
 
-/// Users or tools choose the names below these fields.
+/// The fields under which users or tools choose the names.
 const FREE_FORM_FIELDS: [&str; 5] = [
     "labels",
     "annotations",
@@ -91,11 +91,12 @@ pub fn may_have_rules(text: &str) -> bool {
             .any(|field| field.eq_ignore_ascii_case(word))
             || resembles(word, "accessControl")
     };
+
     text.split(|letter: char| !letter.is_ascii_alphanumeric())
         .any(is_rule)
 }
 
-/// The document without the top-level fields that only hold anchors. `text` is its YAML.
+/// Returns the document without the top-level fields that only hold anchors. `text` is its YAML.
 pub(super) fn without_anchors(document: &Value, text: &str) -> Value {
     const MAIN: [&str; 3] = ["metadata", "spec", "scopes"];
     let holds_anchors = |name: &str| {
@@ -107,6 +108,7 @@ pub(super) fn without_anchors(document: &Value, text: &str) -> Value {
         !MAIN.contains(&name)
             && (text.contains(&format!("{name}: &")) || (is_unknown && text.contains('&')))
     };
+
     let mut document = document.clone();
     if let Some(fields) = document.as_mapping_mut() {
         fields.retain(|name, _| !holds_anchors(name.as_str().unwrap_or_default()));
@@ -114,7 +116,7 @@ pub(super) fn without_anchors(document: &Value, text: &str) -> Value {
     document
 }
 
-/// The first rule of a Configuration that is not in one of the [`RULE_PARTS`].
+/// Describes the first rule of a Configuration that is not in one of the [`RULE_PARTS`].
 pub(super) fn find_misplaced_rule(document: &Value) -> Option<String> {
     let rule_field = |_parent: &str, name: &str| {
         let is_rule = RULE_FIELDS
@@ -126,6 +128,7 @@ pub(super) fn find_misplaced_rule(document: &Value) -> Option<String> {
             )
         })
     };
+
     let check_field = |name: &str, value: &Value| {
         let part = RULE_PARTS.iter().find(|part| resembles(name, part));
         let misspelled =
@@ -134,6 +137,7 @@ pub(super) fn find_misplaced_rule(document: &Value) -> Option<String> {
             .or_else(|| rule_field("", name))
             .or_else(|| find_nested(name, value, &rule_field))
     };
+
     fields(document).find_map(|(name, value)| match name {
         "spec" => fields(value)
             .filter(|(part, _)| !RULE_PARTS.contains(part))
@@ -143,7 +147,7 @@ pub(super) fn find_misplaced_rule(document: &Value) -> Option<String> {
     })
 }
 
-/// The first setting of workflows that a Configuration has outside `spec.workflow`.
+/// Describes the first workflow setting that a Configuration has outside `spec.workflow`.
 pub(super) fn find_misplaced_workflow_setting(document: &Value) -> Option<String> {
     find_nested("", document, &|_, name| {
         let is_setting = WORKFLOW_FIELDS.iter().any(|field| resembles(name, field));
@@ -153,8 +157,8 @@ pub(super) fn find_misplaced_workflow_setting(document: &Value) -> Option<String
     })
 }
 
-/// The first of the [`LIMITS`] that a Component or an HTTPEndpoint has under a wrong name or in a
-/// wrong place.
+/// Describes the first of the [`LIMITS`] that a Component or an HTTPEndpoint has under a wrong name
+/// or in a wrong place.
 pub(super) fn find_misplaced_limit(document: &Value) -> Option<String> {
     let check_field = |parent: &str, name: &str| {
         let (field, expected_parent) = LIMITS
@@ -171,6 +175,7 @@ pub(super) fn find_misplaced_limit(document: &Value) -> Option<String> {
             Some(_) | None => None,
         }
     };
+
     find_nested("", document, &check_field)
 }
 
@@ -183,8 +188,8 @@ pub(super) fn mentions(value: &Value, word: &str) -> bool {
         || fields(value).any(|(name, inner)| resembles(name, word) || mentions(inner, word))
 }
 
-/// The first mistake that `check` finds in a field below `parent`. It gets the names of the field's
-/// parent and of the field.
+/// Returns the first error that `check` finds in a field nested under `parent`. `check` gets the
+/// names of the field's parent and of the field.
 fn find_nested(
     parent: &str,
     value: &Value,
@@ -196,6 +201,7 @@ fn find_nested(
     {
         return None;
     }
+
     if let Some(items) = value.as_sequence() {
         return items
             .iter()

@@ -69,6 +69,8 @@ pub(super) fn parse_component(
         .filter(|scope| mentions(&document.whole, scope))
         .collect();
     let spec: ComponentSpec = document.spec()?;
+
+    // A misspelled or misplaced scope would silently leave the topics unrestricted.
     for scope in mentioned {
         let is_exact = |name: &str| name.trim().eq_ignore_ascii_case(scope);
         let is_misspelled = spec
@@ -81,6 +83,7 @@ pub(super) fn parse_component(
             .into());
         }
     }
+
     let mut settings = Vec::new();
     for item in spec.settings() {
         let value = match item.value.secret() {
@@ -91,6 +94,7 @@ pub(super) fn parse_component(
         };
         settings.push((item.name.clone(), value));
     }
+
     let pod_name = (reader.env)("POD_NAME").unwrap_or_default();
     let namespace = reader.namespace.unwrap_or_default();
     let user = ComponentUser {
@@ -101,6 +105,7 @@ pub(super) fn parse_component(
     };
     let mut component = PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user)
         .map_err(|error| error.to_string())?;
+
     component.server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
     component.is_remote = is_remote_broker(&spec.kind, |name| {
         same_server::setting(&spec, name, secret_store.as_deref(), secrets, reader.env)
@@ -125,6 +130,7 @@ pub(super) fn log_component(component: &PubsubComponent) {
         ignored,
         ..
     } = component;
+
     let description = if *is_local {
         "keeps no events, and reaches only this node"
     } else {

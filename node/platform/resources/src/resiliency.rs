@@ -16,9 +16,9 @@ use callboard_policy::resiliency::spec::{BreakerScope, ResiliencyResource, Targe
 use callboard_util::parse::duration::parse_go_duration;
 use serde::Deserialize;
 
-/// Dapr's default pause between constant attempts, and its default longest pause between
-/// exponential ones.
+/// Dapr's default delay for the `constant` policy.
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Dapr's default maximum delay for the `exponential` policy.
 const DEFAULT_MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 type NamedSpecs<T> = Option<BTreeMap<String, T>>;
@@ -119,6 +119,7 @@ impl Display for YamlScalar {
 pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResource, String> {
     let policies = spec.policies.unwrap_or_default();
     let targets = spec.targets.unwrap_or_default();
+
     let mut resource = ResiliencyResource {
         name: name.to_owned(),
         timeouts: parse_each("timeout", policies.timeouts, |text| parse_duration(&text))?,
@@ -141,6 +142,7 @@ pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResourc
             component.outbound.unwrap_or_default().read()
         })?,
     };
+
     let all = [
         &mut resource.apps,
         &mut resource.actors,
@@ -153,6 +155,7 @@ pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResourc
     Ok(resource)
 }
 
+/// Parses each named spec, and prefixes an error with its `kind` and name.
 fn parse_each<S, T>(
     kind: &str,
     specs: NamedSpecs<S>,
@@ -185,6 +188,7 @@ fn parse_retry(spec: RetrySpec) -> Result<RetryPolicy, String> {
             ));
         }
     };
+
     // Any negative number means no limit.
     let max_retries = spec
         .max_retries
@@ -193,6 +197,7 @@ fn parse_retry(spec: RetrySpec) -> Result<RetryPolicy, String> {
     let matching = spec.matching.unwrap_or_default();
     let matching = RetryMatcher::parse(&text(matching.http), &text(matching.grpc))
         .map_err(|error| error.to_string())?;
+
     Ok(RetryPolicy {
         backoff,
         max_retries: (max_retries >= 0).then(|| u32::try_from(max_retries).unwrap_or(u32::MAX)),
@@ -207,6 +212,7 @@ fn parse_breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
     let tries = spec
         .max_requests
         .map_or(Ok(0), |text| parse_integer(&text))?;
+
     Ok(BreakerSettings {
         trial_calls: u32::try_from(tries)
             .map_err(|_| format!("maxRequests {tries} is not a count"))?
@@ -234,6 +240,7 @@ impl TargetSpec {
             .map_or(Ok(0), |text| parse_integer(&text))?;
         let breakers = usize::try_from(breakers)
             .map_err(|_| format!("circuitBreakerCacheSize {breakers} is negative"))?;
+
         Ok(TargetPolicies {
             resource: String::new(),
             timeout: non_empty(self.timeout),
@@ -252,7 +259,7 @@ fn parse_integer(text: &YamlScalar) -> Result<i64, String> {
         .map_err(|_| format!("{:?} is not a whole number", text.to_string()))
 }
 
-/// `1m30s`, or a number of milliseconds.
+/// Parses a duration such as `1m30s`, or a number of milliseconds.
 fn parse_duration(text: &YamlScalar) -> Result<Duration, String> {
     let text = text.to_string();
     match text.trim().parse() {

@@ -27,13 +27,13 @@ use super::unused::UnusedResource;
 use super::workflow::access::{self, WorkflowAccessList};
 use super::{binding, broker_checks, document, files, pubsub, secrets, store};
 
-/// The types of lock stores begin with this.
+/// The prefix of lock store types.
 const LOCK_TYPE_PREFIX: &str = "lock.";
-/// The types of configuration stores begin with this.
+/// The prefix of configuration store types.
 const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
 
-/// The kinds of resources that have an effect in a resource directory. Only these need names of their
-/// own.
+/// The kinds of resources that have an effect in a resource directory. Only these need unique
+/// names.
 const USED_KINDS: [&str; 4] = ["Component", "HTTPEndpoint", "Resiliency", WORKFLOW_POLICY];
 
 /// The kind and the name of a resource.
@@ -54,8 +54,8 @@ pub struct Resources {
     pub pubsubs: Vec<Arc<PubsubComponent>>,
     /// The Subscription resources, in the order of their files.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
-    /// No file has defined a pub/sub component since the node started, so `pubsubs` has the default
-    /// one.
+    /// Whether `pubsubs` has the default component, because no file has defined one since the node
+    /// started.
     has_default_pubsub: bool,
     /// Replaces `{uuid}` in settings. It stays the same when the files are read again.
     pub uuid: String,
@@ -63,8 +63,8 @@ pub struct Resources {
     pub bindings: Vec<BindingComponent>,
     /// The types of all other bindings, by name. The error of a call names the type.
     pub unsupported_bindings: BTreeMap<String, String>,
-    /// The routes of those of them that may be input bindings. They get no events, but the app has
-    /// handlers there.
+    /// The routes of the unsupported bindings that may be input bindings. They get no events, but
+    /// the app has handlers there.
     pub unsupported_routes: Vec<String>,
     /// The names and namespaces of the Resiliency resources.
     pub resiliencies: Vec<ResourceMetadata>,
@@ -72,9 +72,9 @@ pub struct Resources {
     pub executors: Option<Arc<PolicyExecutors>>,
     /// The WorkflowAccessPolicy resources.
     pub workflow_access: WorkflowAccessList,
-    /// What the files of `--config` say. The defaults, if there are none.
+    /// The settings from the `--config` files, or the defaults if there are none.
     pub configuration: Configuration,
-    /// For the secrets API, and for the other resources.
+    /// The secret stores, which serve the secrets API and the other resources.
     pub secrets: SecretStores,
     /// The middleware Components, by name.
     pub middleware: BTreeMap<String, Arc<HttpMiddleware>>,
@@ -95,14 +95,14 @@ pub struct Resources {
     files: ResourceFiles,
 }
 
-/// What `--check` finds in the resources.
+/// The result of `--check` for the resources.
 #[derive(Debug, PartialEq)]
 pub struct ResourceCheck {
     /// One line for the user about each error, with its file if it has one.
     pub faults: Vec<String>,
     /// How many resources or parts of them are not supported.
     pub ignored: usize,
-    /// As [`Resources::redis_stores`].
+    /// The names of the state stores of the type `state.redis`.
     pub redis_stores: Vec<String>,
     /// The pub/sub Components that name a broker on another host, and lack the setting
     /// `builtInBroker`.
@@ -144,6 +144,7 @@ impl Resources {
             .partition(|complaint| complaint.fault().is_some());
         others.iter().for_each(|other| other.log());
         resources.log_components(None);
+
         let broken = broken.into_iter().filter_map(|complaint| {
             let IgnoredResource {
                 path, kind, name, ..
@@ -159,6 +160,7 @@ impl Resources {
                 complaint.fault()?
             ))
         });
+
         let missing = resources.undefined_policies().map(|name| {
             format!("Resiliency: a target names the policy {name}, which no resource defines")
         });
@@ -166,6 +168,7 @@ impl Resources {
             broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
         let faults = broken.chain(missing).chain(refused).collect();
         let remote_brokers = broker_checks::unconfirmed_remote(&resources.pubsubs);
+
         Ok(ResourceCheck {
             faults,
             ignored: others.len(),
@@ -204,8 +207,7 @@ impl Resources {
             .flat_map(|executors| &executors.policies.missing)
     }
 
-    /// Logs each note, each store and each pub/sub component of the files, unless it is the same as
-    /// `previous`.
+    /// Logs each warning, store and pub/sub component of the files that differs from `previous`.
     fn log_components(&self, previous: Option<&Self>) {
         for warning in self
             .warnings
@@ -214,6 +216,7 @@ impl Resources {
         {
             tracing::warn!("{warning}");
         }
+
         let is_known = |candidate: &Arc<PubsubComponent>| {
             previous.is_some_and(|previous| previous.pubsubs.contains(candidate))
         };
@@ -243,6 +246,7 @@ impl Resources {
                 "a target of a Resiliency names the policy {name}, which no resource defines"
             );
         }
+
         for name in self
             .executors
             .iter()
@@ -283,8 +287,8 @@ impl Resources {
             .find(|store| store.name == name)
     }
 
-    /// Parses the files. `read` returns the file of a secret store. `previous` are the old resources,
-    /// for state stores whose secrets cannot be read again.
+    /// Parses the files. `read` returns the file of a secret store. `previous` are the old
+    /// resources, for state stores whose secrets cannot be read again.
     ///
     /// # Errors
     ///
@@ -303,6 +307,7 @@ impl Resources {
         for (path, reason) in &files.unreadable {
             found.add_unreadable_file(path, reason);
         }
+
         let uuid = previous.map_or_else(
             || uuid::Uuid::new_v4().to_string(),
             |previous| previous.uuid.clone(),
@@ -315,6 +320,7 @@ impl Resources {
             resources.add_configuration(text, path, reader, &mut found)?;
         }
         resources.workflow_access = found.workflow_access(reader.app_id, &files)?;
+
         let FoundDocuments {
             documents,
             texts,
@@ -336,6 +342,7 @@ impl Resources {
                 reason,
             });
         }
+
         if !names_stores {
             resources
                 .stores
@@ -348,8 +355,10 @@ impl Resources {
                 .pubsubs
                 .push(Arc::new(PubsubComponent::default_for_app(reader.app_id)));
         }
+
         resources.texts.extend(texts);
         resources.files = files;
+
         let component = |(_, document): &(PathBuf, ResourceDocument)| {
             document
                 .spec_type()
@@ -408,6 +417,7 @@ impl Resources {
         ] {
             resources.warnings.extend(twin_stores::warnings(stores));
         }
+
         resources.secrets = secrets;
         resources.build_pipelines(reader, &complaints)?;
         let faults = complaints
@@ -505,6 +515,7 @@ impl Resources {
             )?));
             return Ok(());
         }
+
         if document
             .spec_type()
             .is_some_and(|kind| kind.starts_with(CONFIGURATION_TYPE_PREFIX))
@@ -516,6 +527,7 @@ impl Resources {
             }));
             return Ok(());
         }
+
         if document
             .spec_type()
             .is_some_and(|kind| BINDING_TYPES.contains(&kind))
@@ -528,6 +540,7 @@ impl Resources {
             )?);
             return Ok(());
         }
+
         if let Some(kind) = document
             .spec_type()
             .filter(|kind| kind.starts_with(binding::TYPE_PREFIX))
@@ -537,6 +550,7 @@ impl Resources {
             self.unsupported_routes
                 .extend(binding::input_route(&document));
         }
+
         if pipelines::is_middleware(&document) {
             let name = document.metadata.name.clone();
             self.middleware.insert(
@@ -545,6 +559,7 @@ impl Resources {
             );
             return Ok(());
         }
+
         if !store::is_store(&document) {
             let kind = document
                 .spec_type()
@@ -567,6 +582,7 @@ impl Resources {
                 return Err(reason);
             }
         };
+
         let actor_store = self
             .stores
             .iter()
@@ -607,6 +623,7 @@ impl Resources {
                 found.add_document(document, text, path, reader)?;
                 continue;
             }
+
             let (declared_kind, name) = document.key();
             let kind = "Configuration".to_owned();
             // Several files may have the same name, and all of them count.
@@ -619,6 +636,7 @@ impl Resources {
             if !declared_kind.is_empty() && declared_kind != kind {
                 reasons.push(IgnoreReason::OtherKind(declared_kind));
             }
+
             for reason in reasons {
                 let (path, kind, name) = (path.to_owned(), kind.clone(), name.clone());
                 found.complaints.push(IgnoredResource {
@@ -641,7 +659,7 @@ struct FoundDocuments {
     complaints: Vec<IgnoredResource>,
     /// Whether any document is a state store, even one for another app.
     names_stores: bool,
-    /// The same for pub/sub components.
+    /// Whether any document is a pub/sub component, even one for another app.
     names_pubsubs: bool,
     /// The names of all secret stores, also of those for other apps.
     secret_stores: BTreeSet<String>,
@@ -689,7 +707,7 @@ impl FoundDocuments {
     }
 
     /// Takes the access policies out of the documents. A file that cannot be read may have one, so
-    /// it closes the list.
+    /// it makes the list deny everything.
     fn workflow_access(
         &mut self,
         app_id: &str,
@@ -699,6 +717,7 @@ impl FoundDocuments {
         if !files.unreadable.is_empty() {
             list.deny_by_default();
         }
+
         for (path, document) in self
             .documents
             .extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY)
@@ -709,7 +728,7 @@ impl FoundDocuments {
         Ok(list)
     }
 
-    /// Notes a file that cannot be read. It may have a state store, so there must be no default
+    /// Records a file that cannot be read. It may have a state store, so there must be no default
     /// store.
     fn add_unreadable_file(&mut self, path: &Path, reason: &str) {
         self.names_stores = true;
@@ -736,6 +755,7 @@ impl FoundDocuments {
         if secrets::is_store(&document) {
             self.secret_stores.insert(key.1.clone());
         }
+
         if !document.is_for(reader) {
             tracing::debug!(
                 kind = key.0,
@@ -744,6 +764,7 @@ impl FoundDocuments {
             );
             return Ok(());
         }
+
         let is_used = USED_KINDS.contains(&&*key.0);
         if self.texts.insert(key.clone(), text.to_owned()).is_some() && is_used {
             return Err(Error::Duplicate {
@@ -764,7 +785,7 @@ fn broken_policy(path: &Path, reason: &str) -> Error {
     ))
 }
 
-/// A warning for each Subscription whose component does not exist.
+/// Returns a warning for each Subscription whose component does not exist.
 fn orphaned_subscription_warnings(resources: &Resources) -> Vec<String> {
     let orphaned = resources
         .subscriptions

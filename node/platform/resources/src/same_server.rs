@@ -7,7 +7,7 @@ use callboard_policy::fingerprint::fingerprint;
 use super::document::{ComponentSpec, EnvVars};
 use super::secrets::SecretStores;
 
-/// The server of a Component.
+/// Identifies the server of a Component.
 pub(super) fn identity(
     spec: &ComponentSpec,
     secret_store: Option<&str>,
@@ -19,7 +19,7 @@ pub(super) fn identity(
     })
 }
 
-/// A setting of the connection. Its secret need not exist: two references to the same secret have
+/// Resolves a connection setting. Its secret need not exist: two references to the same secret have
 /// the same value.
 pub(super) fn setting(
     spec: &ComponentSpec,
@@ -35,6 +35,7 @@ pub(super) fn setting(
     let Some(secret) = item.value.secret() else {
         return item.value.text(env).ok().flatten();
     };
+
     let reference = [
         secret_store.unwrap_or_default(),
         secret.name.as_str(),

@@ -50,7 +50,7 @@ pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 enum SecretStore {
     Env {
         prefix: String,
-        /// A variable that is not set is an error, as a missing secret is in a vault.
+        /// Whether an unset variable is an error, as a missing secret is in a vault.
         is_strict: bool,
     },
     File(BTreeMap<String, SecretTexts>),
@@ -58,7 +58,7 @@ enum SecretStore {
 }
 
 impl SecretStore {
-    /// The names under which `other` gives this store's secret `name`, or a part of it.
+    /// Returns the names under which `other` exposes this store's secret `name`, or a part of it.
     fn aliases_in(&self, other: &Self, name: &str) -> Vec<String> {
         if let Self::Env { prefix: own, .. } = self
             && let Self::Env { prefix, .. } = other
@@ -69,12 +69,14 @@ impl SecretStore {
                 .into_iter()
                 .collect();
         }
+
         let Self::File(own) = self else {
             return Vec::new();
         };
         let Self::File(secrets) = other else {
             return Vec::new();
         };
+
         // One file may have several paths, so the values decide.
         let is_shared = |text: &String| {
             own.get(name)
@@ -93,15 +95,16 @@ pub struct SecretStores {
     stores: BTreeMap<String, Result<SecretStore, String>>,
     /// The files with secrets, also those that cannot be read.
     files: BTreeSet<PathBuf>,
-    /// The names of the stores that lack a stand-in.
+    /// The names of the stores that need a stand-in but have none.
     unsupported: BTreeSet<String>,
-    /// The names of the stores that have the stand-in, and so the same secrets.
+    /// The names of the stores that use the stand-in, and therefore share their secrets.
     using_stand_in: BTreeSet<String>,
-    /// The app cannot read the store [`BUILTIN`]. Resources can, as in Dapr.
+    /// Whether the store [`BUILTIN`] is hidden from the app. Resources can still read it, as in
+    /// Dapr.
     hides_builtin: bool,
 }
 
-/// Only names, never secrets.
+/// Prints only names, never secrets.
 impl fmt::Debug for SecretStores {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.stores.keys()).finish()
@@ -135,8 +138,8 @@ impl SecretRules {
         }
     }
 
-    /// The first mistake in the rules. Because of it, the app could read a secret that its user
-    /// wants to deny.
+    /// Describes the first error in the rules that could let the app read a secret that should be
+    /// denied.
     pub(super) fn find_ineffective_rule(&self) -> Option<String> {
         let mut stores = BTreeSet::new();
         self.scopes.iter().find_map(
@@ -160,7 +163,7 @@ impl SecretRules {
         )
     }
 
-    /// Warnings about scopes of stores that are not `defined`. Several apps may share one
+    /// Returns warnings about scopes of stores that are not `defined`. Several apps may share one
     /// Configuration, so this is an error only if one of the `usable` stores has a similar name and
     /// no scope.
     pub(super) fn check_names(
@@ -174,6 +177,7 @@ impl SecretRules {
             .iter()
             .map(|scope| &scope.store_name)
             .filter(|name| !exists(name));
+
         let check = |name: &String| {
             let text = format!(
                 "spec.secrets: a scope names the store {name:?}, which no resource defines"
@@ -193,9 +197,9 @@ impl SecretRules {
         self.scopes.iter().any(|scope| scope.store_name == store)
     }
 
-    /// A list of allowed secrets excludes all others. Without such a list, the denied secrets are
-    /// excluded, and the others have the default access, which is `allow` if the file does not set
-    /// it to `deny`.
+    /// Whether the app may read the secret `name` of `store`. A list of allowed secrets excludes
+    /// all others. Without such a list, the denied secrets are excluded, and the others have the
+    /// default access, which is `allow` if the file does not set it to `deny`.
     pub fn allows(&self, store: &str, name: &str) -> bool {
         if self.denies_all {
             return false;
@@ -203,6 +207,7 @@ impl SecretRules {
         let Some(scope) = self.scopes.iter().find(|scope| scope.store_name == store) else {
             return true;
         };
+
         let is_listed_in = |names: &[String]| names.iter().any(|listed| listed == name);
         match scope.allowed_secrets.is_empty() {
             false => is_listed_in(&scope.allowed_secrets),
@@ -228,7 +233,7 @@ fn is_supported(kind: &str, config: &SecretsConfig) -> bool {
 }
 
 impl SecretStores {
-    /// Adds the store of a document. `previous`: the stores that these replace.
+    /// Adds the store that a document defines. `previous` has the stores that these replace.
     pub(crate) fn add(
         &mut self,
         document: ResourceDocument,
@@ -238,6 +243,7 @@ impl SecretStores {
     ) -> Result<(), IgnoreReason> {
         let name = document.metadata.name.clone();
         let kind = document.spec_type().unwrap_or_default().to_owned();
+
         let store = if is_supported(&kind, reader.secrets) {
             let previous = previous.and_then(|previous| previous.kubernetes_store(&name));
             document
@@ -259,11 +265,14 @@ impl SecretStores {
                 .insert(name, Err(reason))
                 .map_err(IgnoreReason::Unsupported);
         };
+
         self.insert(name, store).map_err(IgnoreReason::Broken)
     }
 
-    /// Adds the store [`BUILTIN`], if this node has it and no file has defined it. `is_denied`: the
-    /// files close it to this app. Returns the error of its stand-in.
+    /// Adds the store [`BUILTIN`], if this node has it and no file has defined it. Returns the
+    /// error of its stand-in, if any.
+    ///
+    /// `is_denied` says whether the files deny this app access to it.
     pub(crate) fn add_builtin(
         &mut self,
         is_denied: bool,
@@ -274,6 +283,7 @@ impl SecretStores {
         if self.stores.contains_key(BUILTIN) {
             return None;
         }
+
         let config = reader.secrets;
         self.hides_builtin = is_denied || config.hides_builtin_store;
         let store = match config
@@ -290,6 +300,7 @@ impl SecretStores {
             }
             None => self.open_stand_in(BUILTIN, config.stand_in.as_ref()?, read),
         };
+
         let reason = IgnoreReason::Broken(self.insert(BUILTIN.to_owned(), store).err()?);
         let Some(SecretsStandIn::File(path)) = config.stand_in.clone() else {
             return None;
@@ -381,8 +392,8 @@ impl SecretStores {
         Some(secrets.as_ref())
     }
 
-    /// After this time the resources must be read again, because they refer to secrets that are in
-    /// no file.
+    /// Returns how often the resources must be reloaded, if they refer to secrets that are not in a
+    /// file.
     pub(super) fn refresh_interval(&self) -> Option<Duration> {
         self.stores
             .keys()
@@ -391,8 +402,8 @@ impl SecretStores {
     }
 
     /// Whether the app may read a secret. The stores of the stand-in share their secrets, so one of
-    /// them without a scope obeys the scopes of all the others. Nor does it give what a local store
-    /// denies.
+    /// them without a scope obeys the scopes of all the others. Nor does it expose what a local
+    /// store denies.
     pub fn allows(&self, rules: &SecretRules, store: &str, name: &str) -> bool {
         if self.using_stand_in.contains(store) && !rules.has_scope(store) {
             let this_store = self
@@ -416,6 +427,7 @@ impl SecretStores {
                     .iter()
                     .all(|other| rules.allows(other, name));
         }
+
         rules.allows(store, name)
     }
 
@@ -447,12 +459,14 @@ impl SecretStores {
             })
     }
 
-    /// A secret for an app. As in Dapr, a variable that is not set has an empty text in
-    /// `local.env`. `namespace`: that metadata of the request, for Kubernetes.
+    /// Reads a secret for an app. `namespace` comes from the request's metadata, and applies only
+    /// to Kubernetes.
+    ///
+    /// As in Dapr, `local.env` returns an empty text for an unset variable.
     ///
     /// # Errors
     ///
-    /// The store does not exist or cannot be used, or it does not give this secret.
+    /// The store does not exist or cannot be used, or it does not provide this secret.
     pub async fn get(
         &self,
         store: &str,
@@ -484,11 +498,11 @@ impl SecretStores {
         }
     }
 
-    /// All secrets of a store, by name. `variables`: the environment.
+    /// Reads all secrets of a store, by name. `variables` is the environment.
     ///
     /// # Errors
     ///
-    /// The store does not exist or cannot be used, or Kubernetes gives no list.
+    /// The store does not exist or cannot be used, or Kubernetes returns no list.
     pub async fn all(
         &self,
         store: &str,
@@ -524,7 +538,7 @@ impl SecretStores {
             .map_err(|reason| SecretLookupError::UnusableStore(reason.clone()))
     }
 
-    /// As [`Self::find`], for a resource that is ignored without the secret.
+    /// Resolves a secret like [`Self::find`], for a resource that must be ignored without it.
     pub(crate) fn require(
         &self,
         store: Option<&str>,
@@ -544,7 +558,7 @@ impl SecretStores {
         })
     }
 
-    /// The value of a secret for another resource. It is never empty.
+    /// Resolves a secret for another resource. The value is never empty.
     pub(crate) fn find(
         &self,
         store: Option<&str>,
@@ -559,6 +573,7 @@ impl SecretStores {
                 &format!("secret {name:?}: the resource names no auth.secretStore"),
             )
         })?;
+
         let text = match self.stores.get(store) {
             Some(Ok(SecretStore::Env { prefix, .. })) if key == name => {
                 Some(format!("{prefix}{name}"))
@@ -585,6 +600,7 @@ impl SecretStores {
                 ));
             }
         };
+
         let text = text.filter(|text| !text.is_empty());
         text.ok_or_else(|| {
             format!("secret {name:?}: store {store:?} has no text under the key {key:?}")
@@ -592,6 +608,7 @@ impl SecretStores {
     }
 }
 
+/// Reads the secrets in a JSON file, by name.
 fn read_secrets_file(
     path: &Path,
     separator: &str,
@@ -605,6 +622,7 @@ fn read_secrets_file(
     let Value::Object(root) = root else {
         return Err(format!("{}: expected a JSON object", path.display()));
     };
+
     let mut secrets = BTreeMap::<String, SecretTexts>::new();
     for (name, value) in &root {
         let mut texts = SecretTexts::new();
@@ -617,6 +635,7 @@ fn read_secrets_file(
             separator,
             &mut texts,
         );
+
         if multi_valued {
             secrets.insert(name.clone(), texts);
         } else {
@@ -639,6 +658,7 @@ fn flatten(path: &str, value: &Value, separator: &str, texts: &mut SecretTexts) 
             format!("{path}{separator}{name}")
         }
     };
+
     match value {
         Value::Null => {}
         Value::Bool(flag) => drop(texts.insert(path.to_owned(), flag.to_string())),

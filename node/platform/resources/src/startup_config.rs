@@ -29,7 +29,7 @@ struct StartupSpec {
     mtls: Option<Value>,
 }
 
-/// `spec.mtls.enabled` of the last file that has `spec.mtls`.
+/// Reads `spec.mtls.enabled` from the last file that has `spec.mtls`.
 ///
 /// # Errors
 ///
@@ -49,13 +49,14 @@ pub(super) fn is_enabled(part: &Value) -> bool {
             || value.as_u64() == Some(1)
             || value.as_str().is_some_and(document::is_truthy)
     };
+
     let mut fields = part.as_mapping().into_iter().flatten();
     is_yes(part)
         || fields
             .any(|(name, value)| resembles(name.as_str().unwrap_or(""), "enabled") && is_yes(value))
 }
 
-/// `spec.accessControl.trustDomain`: the trust domain in the app's certificate.
+/// Reads `spec.accessControl.trustDomain`, the trust domain in the app's certificate.
 ///
 /// # Errors
 ///
@@ -76,7 +77,7 @@ pub fn has_access_list(configurations: &[PathBuf], env: EnvVars) -> bool {
         .is_ok_and(|specs| specs.iter().any(|spec| spec.access_control.is_some()))
 }
 
-/// The trust domain in `spec.accessControl`, also if another part of it is broken.
+/// Returns the trust domain in `spec.accessControl`, even if another part of it is broken.
 pub(super) fn parse_trust_domain(access_control: &Value) -> Option<String> {
     let domain = access_control.get("trustDomain")?.as_str()?;
     (!domain.trim().is_empty()).then(|| domain.to_owned())
@@ -93,7 +94,7 @@ pub enum TracingSpecError {
     Form(serde_yaml_ng::Error),
 }
 
-/// `spec.tracing` of the last file that has it.
+/// Reads `spec.tracing` from the last file that has it.
 ///
 /// # Errors
 ///
@@ -108,8 +109,8 @@ pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, 
         .map_err(TracingSpecError::Form)
 }
 
-/// `spec.metrics`: each setting of the last file that has it. Those that cannot be read are
-/// ignored; see [`Configuration::merge`](super::Configuration::merge).
+/// Reads `spec.metrics`, taking each setting from the last file that has it. Those that cannot be
+/// read are ignored; see `Configuration::merge`.
 ///
 /// # Errors
 ///
@@ -124,7 +125,7 @@ pub fn metrics(configurations: &[PathBuf], env: EnvVars) -> Result<MetricsSpec, 
     Ok(specs.fold(MetricsSpec::default(), |earlier, spec| spec.or(earlier)))
 }
 
-/// The specs of all files, in order.
+/// Reads the specs of all files, in order.
 fn read_specs<T: serde::de::DeserializeOwned>(
     configurations: &[PathBuf],
     env: EnvVars,
@@ -136,6 +137,7 @@ fn read_specs<T: serde::de::DeserializeOwned>(
             why: why.to_string(),
         })?;
         let text = document::expand(&text, env);
+
         for document in document::split(&text) {
             let broken = |why| Error::Configuration {
                 path: path.clone(),

@@ -36,7 +36,7 @@ const OUTBOX_CARRIER_SETTINGS: [&str; 2] = ["outboxPubsub", "outboxDiscardWhenMi
 const TIME_TO_LIVE: &str = "ttlInSeconds";
 /// The longest name and the longest prefix in bytes.
 const MAX_NAME: usize = 256;
-/// Separates the prefix from the key, where both are shown.
+/// Separates the prefix from the key, where both are displayed.
 const SEPARATOR: &str = "||";
 
 /// A Component that is a name for the built-in store: one for state, for locks or for
@@ -47,21 +47,21 @@ pub struct StateComponent {
     pub name: String,
     /// `spec.type`, such as `state.redis`.
     pub kind: String,
-    /// `spec.version`, such as `v1`. It is only shown.
+    /// `spec.version`, such as `v1`. It is only displayed.
     pub version: String,
     /// The server that the file names, if any. It is only compared, for a warning.
     pub server: Option<ServerIdentity>,
-    /// The prefix of the store's keys, where they are shown. May be empty.
+    /// The prefix of the store's keys, where they are displayed. May be empty.
     pub prefix: String,
-    /// `partitionBy`. Only a store for state can have another one than the default.
+    /// `partitionBy`. Only a state store can override the default.
     pub partition_by: PartitionBy,
     /// Whether the store is marked as the one for actors.
     pub is_actor_store: bool,
-    /// `None`: values are stored as they are.
+    /// The encryption keys, or `None` if values are stored unencrypted.
     pub encryption: Option<Arc<StateEncryption>>,
     /// How many seconds a value is kept if its request sets no time. `None`: for ever.
     pub time_to_live: Option<u32>,
-    /// `None`: transactions publish nothing.
+    /// The outbox, or `None` if transactions publish nothing.
     pub outbox: Option<StateOutbox>,
     /// The settings that have no effect.
     pub ignored: Vec<String>,
@@ -70,7 +70,7 @@ pub struct StateComponent {
 /// Where the transactions of a store publish an event for each upsert.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateOutbox {
-    /// Both settings are there.
+    /// The outbox publishes to this topic.
     Topic {
         /// `outboxPublishPubsub`: the name of a Component.
         pubsub: String,
@@ -120,7 +120,7 @@ pub(super) const CONNECTION_SETTINGS: [&str; 9] = [
 ];
 
 impl StateComponent {
-    /// The store of an app if no file defines one.
+    /// Creates the default store, which an app has if no file defines one.
     pub fn default_for_app(app_id: &str) -> Self {
         Self {
             name: DEFAULT_NAME.to_owned(),
@@ -146,6 +146,7 @@ impl StateComponent {
         let secret_store = document.secret_store().map(str::to_owned);
         let mentions_key = mentions(&document.whole, encryption::PRIMARY);
         let spec: ComponentSpec = document.spec()?;
+
         if name.len() > MAX_NAME || name.contains('\0') {
             return Err(format!("its name has more than {MAX_NAME} bytes, or a NUL").into());
         }
@@ -155,6 +156,7 @@ impl StateComponent {
             )
             .into());
         }
+
         let prefix = resolve_prefix(
             &spec.setting(KEY_PREFIX, reader.env)?.unwrap_or_default(),
             &name,
@@ -164,6 +166,7 @@ impl StateComponent {
         let is_actor_store = spec
             .setting(ACTOR_STATE_STORE, reader.env)?
             .is_some_and(|mark| is_truthy(&mark));
+
         let encryption =
             StateEncryption::from_spec(&spec, secret_store.as_deref(), reader.env, secrets)?
                 .map(Arc::new);
@@ -178,6 +181,7 @@ impl StateComponent {
             )
             .into());
         }
+
         let names_broker = |value: &ResourceValue| match value.text(reader.env) {
             Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),
             // A secret has the name.
@@ -228,6 +232,7 @@ impl StateComponent {
             .collect();
         let server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
         let (kind, version) = (spec.kind, spec.version);
+
         Ok(Self {
             name,
             kind,
@@ -261,6 +266,7 @@ impl StateComponent {
             Some("lock") => ("lock", ""),
             Some(_) | None => ("state", ""),
         };
+
         // Most files have these, and users know that the built-in store connects to no server.
         let is_connection_setting = |name: &&String| {
             CONNECTION_SETTINGS
@@ -273,11 +279,13 @@ impl StateComponent {
             some => format!(": these settings have no effect: {}", some.join(", ")),
         };
         let text = format!("{purpose} store {name} ({kind}) is the built-in one{ignored}{hint}");
+
         if is_expected {
             tracing::info!("{text}");
         } else {
             tracing::warn!("{text}");
         }
+
         if self.outbox == Some(StateOutbox::Incomplete) {
             tracing::warn!(
                 "state store {name} refuses transactions: its outbox needs {OUTBOX} and \
@@ -297,7 +305,8 @@ impl StateComponent {
     }
 }
 
-/// An error is an error, because the setting cannot be changed once the store has values.
+/// Reads `partitionBy`. A misspelling is an error, because the setting cannot be changed once the
+/// store has values.
 fn parse_partition_by(
     spec: &ComponentSpec,
     reader: ResourceReader<'_>,
@@ -332,7 +341,7 @@ fn parse_partition_by(
     }
 }
 
-/// The prefix for a strategy. A text that is not a strategy is itself the prefix.
+/// Returns the key prefix for a strategy. A text that is not a strategy is itself the prefix.
 fn resolve_prefix(
     strategy: &str,
     store: &str,
@@ -344,6 +353,7 @@ fn resolve_prefix(
             "{KEY_PREFIX} has more than {MAX_NAME} bytes, a {SEPARATOR:?} or a NUL"
         ));
     }
+
     Ok(
         match (strategy.to_ascii_lowercase().as_str(), reader.namespace) {
             ("" | "appid", _) | ("namespace", None) => app_id.to_owned(),

@@ -1,7 +1,7 @@
 //! The parts of Configuration files for logs, traces and metrics.
 //!
-//! The log of API calls follows its settings, and so does the sampling rate of traces. The node
-//! reads the others only when it starts.
+//! Changes to the log of API calls and to the sampling rate of traces apply while the node runs.
+//! The node reads the others only when it starts.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ pub(super) struct LoggingSpec {
     api_logging: Option<ApiLoggingSpec>,
 }
 
+/// The merged settings for logs, traces and metrics.
 #[derive(Debug, Default, PartialEq)]
 pub struct TelemetryParts {
     pub api_logging: ApiLoggingSpec,
@@ -59,6 +60,7 @@ impl TelemetryParts {
                 Err(error) => tracing::warn!("the changed spec.tracing is not used: {error}"),
             }
         }
+
         let needs_restart = [
             ("spec.metrics", self.metrics != previous.metrics),
             (

@@ -4,25 +4,25 @@
 
 use serde_yaml_ng::Value;
 
-/// All scalars in and below these fields are text. Capital letters do not matter.
+/// The fields in and under which all scalars are text. Their names are case-insensitive.
 const TEXT_FIELDS: &[&str] = &[
     "apiVersion",
     "name",
     "namespace",
     "scopes",
     "secretStore",
-    // Of components and endpoints.
+    // Fields of components and endpoints.
     "version",
     "secretKeyRef",
     "envRef",
     "headers",
-    // Of a Subscription.
+    // Fields of a Subscription.
     "pubsubname",
     "topic",
     "deadLetterTopic",
     "route",
     "routes",
-    // Of a Configuration.
+    // Fields of a Configuration.
     "trustDomain",
     "appId",
     "storeName",
@@ -30,7 +30,7 @@ const TEXT_FIELDS: &[&str] = &[
     "deniedSecrets",
     "pathMatching",
     "regex",
-    // Of a Resiliency.
+    // Fields of a Resiliency.
     "targets",
 ];
 
@@ -46,6 +46,7 @@ fn visit(value: &mut Value, on_scalar: fn(&mut Value)) {
     let Some(fields) = value.as_mapping_mut() else {
         return on_scalar(value);
     };
+
     for (mut key, mut field) in std::mem::take(fields) {
         quote(&mut key);
         match key.as_str().unwrap_or_default() {

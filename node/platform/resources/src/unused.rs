@@ -9,12 +9,12 @@ pub struct UnusedResource {
     pub name: String,
     /// `spec.type` if it is known, or else the kind of the resource.
     pub kind: String,
-    /// It has no value of the file.
+    /// Why the resource is ignored. The text quotes no value from the file.
     pub reason: String,
 }
 
 impl UnusedResource {
-    /// `None`: only a part of the resource is ignored.
+    /// Describes an ignored resource. Returns `None` if only a part of it is ignored.
     pub(crate) fn from_ignored(
         ignored: &IgnoredResource,
         spec_type: Option<&String>,
@@ -34,6 +34,7 @@ impl UnusedResource {
             | IgnoreReason::OtherKind(_)
             | IgnoreReason::UnsupportedPart(_) => return None,
         };
+
         Some(Self {
             name: ignored.name.clone(),
             kind,

@@ -1,6 +1,6 @@
-//! What a node tells about its work.
+//! The metrics, traces and call statistics of a node.
 //!
-//! | module | what it hands out |
+//! | module | provides |
 //! |---|---|
 //! | [`metrics`] | the page for Prometheus, with Dapr's names |
 //! | [`traces`] | spans, and their export to OpenTelemetry or Zipkin |

@@ -32,7 +32,7 @@ use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts, Registry, TextEncoder};
 
-/// Answers of a port that Dapr does not have.
+/// The request count and latency of a port that Dapr does not have.
 pub struct PortResponses {
     requests: IntCounterVec,
     seconds: Histogram,
@@ -47,6 +47,7 @@ impl PortResponses {
         );
         let help = "Time from the headers of a request to the headers of its answer.";
         let seconds = seconds_histogram(&format!("callboard_{port}_request_seconds"), help);
+
         Self {
             requests: metrics.register(IntCounterVec::new(requests, &["status"])),
             seconds: metrics.register(Histogram::with_opts(seconds)),
@@ -67,8 +68,8 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// The metrics of the process. All get the label `app_id`, also those that are registered
-    /// later.
+    /// Creates a registry with the metrics of the process. All metrics get the label `app_id`,
+    /// including those registered later.
     pub fn new(app_id: &str, spec: &MetricsSpec) -> Arc<Self> {
         let labels = HashMap::from([("app_id".to_owned(), app_id.to_owned())]);
         let registry = Registry::new_custom(None, Some(labels))
@@ -77,11 +78,12 @@ impl Metrics {
             registry,
             rules: LabelRules::new(spec),
         };
+
         metrics.register(Ok(SharedCollector(Arc::new(ProcessCollector::for_self()))));
         Arc::new(metrics)
     }
 
-    /// All metrics, as Prometheus reads them.
+    /// Builds the response to a Prometheus scrape.
     pub fn page(&self) -> Response<Body> {
         let mut response = Response::new(Body::full(self.render()));
         let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
@@ -120,10 +122,11 @@ impl Metrics {
         }));
     }
 
-    /// The page.
+    /// Renders all metrics in Prometheus' text format.
     pub fn render(&self) -> String {
         let mut page = self.registry.gather();
         self.rules.apply(&mut page);
+
         // Dapr sorts labels by name, and scripts search its page for such lines. The library puts
         // `app_id` last.
         for family in page
@@ -136,12 +139,13 @@ impl Metrics {
                     .sort_by(|left, right| left.name().cmp(right.name()));
             }
         }
+
         let text = TextEncoder::new().encode_to_string(&page);
         text.expect("the registry leaves out metrics without samples")
     }
 }
 
-/// A collector that cannot be cloned.
+/// Makes a collector cloneable.
 #[derive(Clone)]
 struct SharedCollector(Arc<dyn Collector>);
 
@@ -171,12 +175,12 @@ impl Collector for ComputedMetrics {
     }
 }
 
-/// A computed metric without labels.
+/// Builds a computed metric without labels.
 pub fn computed(kind: MetricType, name: &str, help: &str, value: f64) -> MetricFamily {
     computed_by(kind, name, help, [([], value)])
 }
 
-/// A computed metric with a value for each set of labels.
+/// Builds a computed metric with a value for each set of labels.
 pub fn computed_by<const LABELS: usize>(
     kind: MetricType,
     name: &str,
@@ -189,6 +193,7 @@ pub fn computed_by<const LABELS: usize>(
         pair.set_value(value);
         pair
     };
+
     let metric = |(labels, value): ([_; LABELS], f64)| {
         let mut metric = Metric::from_label(labels.map(pair).into());
         // The page shows only the one that `kind` selects.
@@ -200,6 +205,7 @@ pub fn computed_by<const LABELS: usize>(
         metric.set_gauge(gauge);
         metric
     };
+
     let mut family = MetricFamily::default();
     family.set_name(name.to_owned());
     family.set_help(help.to_owned());
@@ -208,7 +214,7 @@ pub fn computed_by<const LABELS: usize>(
     family
 }
 
-/// A histogram of times. All of them have the same buckets.
+/// Returns the options for a histogram of durations. All such histograms have the same buckets.
 pub fn seconds_histogram(name: &str, help: &str) -> HistogramOpts {
     let buckets = [
         1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
@@ -217,7 +223,7 @@ pub fn seconds_histogram(name: &str, help: &str) -> HistogramOpts {
     HistogramOpts::new(name, help).buckets(buckets.to_vec())
 }
 
-/// The metrics port.
+/// The request handler of the metrics port.
 #[derive(Clone)]
 pub struct MetricsPort(pub Arc<Metrics>);
 

@@ -1,12 +1,12 @@
-//! What a node remembers of recent calls: their counts, the last turns of actors, the steps of slow
-//! and failed calls. It needs neither Prometheus nor a collector of traces, and its memory is
+//! A node's in-memory record of recent calls: their counts, the last turns of actors, the steps of
+//! slow and failed calls. It needs neither Prometheus nor a collector of traces, and its memory is
 //! limited.
 //!
 //! ```text
 //!   watch       the values that measure a call, a wait, a turn or a write         <- the path of a call uses these
 //!   memory      the tables below in shards, each with a lock; what operators read
 //!   waterfall   arranges the steps that all nodes have of one trace
-//!   reports     what a node tells others
+//!   reports     what a node sends to other nodes
 //!   deliveries  which events and jobs the app handles, and who has published them
 //!   turns       which turns run, and the last ones of each actor
 //!   steps       recent steps, and the traces that are kept

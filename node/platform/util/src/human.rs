@@ -1,4 +1,4 @@
-//! Numbers, sizes and times as people read them: in commands, the web console and messages.
+//! Human-readable numbers, sizes and times, for commands, the web console and messages.
 //!
 //! A format that another program defines, such as a duration of Go, belongs to the code of that
 //! interface.
@@ -8,7 +8,7 @@ use std::fmt::Display;
 use callboard_types::Timestamp;
 use chrono::{DateTime, SecondsFormat};
 
-/// A whole number with commas between its thousands: `1,234,567`.
+/// Formats a whole number with commas between its thousands: `1,234,567`.
 pub fn count(number: impl Display) -> String {
     let mut text = number.to_string();
     let first_digit = usize::from(text.starts_with('-'));
@@ -18,13 +18,13 @@ pub fn count(number: impl Display) -> String {
     text
 }
 
-/// A whole number with its singular or plural: `1 node runs`, `2 nodes run`.
+/// Formats a whole number with its singular or plural: `1 node runs`, `2 nodes run`.
 pub fn pluralize(number: impl Display, singular: &str, plural: &str) -> String {
     let number = count(number);
     format!("{number} {}", if number == "1" { singular } else { plural })
 }
 
-/// A measured value: `0.42`, `7.3`, `1,250`. A negative one is `0`.
+/// Formats a measured value: `0.42`, `7.3`, `1,250`. A negative one is `0`.
 pub fn rounded(value: f64) -> String {
     match value {
         ..=0.0 => "0".to_owned(),
@@ -34,7 +34,7 @@ pub fn rounded(value: f64) -> String {
     }
 }
 
-/// A duration that was measured in milliseconds: `0.42 ms`, `1.5 s`, `10 min`.
+/// Formats a duration that was measured in milliseconds: `0.42 ms`, `1.5 s`, `10 min`.
 pub fn millis(millis: f64) -> String {
     match millis {
         ..999.5 => format!("{} ms", rounded(millis)),
@@ -45,7 +45,7 @@ pub fn millis(millis: f64) -> String {
     }
 }
 
-/// A duration that is known only in whole seconds, such as an age: `2 s`, `10 min`.
+/// Formats a duration that is known only in whole seconds, such as an age: `2 s`, `10 min`.
 pub fn seconds(seconds: u64) -> String {
     if seconds < 10 {
         format!("{seconds} s")
@@ -54,7 +54,7 @@ pub fn seconds(seconds: u64) -> String {
     }
 }
 
-/// A number of bytes: `12 B`, `3.0 MiB`, `40 GiB`.
+/// Formats a number of bytes: `12 B`, `3.0 MiB`, `40 GiB`.
 pub fn size(bytes: u64) -> String {
     let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match units.into_iter().find(|(_, unit)| bytes >= *unit) {
@@ -63,8 +63,8 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// A time in UTC with milliseconds: `2026-03-01T12:00:00.000Z`. Up to the year 9999, the texts sort
-/// like their times.
+/// Formats a time in UTC with milliseconds: `2026-03-01T12:00:00.000Z`. Up to the year 9999, the
+/// texts sort like their times.
 pub fn rfc3339(at: Timestamp) -> String {
     DateTime::from_timestamp_micros(at.as_micros()).map_or_else(
         || "beyond the calendar".to_owned(),
@@ -72,7 +72,7 @@ pub fn rfc3339(at: Timestamp) -> String {
     )
 }
 
-/// At most `limit` characters of a text, and an ellipsis if it has more.
+/// Truncates a text to `limit` characters, and appends an ellipsis if it was longer.
 pub fn ellipsize(text: &str, limit: usize) -> String {
     match text.char_indices().nth(limit) {
         Some((end, _)) => format!("{}\u{2026}", &text[..end]),

@@ -1,8 +1,8 @@
-//! Instants of the monotonic clock, as decisions take them.
+//! Readings of the monotonic clock, for pure code.
 //!
-//! The shell reads the clock and passes the reading as an argument, so that a test moves time by
-//! hand and the simulation by its seed. [`callboard_types::Timestamp`] is of the wall clock and
-//! travels between nodes; an `Instant` means nothing outside the process that read it.
+//! The caller reads the clock and passes the reading as an argument, so that tests and the
+//! simulation control time. [`callboard_types::Timestamp`] is wall-clock time and can be sent
+//! between nodes; an `Instant` means nothing outside the process that read it.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ pub struct Instant(pub u64);
 impl Instant {
     /// The origin of the clock. No reading is earlier.
     pub const ZERO: Instant = Instant(0);
-    /// "Never": no clock gets that far.
+    /// An instant that is never reached.
     pub const MAX: Instant = Instant(u64::MAX);
 
-    /// Later by `span`, rounded up to a whole microsecond so that nothing is due early; saturates
+    /// Adds `span`, rounded up to a whole microsecond so that nothing is due early; saturates
     /// at [`Instant::MAX`].
     pub fn saturating_add(self, span: Duration) -> Self {
         let micros = span.as_nanos().div_ceil(1_000);
         Self(u64::try_from(micros).map_or(u64::MAX, |micros| self.0.saturating_add(micros)))
     }
 
-    /// Earlier by `span`; saturates at [`Instant::ZERO`].
+    /// Subtracts `span`; saturates at [`Instant::ZERO`].
     pub fn saturating_sub(self, span: Duration) -> Self {
         Self(u64::try_from(span.as_micros()).map_or(0, |micros| self.0.saturating_sub(micros)))
     }
 
-    /// How long from `earlier` to `self`; zero when `earlier` is the later one.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub const fn saturating_since(self, earlier: Instant) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }

@@ -12,9 +12,10 @@ use crate::Instant;
 /// Whether a node's wall clock lets it own partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClockVerdict {
-    /// Near enough, or not known to be too far off.
+    /// The clock is accurate enough, or not known to be too far off.
     Good,
-    /// Off by at least this many microseconds; positive: it is ahead.
+    /// The clock is off by at least this many microseconds. A positive value means that it is
+    /// ahead.
     Off(i64),
 }
 
@@ -24,15 +25,16 @@ const SLEW_MICROS: i64 = 100_000;
 /// the other nodes notice it meanwhile.
 pub const JUMP_QUARANTINE: Duration = Duration::from_secs(5);
 
-/// Time synchronisation may set the clock back by less than this. That is not reported: it hardly
-/// delays reminders.
+/// The smallest backward step that is reported. Time synchronisation may make smaller ones, which
+/// hardly delay reminders.
 const MIN_REPORTED_SET_BACK: Duration = Duration::from_secs(1);
 
-/// Notices when this node's wall clock is set forward.
+/// Detects when this node's wall clock is set forward.
 #[derive(Debug, Default)]
 pub struct ClockJumpDetector {
     /// The wall clock minus the monotonic clock, in microseconds.
     offset: Option<i64>,
+    /// When the current forward jump was first observed.
     jumped_at: Option<Instant>,
 }
 
@@ -45,6 +47,7 @@ impl ClockJumpDetector {
         let jump = offset.saturating_sub(*self.offset.get_or_insert(offset));
         let is_doubtful = jump > SLEW_MICROS
             && now.saturating_since(*self.jumped_at.get_or_insert(now)) < JUMP_QUARANTINE;
+
         if !is_doubtful {
             (self.offset, self.jumped_at) = (Some(offset), None);
         }
@@ -52,7 +55,7 @@ impl ClockJumpDetector {
     }
 }
 
-/// Notices when this node's wall clock is set back. Until it shows the old time again, nothing
+/// Detects when this node's wall clock is set back. Until it shows the old time again, nothing
 /// becomes due.
 #[derive(Debug, Default)]
 pub struct ClockSetBack {
@@ -61,7 +64,8 @@ pub struct ClockSetBack {
 }
 
 impl ClockSetBack {
-    /// By how much the clock was set back. Each time is reported only once.
+    /// Records a reading, and returns how far the clock was set back. Each step is reported only
+    /// once.
     pub fn observe(&mut self, wall: Timestamp) -> Option<Duration> {
         self.latest = self.latest.max(Some(wall));
         let step = self.latest?.saturating_since(wall);
@@ -70,7 +74,7 @@ impl ClockSetBack {
     }
 }
 
-/// Notices that this node's wall clock was set far forward. Values that expire then end too early.
+/// Detects that this node's wall clock was set far forward. Values that expire then end too early.
 #[derive(Debug, Default)]
 pub struct ClockSetForward {
     /// The last readings of both clocks before that step.
@@ -83,7 +87,8 @@ impl ClockSetForward {
     /// After this time, the clock counts as right.
     const REPORTED_FOR: Duration = Duration::from_secs(3_600);
 
-    /// By how much the clock was set forward in the last hour, unless it was set back again.
+    /// Records a reading, and returns how far the clock was set forward in the last hour, unless it
+    /// was set back again.
     pub fn observe(&mut self, now: Instant, wall: Timestamp) -> Option<Duration> {
         let (then, wall_then) = *self.before.get_or_insert((now, wall));
         let elapsed = now.saturating_since(then);
@@ -91,6 +96,7 @@ impl ClockSetForward {
         if step >= Self::STEP && elapsed < Self::REPORTED_FOR {
             return Some(step);
         }
+
         self.before = Some((now, wall));
         None
     }

@@ -2,12 +2,12 @@
 //! conversions.
 //!
 //! A limit on the bytes of an input does not limit the work that it causes. So such code counts its
-//! steps, and asks for the memory of a tree before it builds it. Counted steps do not depend on the
+//! steps, and reserves the memory of a tree before it builds it. Counted steps do not depend on the
 //! machine: an input that is over its budget on one node is over it on all nodes. Only
 //! [`WorkBudget::isolate`] pays with CPU time.
 //!
 //! A budget keeps its first error. Code that can only say "nothing found" thus hides no limit: the
-//! owner of the budget asks [`WorkBudget::check`] before it trusts a result.
+//! owner of the budget calls [`WorkBudget::check`] before it trusts a result.
 //!
 //! Threads and memory belong to the node, which provides them as a [`WorkHost`].
 
@@ -20,20 +20,19 @@ use std::task::Poll;
 
 pub use json::{JsonShape, RESERVED_MEMBER, parse_json, take_json_string};
 
-/// Work that is linear in an input of so many bytes may run on the thread that has the input.
+/// The largest input for which linear work may run on the current thread.
 pub const INLINE_BYTES: usize = 8 << 10;
-/// A body or a message of an app is large above so many bytes. A smaller one costs little more than
-/// the change of threads.
+/// The size in bytes above which an app's body or message is large. A smaller one costs little more
+/// than switching threads.
 pub const LARGE_BODY: usize = 32 << 10;
-/// Work of so many steps may run on the thread that has the input. They take about a millisecond at
-/// most.
+/// The maximum number of steps that may run on the current thread: about a millisecond at most.
 pub const INLINE_STEPS: u64 = 1 << 17;
 /// The steps for one node of a tree. One step is about the work of reading one byte: a few
 /// nanoseconds.
 pub const NODE_STEPS: u64 = 64;
 /// The steps for one request. They take a few seconds at most.
 pub const REQUEST_STEPS: u64 = 1 << 30;
-/// The steps for the way to a child process and back.
+/// The steps for a round trip to a child process.
 const ISOLATE_STEPS: u64 = 1 << 15;
 
 /// Why work has ended without a result.
@@ -42,10 +41,10 @@ pub enum OverBudget {
     /// The work has used all its steps.
     #[error("the input needs too many steps")]
     Steps,
-    /// The input has too much of something.
+    /// The input exceeds a structural limit.
     #[error("the input has more than {limit} {what}")]
     Shape {
-        /// In the plural, such as `levels of nesting`.
+        /// The quantity that is limited, in the plural, such as `levels of nesting`.
         what: &'static str,
         /// The highest number that is allowed.
         limit: u64,
@@ -89,9 +88,9 @@ impl OverBudget {
     }
 }
 
-/// The node, as one piece of work sees it.
+/// The threads, memory and child processes that a node provides to one piece of work.
 pub trait WorkHost: Debug + Send + Sync {
-    /// Whether the caller has left.
+    /// Whether the caller has stopped waiting for the result.
     fn is_cancelled(&self) -> bool;
 
     /// Counts `bytes` as body memory.
@@ -101,14 +100,14 @@ pub trait WorkHost: Debug + Send + Sync {
     /// [`OverBudget::TooLarge`] or [`OverBudget::NoMemory`].
     fn reserve(&self, bytes: u64) -> Result<(), OverBudget>;
 
-    /// Gives back bytes of [`reserve`](Self::reserve).
+    /// Releases bytes that were counted by [`reserve`](Self::reserve).
     fn release(&self, bytes: u64);
 
-    /// Ready on a thread that may compute for long. After `Pending`, the host polls the work again
-    /// on such a thread.
+    /// Returns `Ready` on a thread that may compute for long. After `Pending`, the host polls the
+    /// work again on such a thread.
     fn poll_offload(&self) -> Poll<Result<(), OverBudget>>;
 
-    /// Blocks while a child process answers `request`. Its CPU time and its memory count for
+    /// Blocks while a child process handles `request`. Its CPU time and its memory count for
     /// `budget`.
     ///
     /// # Errors
@@ -117,7 +116,7 @@ pub trait WorkHost: Debug + Send + Sync {
     fn isolate(&self, request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, OverBudget>;
 }
 
-/// What one piece of work may still use. Clones share it.
+/// The steps and memory that one piece of work may still use. Clones share them.
 #[derive(Debug, Clone)]
 pub struct WorkBudget(Arc<WorkAccount>);
 
@@ -129,7 +128,7 @@ struct WorkAccount {
     host: Option<Arc<dyn WorkHost>>,
 }
 
-/// Memory of a [`WorkBudget`]. It counts until this is dropped.
+/// A memory reservation of a [`WorkBudget`], released on drop.
 #[derive(Debug)]
 #[must_use = "the memory counts only while this value lives"]
 pub struct WorkMemory {
@@ -138,14 +137,15 @@ pub struct WorkMemory {
 }
 
 impl Default for WorkBudget {
-    /// [`REQUEST_STEPS`] without a host.
+    /// Creates a budget of [`REQUEST_STEPS`] without a host.
     fn default() -> Self {
         Self::new(REQUEST_STEPS, None)
     }
 }
 
 impl WorkBudget {
-    /// Without a host, the work stays on its thread, and its memory does not count.
+    /// Creates a budget of `steps`. Without a host, the work stays on its thread, and its memory
+    /// does not count.
     pub fn new(steps: u64, host: Option<Arc<dyn WorkHost>>) -> Self {
         Self(Arc::new(WorkAccount {
             steps,
@@ -155,31 +155,32 @@ impl WorkBudget {
         }))
     }
 
-    /// Tries `work` on this thread with [`INLINE_STEPS`]. `None`: it must run again in the compute
-    /// pool, so it must have no effect but its result.
+    /// Tries `work` on this thread with [`INLINE_STEPS`]. If this returns `None`, the work must run
+    /// again in the compute pool, so it must have no effect but its result.
     pub fn try_inline<T>(work: impl FnOnce(&Self) -> T) -> Option<T> {
         let budget = Self::new(INLINE_STEPS, None);
         let result = work(&budget);
         budget.check().is_ok().then_some(result)
     }
 
-    /// Another budget with the same host, for work that must not fail together with this one.
+    /// Creates another budget with the same host, for work that must not fail together with this
+    /// one.
     #[must_use]
     pub fn renewed(&self, steps: u64) -> Self {
         Self::new(steps, self.0.host.clone())
     }
 
-    /// How many steps [`spend`](Self::spend) still grants.
+    /// Returns how many steps [`spend`](Self::spend) can still grant.
     pub fn steps_left(&self) -> u64 {
         self.0.steps_left.load(Ordering::Relaxed)
     }
 
-    /// How many steps [`spend`](Self::spend) has granted.
+    /// Returns how many steps [`spend`](Self::spend) has granted.
     pub fn steps_spent(&self) -> u64 {
         self.0.steps - self.steps_left()
     }
 
-    /// Whether the work may go on, and its results so far are complete.
+    /// Checks that the work may continue, and that its results so far are complete.
     ///
     /// # Errors
     ///
@@ -226,7 +227,7 @@ impl WorkBudget {
         paid.map(drop).map_err(|_left| self.fail(OverBudget::Steps))
     }
 
-    /// Asks for memory before it is allocated.
+    /// Reserves memory before it is allocated.
     ///
     /// # Errors
     ///
@@ -267,8 +268,8 @@ impl WorkBudget {
             .map_err(|error| self.fail(error))
     }
 
-    /// Leaves the node's workers. The code after this runs in the compute pool, until it waits for
-    /// something.
+    /// Moves the work off the node's async workers. The code after this runs in the compute pool,
+    /// until it waits for something.
     ///
     /// # Errors
     ///

@@ -1,5 +1,5 @@
-//! The condition `Ready` of a pod. A sidecar asks a storage node for it, which reads it from the
-//! API server.
+//! Follows the `Ready` condition of a pod. A sidecar queries a storage node, which reads it from
+//! the API server.
 //!
 //! A sidecar has the service account of its app, which must not read pods: each has a part of its
 //! `APP_API_TOKEN`. While the condition cannot be read, the last known one stays.
@@ -26,16 +26,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-/// The interval of a sidecar's questions.
+/// The interval between a sidecar's queries.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a storage node has read all pods.
+/// The delay after a storage node has read all pods.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
-/// [`kubernetes_api`] allows a process four requests at a time. One stays free for secret stores.
+/// How many pods are read concurrently. [`kubernetes_api`] allows a process four requests at a
+/// time. One stays free for secret stores.
 const CONCURRENT_READS: usize = 3;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A pod is forgotten if its sidecar has not asked for this long.
+/// A pod is forgotten if its sidecar has not queried it for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most pods that one storage node follows.
+/// The maximum number of pods that one storage node follows.
 const MAX_PODS: usize = 4_096;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -108,10 +109,10 @@ fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
     Some(storage[choice.checked_rem(storage.len())?].node)
 }
 
-/// The pods that sidecars have asked for lately.
+/// The readiness of the pods that sidecars have queried recently.
 #[derive(Default)]
 pub struct PodCache {
-    /// Empty until the node gossips.
+    /// The cluster view, which is unset until the node gossips.
     view: OnceLock<watch::Receiver<Arc<ClusterView>>>,
     pods: Mutex<BTreeMap<PodReadinessQuery, CachedPod>>,
 }
@@ -122,8 +123,8 @@ struct CachedPod {
 }
 
 impl PodCache {
-    /// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside
-    /// Kubernetes.
+    /// Registers the handler for readiness queries, and starts to refresh the cache. `access` is
+    /// `None` outside Kubernetes.
     pub fn register_handlers(
         self: Arc<Self>,
         handlers: NodeQueryHandlers,
@@ -145,7 +146,7 @@ impl PodCache {
         handlers.on(move |pod: PodReadinessQuery| self.get(pod))
     }
 
-    /// Supplies the members whose pods may be read. Until then, each question is pending.
+    /// Supplies the members whose pods may be read. Until then, each query is pending.
     pub fn connect(&self, view: watch::Receiver<Arc<ClusterView>>) {
         self.view.get_or_init(|| view);
     }

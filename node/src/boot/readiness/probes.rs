@@ -34,12 +34,13 @@ const POOL_LIMITS: PoolLimits = PoolLimits {
     head: MAX_RESPONSE_BYTES,
 };
 const MAX_REDIRECTS: usize = 10;
-/// Apps recognize probes by this prefix, for example to keep them out of their logs.
+/// The `User-Agent` of probes. Apps recognize probes by its prefix, for example to keep them out of
+/// their logs.
 const AGENT: HeaderValue = HeaderValue::from_static("kube-probe/callboard");
 /// The value of `HealthCheckResponse.status` that passes.
 const SERVING: i32 = 1;
 
-/// Announces whether all probes pass. Each process of the app begins as not ready. `host`: the
+/// Announces whether all probes pass. Each process of the app begins as not ready. `host` is the
 /// address of the pod.
 pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: &str) {
     let mut app = node.app().watch();
@@ -110,7 +111,7 @@ async fn run_periodically(
 #[derive(Debug, Clone, Default)]
 struct ProbeState {
     is_ready: bool,
-    /// Results in a row that contradict `is_ready`.
+    /// The number of consecutive results that contradict `is_ready`.
     streak: u32,
 }
 
@@ -175,7 +176,8 @@ async fn run(probe: &ReadinessProbe, pod_host: &str, tasks: &Tasks) -> anyhow::R
     tokio::time::timeout(timeout, attempt).await?
 }
 
-/// Follows redirects on the same host. A redirect to another host passes.
+/// Runs an `httpGet` probe, following redirects on the same host. A redirect to another host
+/// passes.
 async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow::Result<()> {
     let scheme = match action.scheme {
         ProbeScheme::Http => "http",
@@ -243,8 +245,8 @@ fn http_request(url: &Url, action: &HttpGetAction) -> anyhow::Result<Request<Bod
     Ok(request)
 }
 
-/// Request and response have one field each, so they are encoded like protobuf's `StringValue` and
-/// `Int32Value`.
+/// Runs a `grpc` probe. Request and response have one field each, so they are encoded like
+/// protobuf's `StringValue` and `Int32Value`.
 async fn grpc_check(address: ServerAddress, service: String, tasks: &Tasks) -> anyhow::Result<()> {
     let request = Request::post("/grpc.health.v1.Health/Check")
         .header(CONTENT_TYPE, GRPC)

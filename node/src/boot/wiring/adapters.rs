@@ -1,5 +1,5 @@
-//! Where one part needs another that stands beside it, it names a trait. These types fill the
-//! traits, and decide nothing.
+//! Adapters between parts that must not depend on each other. One part defines a trait, and a type
+//! here implements it by delegating to the other part.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 
-/// The actor runtime, as placement sees it.
+/// Adapts the actor runtime for placement.
 pub struct ActorOwners(pub PartitionOwners);
 
 #[async_trait]
@@ -86,7 +86,7 @@ impl LocalOwners for ActorOwners {
     }
 }
 
-/// The registry, as pub/sub sees it.
+/// Adapts the registry's name owners for pub/sub.
 pub struct RegistryGroupOwners(pub Arc<NameKeeper>);
 
 impl GroupOwners for RegistryGroupOwners {
@@ -107,7 +107,7 @@ impl GroupOwners for RegistryGroupOwners {
     }
 }
 
-/// The actor runtime, as the registry's watch of restores sees it. The watch reads the result from
+/// Adapts the actor runtime for the registry's restore watch. The watch reads the result from
 /// the partitions.
 pub fn hold_setter(actors: Actors) -> HoldSetter {
     Box::new(move |hold| {

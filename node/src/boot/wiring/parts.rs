@@ -1,4 +1,4 @@
-//! What each part of a node needs for its start. The order of the starts is in the module above.
+//! Constructs each part of a node from its dependencies. The parent module defines the order.
 
 use std::io;
 use std::path::PathBuf;
@@ -42,7 +42,8 @@ use tokio::sync::{Semaphore, watch};
 use super::adapters::RegistryGroupOwners;
 use super::type_claims;
 
-/// Reads what an earlier process of this node may have left in its app.
+/// Returns a function that reads which actors an earlier process of this node may have left in its
+/// app.
 pub fn left_actors_reader(
     config: &Config,
 ) -> impl FnOnce(PathBuf, DirectoryAge) -> io::Result<LeftoverActors> + Send + use<> {
@@ -53,7 +54,7 @@ pub fn left_actors_reader(
     move |directory, age| LeftoverActors::read(&directory, age, app.as_ref(), limits)
 }
 
-/// `None`: the node has no `--backup-to`.
+/// Opens the continuous backup. Returns `None` if the node has no `--backup-to`.
 pub fn open_backup(config: &Config) -> anyhow::Result<Option<ContinuousBackup>> {
     let Some(config) = &config.backup else {
         return Ok(None);
@@ -63,6 +64,7 @@ pub fn open_backup(config: &Config) -> anyhow::Result<Option<ContinuousBackup>> 
     Ok(Some(backup))
 }
 
+/// Starts the channel to the app.
 pub fn start_app(joined: &JoinedNode) -> AppChannel {
     let config = &joined.local.config;
     let limits = ChannelLimits::from_config(config);
@@ -78,6 +80,7 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
     )
     .with_commit_at_turn_end(config.commit_at_turn_end.clone())
     .with_pipeline(joined.local.process.resources.clone());
+
     if config
         .app
         .as_ref()
@@ -91,6 +94,7 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
             .unwrap_or(&joined.local.dir);
         known_routes::persist(app.callback_routes(), &config.app_id, dir, joined.tasks());
     }
+
     app.stats().set_app(&config.namespace, &config.app_id);
     app.grant_types(type_claims::initial_grants(
         config.wants_name_owners || joined.meta.state().has_name_owners(),
@@ -127,7 +131,7 @@ pub fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftoverActors) ->
     )
 }
 
-/// What the owners of this node's partitions share.
+/// Builds the context that the owners of this node's partitions share.
 pub fn owner_context(
     starting: &StartingMember,
     host: ActorHost,
@@ -141,6 +145,7 @@ pub fn owner_context(
     let node = joined.node();
     let links = joined.links.clone();
     let limits = Arc::new(config.limits.clone());
+
     Ok(OwnerContext {
         cluster,
         node,
@@ -176,8 +181,8 @@ pub fn owner_context(
     })
 }
 
-/// Starts the owners and the sessions of the host. Also returns what answers for the host, and what
-/// waits for gossip.
+/// Starts the owners and the sessions of the host. Also returns the service that handles requests
+/// to the host, and the gossip task, which is not started yet.
 pub fn start_actors(
     joined: &JoinedNode,
     context: OwnerContext,
@@ -201,6 +206,7 @@ pub fn start_actors(
         links.clone(),
         joined.neighbours.clone(),
     );
+
     let host = hosts.local().clone();
     let owner_nodes = watch::Sender::new(Arc::default());
     let sessions = HostSessions::start(
@@ -210,6 +216,7 @@ pub fn start_actors(
         owner_nodes.subscribe(),
         &tasks,
     );
+
     let gossip = ActorGossip {
         node,
         actors: actors.clone(),
@@ -257,6 +264,7 @@ pub fn registry_context(joined: &JoinedNode, disk: DiskMonitor) -> RegistryConte
 pub fn registry_settings(joined: &JoinedNode) -> anyhow::Result<RegistrySettings> {
     let generation = joined.local.peers.identity().recovery_generation;
     let registry = &joined.local.config.registry;
+
     Ok(RegistrySettings {
         quotas: registry.quotas.clone(),
         engine_ports: registry.engine_ports.clone(),
@@ -267,7 +275,7 @@ pub fn registry_settings(joined: &JoinedNode) -> anyhow::Result<RegistrySettings
         history: format!("{}-{generation}", joined.cluster()?),
         recovery_generation: generation,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        // Until the node has seen the others.
+        // Not writable until the node has seen the others.
         cluster: EngineCluster {
             writable: false,
             ..EngineCluster::default()
@@ -293,6 +301,7 @@ pub fn subscriber_sync(
     published: PublishedOffers,
 ) -> SubscriberSync {
     let joined = &member.joined;
+
     SubscriberSync {
         node: joined.node(),
         gossip: member.gossip.clone(),
@@ -331,6 +340,7 @@ pub fn start_workflows(
     let queries = member.queries.clone();
     let live = member.joined.local.process.resources.clone();
     workers.start(member.gossip.clone(), queries.clone());
+
     Workflows::new(WorkflowParts {
         actors,
         workers,
@@ -341,7 +351,7 @@ pub fn start_workflows(
     })
 }
 
-/// Lists the problems that follow from the figures of the building blocks.
+/// Returns a function that derives problems from the statistics of the building blocks.
 pub fn problem_lister(blocks: &BuildingBlocks) -> ProblemLister {
     let broker = blocks.broker.clone();
     let backup = blocks.backup.clone();

@@ -9,11 +9,11 @@ use callboard_base::tasks::Tasks;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind};
 use callboard_registry_server::NameKeeper;
 
-/// The pause after claims that the leader has not stored.
+/// The delay before claims that the leader has not stored are sent again.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What the app may host before its first claims are decided. `has_owners`: names have owners, or
-/// will have.
+/// Returns what the app may host before its first claims are decided. `has_owners` says whether
+/// names have owners, or will have.
 pub fn initial_grants(has_owners: bool) -> TypeGrants {
     to_grants(has_owners.then(ClaimPreview::default))
 }
@@ -31,6 +31,7 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
     let mut views = app.watch();
     let mut owners = names.changes();
     let mut declared = None;
+
     loop {
         // An app that restarts names no types for a moment. It keeps its grants, and its refusals
         // stay listed.
@@ -39,9 +40,11 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
         let claims: BTreeSet<NameClaim> = types
             .map(|text| names.name(namespace, OwnedKind::ActorType, text).into())
             .collect();
+
         let preview = names.claim(OwnedKind::ActorType, &claims).await;
         let is_stored = preview.as_ref().is_none_or(|preview| preview.is_stored);
         app.grant_types(to_grants(preview));
+
         tokio::select! {
             biased;
             _ = views.changed() => {}
@@ -51,11 +54,12 @@ async fn claim_types(namespace: &str, names: &NameKeeper, app: &AppChannel) {
     }
 }
 
-/// `None`: names have no owners.
+/// Converts the verdicts on claims into grants. `preview` is `None` if names have no owners.
 fn to_grants(preview: Option<ClaimPreview>) -> TypeGrants {
     let Some(preview) = preview else {
         return TypeGrants::All;
     };
+
     let grants = preview
         .verdicts
         .into_iter()

@@ -1,4 +1,4 @@
-//! The flags themselves, in the order of the help text.
+//! The definitions of all flags.
 
 use super::FlagGroup::{
     Api, App, Cluster, Hidden, Ingress, Limits, Logs, Registry, Start, Storage,

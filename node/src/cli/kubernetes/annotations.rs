@@ -1,4 +1,4 @@
-//! The annotations of a pod, as flags, variables and mounts of its node.
+//! Translates the annotations of a pod into flags, variables and mounts of its node.
 //!
 //! Each annotation that is read is taken out. The rest have no effect, and the user gets a warning
 //! for each.
@@ -70,7 +70,7 @@ impl PodAnnotations {
         }
     }
 
-    /// An empty value counts as absent.
+    /// Takes the value of an annotation. An empty value counts as absent.
     pub fn text(&mut self, name: &str) -> Option<String> {
         self.unread.remove(name).filter(|value| !value.is_empty())
     }
@@ -94,10 +94,11 @@ impl PodAnnotations {
         number
     }
 
-    /// `dapr.io/env` and `dapr.io/env-from-secret`, as entries of a container's `env`.
+    /// Takes `dapr.io/env` and `dapr.io/env-from-secret`, as entries of a container's `env`.
     pub fn variables(&mut self) -> Vec<Value> {
         let plain = self.assignments("dapr.io/env").into_iter();
         let plain = plain.map(|(name, value)| json!({ "name": name, "value": value }));
+
         let secret =
             self.assignments("dapr.io/env-from-secret")
                 .into_iter()
@@ -107,10 +108,11 @@ impl PodAnnotations {
                         .unwrap_or((source.as_str(), source.as_str()));
                     secret_variable(&name, secret, key)
                 });
+
         plain.chain(secret).collect()
     }
 
-    /// `dapr.io/volume-mounts` and `dapr.io/volume-mounts-rw`, as entries of a container's
+    /// Takes `dapr.io/volume-mounts` and `dapr.io/volume-mounts-rw`, as entries of a container's
     /// `volumeMounts`.
     pub fn mounts(&mut self) -> Vec<Value> {
         let mut mounts = Vec::new();
@@ -139,11 +141,11 @@ impl PodAnnotations {
         mounts
     }
 
-    /// A warning for each annotation that was not read.
+    /// Returns a warning for each annotation that was not read.
     ///
     /// # Errors
     ///
-    /// All errors.
+    /// All errors in the annotations that were read.
     pub fn finish(self) -> Result<Vec<String>, UsageErrors> {
         let warnings = self
             .unread
@@ -156,8 +158,8 @@ impl PodAnnotations {
         }
     }
 
-    /// Reads `A=1,B=2`. A comma belongs to the value, unless `NAME=` follows it. An error shows no
-    /// value.
+    /// Reads `A=1,B=2`. A comma belongs to the value, unless `NAME=` follows it. Error messages
+    /// never contain a value.
     fn assignments(&mut self, annotation: &str) -> Vec<(String, String)> {
         let Some(text) = self.text(annotation) else {
             return Vec::new();
@@ -165,6 +167,7 @@ impl PodAnnotations {
         let is_name = |name: &str| {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
         };
+
         let mut pairs: Vec<(String, String)> = Vec::new();
         for part in text.trim_end_matches(',').split(',') {
             if let Some((name, value)) = part
@@ -184,7 +187,7 @@ impl PodAnnotations {
     }
 }
 
-/// An entry of a container's `env` whose value is in a Secret of the pod's namespace.
+/// Builds an entry of a container's `env` whose value is in a Secret of the pod's namespace.
 pub fn secret_variable(name: &str, secret: &str, key: &str) -> Value {
     json!({ "name": name, "valueFrom": { "secretKeyRef": { "name": secret, "key": key } } })
 }

@@ -1,7 +1,7 @@
-//! `callboard injector`: the webhook that the API server asks before it creates a pod.
+//! `callboard injector`: the webhook that the API server calls before it creates a pod.
 //!
-//! It keeps nothing, calls nothing, and a response tells nothing about other pods. So it need not
-//! know who asks.
+//! It is stateless, makes no calls, and a response reveals nothing about other pods. So it need not
+//! authenticate its callers.
 //!
 //! Source: "Dynamic Admission Control" in the documentation of Kubernetes, `admission.k8s.io/v1`.
 
@@ -33,10 +33,10 @@ use super::sidecar::{self, PodChange, SidecarSettings};
 
 /// The largest request in bytes. The API server takes no larger object.
 const MAX_REVIEW_BYTES: u64 = 3 << 20;
-/// Bytes for all requests in progress.
+/// The memory limit for the bodies of all in-flight requests, in bytes.
 const BODY_MEMORY: u64 = 32 << 20;
 const MAX_CONNECTIONS: usize = 256;
-/// Time for the requests in progress at the end.
+/// How long in-flight requests may take at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -67,12 +67,14 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     let file = || format!("--sidecar {}", args.sidecar.display());
     let text = std::fs::read(&args.sidecar).with_context(file)?;
     let settings: SidecarSettings = serde_json::from_slice(&text).with_context(file)?;
+
     let tasks = Tasks::new();
     let certificate = ServerCertificate {
         chain: args.tls_cert,
         key: args.tls_key,
     };
     let acceptor = tls::acceptor(certificate, &tasks).context("--tls-cert, --tls-key")?;
+
     let bind = |address: IpAddr| TcpListener::bind((address, args.port));
     let listener = match args.listen_address {
         Some(address) => bind(address),
@@ -81,6 +83,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     };
     let listener = listener.with_context(|| format!("--port {}", args.port))?;
     listener.set_nonblocking(true)?;
+
     held::set_limit(BODY_MEMORY);
     let limits = ServerLimits {
         connections: MAX_CONNECTIONS,
@@ -95,6 +98,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
         InjectorWebhook(Arc::new(settings)),
     )?;
     tracing::info!(port = args.port, "the injector serves");
+
     tokio::select! {
         biased;
         () = shutdown.graceful.cancelled() => {}
@@ -148,7 +152,7 @@ struct PodCreation {
     object: Value,
 }
 
-/// The AdmissionReview that answers the request.
+/// Builds the AdmissionReview with the response to the request.
 fn review_pod(request: PodCreation, settings: &SidecarSettings) -> Value {
     let pod =
         serde_json::from_value(request.object).map_err(|reason| format!("not a pod: {reason}"));
@@ -156,6 +160,7 @@ fn review_pod(request: PodCreation, settings: &SidecarSettings) -> Value {
     let change = pod.and_then(|pod| {
         sidecar::inject(pod, settings, &nonce).map_err(|reason| reason.to_string())
     });
+
     let mut response = match change {
         Ok(PodChange { patch, warnings }) if patch.is_empty() => {
             json!({ "allowed": true, "warnings": warnings })
@@ -166,6 +171,7 @@ fn review_pod(request: PodCreation, settings: &SidecarSettings) -> Value {
         }
         Err(reason) => json!({ "allowed": false, "status": { "code": 400, "message": reason } }),
     };
+
     response["uid"] = Value::String(request.uid);
     json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response })
 }

@@ -2,9 +2,9 @@
 //! cluster.
 //!
 //! The chart renders no Secret, so all its renderings are equal, and no sync can replace or prune a
-//! token. This is a control loop and no Job, because a sync may remove the webhook's `caBundle` at
-//! any time, and `kubectl apply` runs no hooks. It generates only what is missing, and copies the
-//! join token into each namespace with apps.
+//! token. This is a control loop rather than a Job, because a sync may remove the webhook's
+//! `caBundle` at any time, and `kubectl apply` runs no hooks. It generates only what is missing,
+//! and copies the join token into each namespace with apps.
 //!
 //! It never takes a join token from a namespace with apps, whose users could plant one. So a Secret
 //! that was deleted may return with a new token, which does not fit the running cluster. A
@@ -39,12 +39,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_FAILURES: u32 = 30;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const FIELD_MANAGER: &str = "callboard-provisioner";
-/// Names the release of a Secret. Argo CD would prune a Secret with the usual label,
+/// The label that names the release of a Secret. Argo CD would prune a Secret with the usual label,
 /// `app.kubernetes.io/instance`.
 const RELEASE_LABEL: &str = "callboard/secret-of";
 const JOIN_TOKEN: &str = "join-token";
-/// Only in the release's namespace. It equals [`JOIN_TOKEN`] until an operator writes another token
-/// there.
+/// The key of the generated token, which exists only in the release's namespace. Its value equals
+/// that of [`JOIN_TOKEN`] until an operator writes another token there.
 const GENERATED_JOIN_TOKEN: &str = "generated-join-token";
 
 #[derive(Debug, Args)]
@@ -105,7 +105,7 @@ struct SecretProvisioner {
 #[derive(Clone)]
 struct ReleaseJoinToken {
     base64: String,
-    /// `false`: an operator has written it.
+    /// Whether the provisioner generated the token, as opposed to an operator writing it.
     is_generated: bool,
 }
 
@@ -113,11 +113,11 @@ struct ReleaseJoinToken {
 struct ProvisionedSecret {
     name: String,
     path: String,
-    /// `None` if the Secret does not exist.
+    /// The `resourceVersion`, or `None` if the Secret does not exist.
     version: Option<String>,
     /// Whether it has the label of this release.
     is_labelled: bool,
-    /// The values are in base64.
+    /// The entries of the Secret, with values in base64.
     data: BTreeMap<String, String>,
 }
 
@@ -243,6 +243,8 @@ impl SecretProvisioner {
         self.write(secret, &data).await
     }
 
+    /// Generates the injector's certificate if it is missing, and sets the webhook's `caBundle`.
+    ///
     /// The certificate is self-signed and does not expire. Only the API server trusts it, and only
     /// for this webhook.
     async fn ensure_certificate(&self, name: &str) -> anyhow::Result<()> {

@@ -28,9 +28,11 @@ use crate::cli::flags::FlagValues;
 use crate::cli::resolve;
 use crate::cli::usage_errors::UsageErrors;
 
-/// As in Dapr, so that `kubectl logs -c daprd` works, and no pod gets both sidecars.
+/// The name of the sidecar container. It is the same as in Dapr, so that `kubectl logs -c daprd`
+/// works, and no pod gets both sidecars.
 const CONTAINER: &str = "daprd";
-/// Has the node's data directory and its temporary files. A node that crashes comes back as itself.
+/// The mount for the node's data directory and temporary files, so that a node keeps its identity
+/// after a crash.
 const DATA_PATH: &str = "/var/lib/callboard";
 const RESOURCES_PATH: &str = "/etc/callboard/resources";
 const CONFIGURATION_PATH: &str = "/etc/callboard/configuration";
@@ -39,7 +41,7 @@ const RESOURCE_FILES: &str = "callboard-resources";
 /// The volume and the ConfigMap with the Configurations of a namespace. Each has the key
 /// `NAME.yaml`.
 const CONFIGURATION_FILES: &str = "callboard-configurations";
-/// The variable with the first part of `APP_API_TOKEN`. Its name closes it to secret stores.
+/// The variable with the first part of `APP_API_TOKEN`. Its name hides it from secret stores.
 const APP_TOKEN_PREFIX: &str = "CALLBOARD_APP_TOKEN_PREFIX";
 /// The ports of a node that must not move to a free one, with the numbers that Dapr's sidecar has.
 const PORTS: [(&str, &str); 5] = [
@@ -50,7 +52,7 @@ const PORTS: [(&str, &str); 5] = [
     ("metrics-port", "9090"),
 ];
 
-/// What the chart says about all sidecars.
+/// The chart's settings for all sidecars.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SidecarSettings {
@@ -65,7 +67,7 @@ pub struct SidecarSettings {
     secret: String,
     /// Whether a pod that names no token of its own gets `api-token`.
     api_token: bool,
-    /// Whether the storage nodes may read pods, and so can tell the results of `exec` probes.
+    /// Whether the storage nodes may read pods, and so can report the results of `exec` probes.
     read_pod_status: bool,
     /// `requests` and `limits`, each by resource.
     resources: BTreeMap<String, Map<String, Value>>,
@@ -84,7 +86,7 @@ pub struct AdmittedPod {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct PodMetadata {
-    /// Empty if the API server has yet to generate it.
+    /// The pod's name, which is empty if the API server has yet to generate it.
     name: String,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
@@ -115,14 +117,14 @@ struct AppContainer {
 /// The change of a pod that is admitted.
 #[derive(Debug, Default, PartialEq)]
 pub struct PodChange {
-    /// The operations of a JSON Patch. Empty: the pod stays as it is.
+    /// The operations of a JSON Patch. If there are none, the pod stays as it is.
     pub patch: Vec<Value>,
-    /// `kubectl` prints them.
+    /// Warnings for the user, which `kubectl` prints.
     pub warnings: Vec<String>,
 }
 
-/// Adds a node to a pod that asks for one. `nonce`: a random text of letters, digits, `-` and `_`,
-/// for this pod alone.
+/// Adds a node to a pod that requests one. `nonce` is a random text of letters, digits, `-` and
+/// `_`, for this pod alone.
 ///
 /// # Errors
 ///
@@ -151,11 +153,13 @@ pub fn inject(
             warnings: vec![warning],
         });
     }
+
     let mut flags = flags_from_annotations(&mut annotations, &pod.metadata.name);
     let mut warnings = Vec::new();
     if flags.contains_key("app-port") {
         flags.extend(readiness_flag(&pod.spec, settings, &mut warnings));
     }
+    // Validate the flags with the same code as the node.
     let (launch, errors) = resolve::resolve_lenient(
         to_flag_values(&flags),
         &ProcessEnv::default(),
@@ -163,6 +167,7 @@ pub fn inject(
         None,
     );
     annotations.errors.extend(errors);
+
     let mounts = add_volumes(&mut pod.spec, &mut annotations, &mut flags);
     let env = add_variables(
         &mut pod.spec.containers,
@@ -171,6 +176,7 @@ pub fn inject(
         settings,
         nonce,
     );
+
     let port_for = |flag: &str| {
         flags
             .get(flag)
@@ -182,6 +188,7 @@ pub fn inject(
             .errors
             .add(format!("--{flag}"), "a pod needs a fixed port");
     }
+
     let metrics_port = launch
         .config
         .ports
@@ -206,6 +213,7 @@ pub fn inject(
     let lifecycle = annotations
         .number("callboard/drain-seconds")
         .map(|seconds| add_drain_hooks(&mut pod.spec.containers, seconds, &launch.config.app_id));
+
     pod.spec.init_containers.push(json!({
         "name": CONTAINER,
         "restartPolicy": "Always",
@@ -227,6 +235,7 @@ pub fn inject(
         "resources": resources(&mut annotations, settings),
         "securityContext": security,
     }));
+
     let pull_secrets = settings
         .image_pull_secrets
         .iter()
@@ -238,6 +247,7 @@ pub fn inject(
         metrics_port,
         settings,
     );
+
     warnings.extend(annotations.finish()?);
     Ok(PodChange {
         warnings,
@@ -245,8 +255,8 @@ pub fn inject(
     })
 }
 
-/// The user of the first container. `None`: only its image knows it, or it is root, which the node
-/// must not be.
+/// Returns the user of the first container, or `None` if only its image defines it. Also returns
+/// `None` for root, which the node must not be.
 fn app_user(pod: &PodSpec) -> Option<u64> {
     let container_user = pod
         .containers
@@ -259,7 +269,7 @@ fn app_user(pod: &PodSpec) -> Option<u64> {
         .filter(|user| *user != 0)
 }
 
-/// The flags that annotations stand for, by name.
+/// Returns the flags that annotations stand for, by name.
 fn flags_from_annotations(
     annotations: &mut PodAnnotations,
     pod_name: &str,
@@ -273,6 +283,7 @@ fn flags_from_annotations(
                 .map(|value| (flag, value)),
         );
     }
+
     if flags
         .entry("app-id")
         .or_insert_with(|| pod_name.to_owned())
@@ -286,8 +297,8 @@ fn flags_from_annotations(
     flags
 }
 
-/// The flag by which the node follows the startup and readiness probes of all containers. `None` if
-/// it can follow none.
+/// Returns the flag by which the node follows the startup and readiness probes of all containers.
+/// `None` if it can follow none.
 fn readiness_flag(
     pod: &PodSpec,
     settings: &SidecarSettings,
@@ -326,7 +337,7 @@ fn readiness_flag(
     ))
 }
 
-/// The `startupProbe` of a container, as a readiness probe that must pass only once.
+/// Returns the `startupProbe` of a container, as a readiness probe that must pass only once.
 fn startup_probe(container: &Map<String, Value>) -> Option<Value> {
     let mut probe = container_probe(container, "startupProbe")?;
     probe
@@ -335,7 +346,7 @@ fn startup_probe(container: &Map<String, Value>) -> Option<Value> {
     Some(probe)
 }
 
-/// The probe in `field` of a container, with a number in place of a named port.
+/// Returns the probe in `field` of a container, with a number in place of a named port.
 fn container_probe(container: &Map<String, Value>, field: &str) -> Option<Value> {
     let mut probe = container.get(field)?.clone();
     let declared = container.get("ports").and_then(Value::as_array);
@@ -364,8 +375,8 @@ fn to_flag_values(flags: &BTreeMap<&'static str, String>) -> FlagValues {
     values
 }
 
-/// The command line of the node. The injector does not check further flags, because these can name
-/// files.
+/// Builds the command line of the node. The injector does not check further flags, because these
+/// can name files.
 fn arguments(
     flags: &BTreeMap<&str, String>,
     annotations: &mut PodAnnotations,
@@ -382,6 +393,7 @@ fn arguments(
         // The storage nodes have the console, and the app may need the port.
         "--enable-console=false",
     ];
+
     let mut args = Vec::from(fixed.map(str::to_owned));
     args.push(format!("--join={}", settings.join));
     args.extend(
@@ -413,11 +425,13 @@ fn add_volumes(
         mounts.push(json!({ "name": name, "mountPath": path }));
     };
     add("callboard-data", "emptyDir", json!({}), DATA_PATH);
+
     // A pod waits for files that it has named: they may have the rules that guard its app.
     let config_map = annotations.text("callboard/resources");
     let files = json!({ "name": config_map.as_deref().unwrap_or(RESOURCE_FILES), "optional": config_map.is_none() });
     add(RESOURCE_FILES, "configMap", files, RESOURCES_PATH);
     flags.insert("resources-path", RESOURCES_PATH.to_owned());
+
     if let Some(name) = annotations.text("dapr.io/config") {
         let items = json!([{ "key": format!("{name}.yaml"), "path": "config.yaml" }]);
         add(
@@ -428,6 +442,7 @@ fn add_volumes(
         );
         flags.insert("config", format!("{CONFIGURATION_PATH}/config.yaml"));
     }
+
     if let Some(path) = flags.get("unix-domain-socket") {
         add(
             "callboard-sockets",
@@ -443,7 +458,8 @@ fn add_volumes(
     mounts
 }
 
-/// Tells the app's containers the ports and the tokens. Returns the variables of the node.
+/// Adds the ports and the tokens to the environment of the app's containers. Returns the variables
+/// of the node.
 fn add_variables(
     apps: &mut [AppContainer],
     annotations: &mut PodAnnotations,
@@ -468,6 +484,7 @@ fn add_variables(
             false => env.push(variable),
         }
     }
+
     let flag_variables = [
         ("APP_ID", "app-id"),
         ("APP_PROTOCOL", "app-protocol"),
@@ -482,6 +499,7 @@ fn add_variables(
                 .map(|value| json!({ "name": name, "value": value }))
         })
         .collect();
+
     let wants_api_token = annotations
         .switch("callboard/api-token")
         .unwrap_or(settings.api_token);
@@ -499,8 +517,8 @@ fn add_variables(
         let from_annotation = annotations
             .text(&format!("dapr.io/{key}-secret"))
             .map(|secret| secret_variable(name, &secret, "token"));
-        // Both sides need the same token, so one that either side already has counts more than the
-        // chart's.
+        // Both sides need the same token, so one that either side already has takes precedence over
+        // the chart's.
         let mut existing = env.iter().chain(apps.iter().flat_map(|app| &app.env));
         let existing = existing.find(|variable| variable["name"] == name).cloned();
         let token = from_annotation
@@ -510,6 +528,7 @@ fn add_variables(
         env.extend(token.clone());
         app_env.extend(token);
     }
+
     for app in apps {
         // First, so that the app's own variables can refer to them.
         let missing: Vec<Value> = app_env
@@ -538,7 +557,7 @@ fn add_drain_hooks(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Val
     json!({ "preStop": { "exec": { "command": ["callboard", "stop", app_id] } } })
 }
 
-/// `kind`: `liveness` or `readiness`.
+/// Builds a probe of the sidecar. `kind` is `liveness` or `readiness`.
 fn probe(annotations: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value {
     let mut number = |name: &str, default: u32| {
         annotations
@@ -554,8 +573,10 @@ fn probe(annotations: &mut PodAnnotations, kind: &str, path: &str, port: u16) ->
     })
 }
 
-/// If a pod says anything about a resource, the chart's values for it do not count: a request must
-/// not exceed a limit.
+/// Builds the `resources` of the sidecar.
+///
+/// If a pod sets any value for a resource, all of the chart's values for it are dropped, because a
+/// request must not exceed a limit.
 fn resources(
     annotations: &mut PodAnnotations,
     settings: &SidecarSettings,
@@ -571,6 +592,7 @@ fn resources(
         if overrides.iter().all(|(_, amount)| amount.is_none()) {
             continue;
         }
+
         for (kind, amount) in overrides {
             let amounts = resources.entry(format!("{kind}s")).or_default();
             amounts.remove(resource);
@@ -580,8 +602,8 @@ fn resources(
     resources
 }
 
-/// Adds the labels by which policies and monitors find the pod. A pod that tells Prometheus of its
-/// own port keeps that.
+/// Adds the labels by which policies and monitors find the pod. A pod with its own Prometheus
+/// annotations keeps them.
 fn add_labels(
     pod: &mut PodMetadata,
     app_id: &str,
@@ -596,6 +618,7 @@ fn add_labels(
     ];
     pod.labels
         .extend(labels.map(|(name, value)| (name.to_owned(), value)));
+
     if let Some(port) = metrics
         && !pod
             .annotations
@@ -609,7 +632,8 @@ fn add_labels(
     }
 }
 
-/// `add` replaces a member that exists, so the patch is the same for a pod with and without it.
+/// Builds the JSON Patch. `add` replaces a member that exists, so the patch is the same for a pod
+/// with and without it.
 fn patch(pod: &AdmittedPod) -> Vec<Value> {
     let parts = [
         ("/metadata/labels", json!(pod.metadata.labels)),

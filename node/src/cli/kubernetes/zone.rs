@@ -1,7 +1,7 @@
 //! `--zone-of-kubernetes-node`: takes the node's zone from a label of its machine.
 //!
 //! A pod cannot see the labels of its machine, so the node asks the API server once, at its start.
-//! If it gets no zone, it does not start: the cluster would put several copies into one zone. The
+//! If it gets no zone, it does not start: the cluster would put several replicas into one zone. The
 //! kubelet then starts it again.
 //!
 //! Source: "Well-Known Labels" in the documentation of Kubernetes.
@@ -22,11 +22,11 @@ pub const FLAG: &str = "zone-of-kubernetes-node";
 const LABEL: &str = "topology.kubernetes.io/zone";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The zone of the machine that [`FLAG`] names.
+/// Fetches the zone of the machine that [`FLAG`] names.
 ///
 /// # Errors
 ///
-/// The API server does not answer or refuses, the machine has no zone, or `--zone` is given, too.
+/// The API server does not respond or refuses, the machine has no zone, or `--zone` is given, too.
 pub async fn find(flags: &FlagValues, env: &ProcessEnv) -> anyhow::Result<String> {
     let lookup = async {
         ensure!(!flags.has("zone"), "leave out --zone");
@@ -34,12 +34,14 @@ pub async fn find(flags: &FlagValues, env: &ProcessEnv) -> anyhow::Result<String
         let access = kubernetes_access(flags, env).context(
             "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod",
         )?;
+
         let path = format!(
             "/api/v1/nodes/{}",
             utf8_percent_encode(machine, NON_ALPHANUMERIC)
         );
         let object = kubernetes_api::get::<Value>(&access, &path, TIMEOUT).await;
         let object = object.with_context(|| format!("the machine {machine}"))?;
+
         let zone = object["metadata"]["labels"][LABEL]
             .as_str()
             .filter(|zone| !zone.is_empty());

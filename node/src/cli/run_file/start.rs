@@ -13,7 +13,7 @@ use super::{RunFileApp, print_line};
 /// How long to wait for the app's first response. After that the next app is started. A first start
 /// may have to compile the app.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often to ask the node.
+/// How often to poll the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The start of one app.
@@ -27,7 +27,7 @@ pub struct AppStart<'a> {
 }
 
 impl<'a> AppStart<'a> {
-    /// Must be called before the node is started.
+    /// Records which nodes already run. It must be called before the app's node is started.
     pub fn new(app: &'a RunFileApp, registry: &'a NodeRegistry) -> Self {
         let existing_pids = registry.running().iter().map(|entry| entry.pid).collect();
         Self {
@@ -38,7 +38,7 @@ impl<'a> AppStart<'a> {
         }
     }
 
-    /// Waits until the app answers, has ended, or takes too long. Prints which of them happened.
+    /// Waits until the app responds, has ended, or takes too long. Prints which of them happened.
     pub async fn wait(&mut self, shutdown: &ShutdownSignal) {
         let app_id = &self.app.app_id;
         let node = tokio::select! {
@@ -48,6 +48,7 @@ impl<'a> AppStart<'a> {
             () = self.ended.cancelled() => return,
             node = tokio::time::timeout(START_TIMEOUT, self.wait_until_healthy()) => node,
         };
+
         match node {
             Ok(node) => {
                 let (http, grpc) = (node.http_port, node.grpc_port);
@@ -70,7 +71,7 @@ impl<'a> AppStart<'a> {
         }
     }
 
-    /// Waits until the node answers, and the app if the node has started it.
+    /// Waits until the node responds, and the app if the node has started it.
     async fn wait_until_healthy(&self) -> RunningNode {
         // An app that is started separately may start later, so it is not waited for.
         let path = if self.app.command.is_empty() {
@@ -78,6 +79,7 @@ impl<'a> AppStart<'a> {
         } else {
             "/v1.0/healthz"
         };
+
         loop {
             let running = self.registry.running();
             let is_new_node = |entry: &RunningNode| {

@@ -1,6 +1,6 @@
-//! The texts of environment variables in a run file.
+//! Preserves the literal text of environment variables in a run file.
 //!
-//! YAML reads `3.10` as a number and `True` as a truth value. Written out again they would be `3.1`
+//! YAML reads `3.10` as a number and `True` as a boolean. Written out again they would be `3.1`
 //! and `true`. An app must get them as they are in the file, as from Dapr's launcher.
 
 use std::fmt;
@@ -38,6 +38,7 @@ pub fn restore_literals(file: &mut Map<String, Value>, yaml: &str) {
             *env = literals.env.0;
         }
     };
+
     if let Some(common) = file.get_mut("common") {
         put(common, literals.common);
     }

@@ -1,4 +1,4 @@
-//! Applying one entry of the meta log.
+//! Applies one entry of the meta log.
 //!
 //! Each command is checked completely before anything changes. An accepted one returns the keys of
 //! the rows that it changed, once each; a command that changes nothing (a repeat) returns none.
@@ -39,6 +39,7 @@ impl MetaState {
         let recovery_generation = self.recovery_generation;
         let protocol = self.protocol;
         let keys_version = self.keys_version();
+
         let applied = match command {
             MetaCommand::Bootstrap {
                 cluster,
@@ -91,6 +92,7 @@ impl MetaState {
             } => self.set_keys(*version, *current, *token),
             MetaCommand::FinishUpgrade { protocol } => self.finish_upgrade(*protocol),
         };
+
         debug_assert!(
             self.next_replica >= next_replica,
             "a replica id never becomes free again"
@@ -104,6 +106,7 @@ impl MetaState {
             self.keys_version() >= keys_version,
             "older keys never come back"
         );
+
         match applied {
             Ok(dirty) => (MetaResponse::Done, dirty),
             Err(rejection) => (MetaResponse::Rejected(rejection), Vec::new()),
@@ -115,12 +118,14 @@ impl MetaState {
             return Err(MetaRejection::AlreadyBootstrapped);
         }
         check_settings(settings)?;
+
         self.cluster = Some(cluster);
         self.settings = Some(settings.clone());
         self.next_replica = 1;
         self.partitions = (0..settings.partitions)
             .map(|p| (PartitionId(p), PartitionRecord::default()))
             .collect();
+
         let partitions = self.partitions.keys().copied().map(MetaKey::Partition);
         Ok(std::iter::once(MetaKey::Cluster)
             .chain(partitions)
@@ -132,6 +137,8 @@ impl MetaState {
         check_name("node name", &record.name)?;
         check_optional_name("zone", &record.zone)?;
         check_optional_name("address", &record.address)?;
+
+        // A record from before the node's last start may change only the role and `leaving`.
         if let Some(stored) = self
             .nodes
             .get(&node)
@@ -143,6 +150,7 @@ impl MetaState {
                 ..stored.clone()
             };
         }
+
         if record.protocol < self.protocol {
             return Err(MetaRejection::OlderNode(node));
         }
@@ -158,6 +166,7 @@ impl MetaState {
         if record.leaving && self.is_last_storage(node) {
             return Err(MetaRejection::LastStorage(node));
         }
+
         let mut changed = vec![MetaKey::Node(node)];
         if record.operator_secret.map(|new| new.version)
             > self.operator_secret.map(|stored| stored.version)
@@ -165,6 +174,7 @@ impl MetaState {
             self.operator_secret = record.operator_secret;
             changed.push(MetaKey::Cluster);
         }
+
         debug_assert!(
             self.nodes
                 .get(&node)
@@ -193,6 +203,7 @@ impl MetaState {
         {
             return Err(MetaRejection::NodeInUse { node, group });
         }
+
         Ok(self
             .nodes
             .remove(&node)
@@ -201,6 +212,7 @@ impl MetaState {
             .collect())
     }
 
+    /// Replaces the replicas in a group's row of the placement table.
     fn place(
         &mut self,
         group: GroupId,
@@ -208,6 +220,7 @@ impl MetaState {
         replicas: &[ReplicaPlacement],
     ) -> AppliedRows {
         self.check_bootstrapped()?;
+
         let unplaced = PartitionRecord::default();
         let stored = match group {
             // The registry's group gets its row with its first placement, when all nodes know the
@@ -224,11 +237,13 @@ impl MetaState {
                 stored: stored.version,
             });
         }
+
         let mut held = stored.replicas.clone();
         if !stored.is_settled() {
             held.extend(&stored.former);
         }
         self.check_placement(replicas)?;
+
         let is_held =
             |placed: &ReplicaPlacement| held.iter().any(|held| held.is_same_replica(placed));
         // The replica that formed the meta group has a fixed id, which `next_replica` does not
@@ -248,6 +263,7 @@ impl MetaState {
                 .all(|placed| (self.next_replica..next_replica).contains(&placed.replica.0)),
             "a new replica takes an id that was free, and that is then used up"
         );
+
         if group == GroupId::Partition(PartitionId::REGISTRY) {
             self.partitions.entry(PartitionId::REGISTRY).or_default();
         }
@@ -256,6 +272,7 @@ impl MetaState {
         row.replicas = replicas.to_vec();
         held.retain(|held| !replicas.iter().any(|placed| placed.is_same_replica(held)));
         row.former = held;
+
         let mut dirty = vec![row_key(group)];
         if next_replica != self.next_replica {
             self.next_replica = next_replica;
@@ -277,6 +294,7 @@ impl MetaState {
         if version <= row.settled {
             return Ok(Vec::new());
         }
+
         row.settled = version;
         if row.is_settled() {
             row.former.clear();
@@ -292,6 +310,7 @@ impl MetaState {
         if stored.replicas == replicas {
             return Ok(Vec::new());
         }
+
         let changed = ClusterSettings {
             replicas,
             ..stored.clone()
@@ -313,6 +332,7 @@ impl MetaState {
         if generation == stored {
             return Ok(Vec::new());
         }
+
         self.recovery_generation = generation;
         // The lost majority may have committed entries that this log lacks, and may have given out
         // replica ids in them.
@@ -320,7 +340,7 @@ impl MetaState {
         Ok(vec![MetaKey::Cluster])
     }
 
-    /// 0: the cluster has no keys.
+    /// The version of the cluster's keys, or 0 if it has none.
     fn keys_version(&self) -> u64 {
         self.keys.as_ref().map_or(0, |keys| keys.version)
     }
@@ -347,6 +367,7 @@ impl MetaState {
                 })
             };
         }
+
         let previous = self.keys.take().map(|keys| keys.current);
         self.keys = Some(ClusterSecrets {
             version,
@@ -365,6 +386,7 @@ impl MetaState {
         if let Some(node) = self.nodes_without_protocol(protocol).next() {
             return Err(MetaRejection::OlderNode(node));
         }
+
         self.protocol = protocol;
         Ok(vec![MetaKey::Protocol])
     }
@@ -389,6 +411,7 @@ impl MetaState {
         for actor_type in types {
             check_name_within("actor type", actor_type, 1..=limits::MAX_ACTOR_TYPE_BYTES)?;
         }
+
         let keys: BTreeSet<_> = types
             .iter()
             .map(|actor_type| (namespace.to_owned(), actor_type.clone()))
@@ -403,6 +426,7 @@ impl MetaState {
                 limit: limits::MAX_TYPES,
             });
         }
+
         self.types
             .extend(unknown.iter().map(|key| (key.clone(), app_id.to_owned())));
         Ok(unknown
@@ -414,13 +438,15 @@ impl MetaState {
             .collect())
     }
 
-    /// A group is initialised by the only replica of its row, so its membership is that of the row.
+    /// Marks a partition's group as initialised and settled. A group is initialised by the only
+    /// replica of its row, so its membership is that of the row.
     fn mark_initialized(&mut self, partition: PartitionId) -> AppliedRows {
         self.check_bootstrapped()?;
         let record = self.row_mut(GroupId::Partition(partition))?;
         if record.initialized {
             return Ok(Vec::new());
         }
+
         record.initialized = true;
         record.settled = record.version;
         Ok(vec![MetaKey::Partition(partition)])
@@ -432,6 +458,7 @@ impl MetaState {
             .ok_or(MetaRejection::NotBootstrapped)
     }
 
+    /// Checks that a placement has a valid size and a voter, and names distinct, registered nodes.
     fn check_placement(&self, replicas: &[ReplicaPlacement]) -> Result<(), MetaRejection> {
         if replicas.is_empty() || replicas.len() > limits::MAX_PLACEMENTS {
             return Err(MetaRejection::ReplicaCount {
@@ -442,6 +469,7 @@ impl MetaState {
         if replicas.iter().all(|placed| placed.learner) {
             return Err(MetaRejection::NoVoter);
         }
+
         let mut seen = BTreeSet::new();
         for placed in replicas {
             if !self.nodes.contains_key(&placed.node) {
@@ -454,9 +482,11 @@ impl MetaState {
         Ok(())
     }
 
-    /// The new value of `next_replica`. The rule "a replica id is never used again": each new
-    /// replica has its own id at or above `next_replica`, which then rises above all of them. A
-    /// node that has become a gateway keeps its replicas but gets no others.
+    /// Validates the ids of new replicas, and returns the new value of `next_replica`.
+    ///
+    /// A replica id is never used again: each new replica has its own id at or above
+    /// `next_replica`, which then rises above all of them. A node that has become a gateway keeps
+    /// its replicas but gets no others.
     fn check_new_replicas(&self, new_replicas: &[ReplicaPlacement]) -> Result<u64, MetaRejection> {
         let mut next = self.next_replica;
         let mut seen = BTreeSet::new();
@@ -468,6 +498,7 @@ impl MetaState {
             {
                 return Err(MetaRejection::NotStorage(placed.node));
             }
+
             let not_fresh = MetaRejection::ReplicaNotFresh {
                 given: placed.replica,
                 next: self.next_replica,
@@ -477,6 +508,7 @@ impl MetaState {
             }
             next = next.max(placed.replica.0.checked_add(1).ok_or(not_fresh)?);
         }
+
         Ok(next)
     }
 }
@@ -484,6 +516,7 @@ impl MetaState {
 fn check_settings(settings: &ClusterSettings) -> Result<(), MetaRejection> {
     let invalid = |reason: String| Err(MetaRejection::InvalidSetting(reason));
     check_name("cluster name", &settings.name)?;
+
     if !(1..=MAX_PARTITIONS).contains(&settings.partitions) {
         return invalid(format!(
             "partitions is {}, not 1 to {}",

@@ -13,7 +13,7 @@ pub enum MetaCommand {
     Bootstrap {
         /// The id that the cluster has from here on.
         cluster: ClusterId,
-        /// Only the numbers of replicas and partitions can be changed later.
+        /// The initial settings. Only the numbers of replicas and partitions can be changed later.
         settings: ClusterSettings,
         /// Wall clock of the proposer.
         now: Timestamp,
@@ -23,18 +23,19 @@ pub enum MetaCommand {
     PutNode {
         /// The node that the record is about.
         node: NodeId,
-        /// Replaces the stored record.
+        /// The record that replaces the stored one.
         record: NodeRecord,
     },
-    /// As `PutNode`, from a node that has just started without an explicit role: the stored role
-    /// stays, because the node's own copy of it may be older.
+    /// Adds or updates a node that has just started without an explicit role. Unlike with
+    /// `PutNode`, the stored role stays, because the node's own copy of it may be older.
     StartNode {
         /// The node that the record is about.
         node: NodeId,
-        /// Replaces the stored record.
+        /// The record that replaces the stored one.
         record: NodeRecord,
     },
-    /// Rejected while the node holds a replica. Removing a node that does not exist is no error.
+    /// Removes a node. Rejected while the node holds a replica. Removing a node that does not exist
+    /// is no error.
     RemoveNode {
         /// The node to forget.
         node: NodeId,
@@ -53,18 +54,19 @@ pub enum MetaCommand {
         /// The whole row. The first voter is the preferred leader.
         replicas: Vec<ReplicaPlacement>,
     },
-    /// The first registration of a type sets the app id that state keys show. Repeats are no error.
+    /// Registers actor types. The first registration of a type sets the app id that state keys
+    /// show. Repeats are no error.
     RegisterTypes {
         /// The namespace of the app and of its types.
         namespace: String,
         /// The app that hosts the types.
         app_id: String,
-        /// Their names. If one is not valid, none is registered.
+        /// The names of the types. If one is not valid, none is registered.
         types: Vec<String>,
     },
-    /// The partition's group has been initialised. No node initialises it again after that, since a
-    /// second initialisation could elect a leader that lacks the log of the first. Repeats are no
-    /// error.
+    /// Records that the partition's group has been initialised. No node initialises it again after
+    /// that, since a second initialisation could elect a leader that lacks the log of the first.
+    /// Repeats are no error.
     GroupInitialized {
         /// The partition whose group has its first membership.
         partition: PartitionId,
@@ -77,24 +79,24 @@ pub enum MetaCommand {
         /// The whole row. The first voter is the preferred leader.
         replicas: Vec<ReplicaPlacement>,
     },
-    /// The group has the members that `version` of its row names. Repeats and older versions are no
-    /// error.
+    /// Records that the group has the members that `version` of its row names. Repeats and older
+    /// versions are no error.
     Settled {
         /// The group whose leader reports this.
         group: GroupId,
-        /// At most the present version of the row.
+        /// The settled version, at most the present version of the row.
         version: u64,
     },
     /// Changes how many replicas each partition should have. The planner then changes the rows. A
     /// repeat is no error.
     SetReplicas {
-        /// Odd, and at most [`MAX_REPLICAS`](crate::limits::MAX_REPLICAS).
+        /// The number of replicas: odd, and at most [`MAX_REPLICAS`](crate::limits::MAX_REPLICAS).
         replicas: u32,
     },
     /// Raises the number of partitions that the cluster should have. The planner then splits them.
     /// A repeat or a lower number changes nothing.
     SetPartitions {
-        /// The first number of partitions, doubled any number of times.
+        /// The target: the initial number of partitions, doubled any number of times.
         partitions: u32,
     },
     /// Asks the owner of a partition to split it. Rejected unless the partition is the next to
@@ -106,8 +108,8 @@ pub enum MetaCommand {
         /// before.
         version: u64,
     },
-    /// The child of the running split has an owner, and gets a row like its parent's. Repeats are
-    /// no error.
+    /// Completes a split. The child of the running split has an owner, and gets a row like its
+    /// parent's. Repeats are no error.
     FinishSplit {
         /// The new partition.
         child: PartitionId,
@@ -127,10 +129,10 @@ pub enum MetaCommand {
         /// The join token: see [`ClusterSecrets::token`](super::ClusterSecrets::token).
         token: Option<ClusterSecret>,
     },
-    /// The cluster uses this protocol from here on. Rejected while a registered node lacks it.
+    /// Switches the cluster to this protocol. Rejected while a registered node lacks it.
     /// Repeats and older protocols are no error.
     FinishUpgrade {
-        /// For example [`LATEST_PROTOCOL`](super::LATEST_PROTOCOL).
+        /// The new protocol, for example [`LATEST_PROTOCOL`](super::LATEST_PROTOCOL).
         protocol: u32,
     },
 }
@@ -176,9 +178,9 @@ pub enum MetaRejection {
     /// A placement has no replicas, or too many.
     #[error("a group is placed on 1 to {max} replicas, not on {given}")]
     ReplicaCount {
-        /// How many it has.
+        /// The number of replicas in the placement.
         given: usize,
-        /// How many it may have, including those that move.
+        /// The maximum number of replicas, including those that move.
         max: usize,
     },
     /// A placement has only learners.
@@ -243,7 +245,7 @@ pub enum MetaRejection {
     TooMany {
         /// The kind, such as "nodes".
         what: Cow<'static, str>,
-        /// From [`limits`](crate::limits).
+        /// The limit, from [`limits`](crate::limits).
         limit: usize,
     },
     /// A name is too short or too long.
@@ -251,7 +253,7 @@ pub enum MetaRejection {
     InvalidName {
         /// What it names, in words for the user.
         what: Cow<'static, str>,
-        /// Its greatest length, in bytes.
+        /// The maximum length of the name, in bytes.
         limit: usize,
     },
 }

@@ -28,12 +28,12 @@ pub enum MetaKey {
     Type {
         /// The namespace of the type.
         namespace: String,
-        /// Its name within the namespace.
+        /// The type's name within the namespace.
         actor_type: String,
     },
     /// The meta group's own row of the placement table: absent until it is placed.
     Meta,
-    /// Absent in a cluster without encryption.
+    /// The cluster's secrets. Absent in a cluster without encryption.
     Keys,
     /// The protocol that the cluster uses.
     Protocol,
@@ -48,11 +48,11 @@ pub enum MetaRow {
         cluster: ClusterId,
         /// The settings from `Bootstrap`.
         settings: ClusterSettings,
-        /// See [`MetaState::next_replica`].
+        /// The value of [`MetaState::next_replica`].
         next_replica: u64,
-        /// See [`MetaState::recovery_generation`].
+        /// The value of [`MetaState::recovery_generation`].
         generation: u64,
-        /// See [`MetaState::operator_secret`].
+        /// The value of [`MetaState::operator_secret`].
         operator_secret: Option<OperatorSecret>,
     },
     /// A registered node.
@@ -63,7 +63,7 @@ pub enum MetaRow {
     Type {
         /// The namespace of the type.
         namespace: String,
-        /// Its name within the namespace.
+        /// The type's name within the namespace.
         actor_type: String,
         /// The app that registered it first.
         app_id: String,
@@ -72,7 +72,7 @@ pub enum MetaRow {
     Meta(PartitionRecord),
     /// The secrets of a cluster with encryption.
     Keys(ClusterSecrets),
-    /// See [`MetaState::protocol`].
+    /// The value of [`MetaState::protocol`].
     Protocol(u32),
 }
 
@@ -99,7 +99,7 @@ impl MetaRow {
 }
 
 impl MetaState {
-    /// The state of these rows. Their order does not matter.
+    /// Builds the state from these rows. Their order does not matter.
     pub fn load(rows: impl IntoIterator<Item = MetaRow>) -> Self {
         let mut state = Self::default();
         for row in rows {
@@ -135,10 +135,11 @@ impl MetaState {
                 MetaRow::Protocol(protocol) => state.protocol = protocol,
             }
         }
+
         state
     }
 
-    /// The row under `key`; `None`: there is none.
+    /// Returns the row under `key`, if there is one.
     pub fn row(&self, key: &MetaKey) -> Option<MetaRow> {
         match key {
             MetaKey::Cluster => {

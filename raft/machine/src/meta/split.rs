@@ -8,7 +8,7 @@
 //!   FinishSplit     the child has committed its first claim, so a majority has its rows. It gets its row
 //! ```
 //!
-//! Each step is in a log, so the next leader goes on after a crash. A split is never undone.
+//! Each step is in a log, so the next leader continues after a crash. A split is never undone.
 
 use callboard_types::{GroupId, HashRange, PartitionId, PartitionMap};
 
@@ -54,13 +54,14 @@ impl MetaState {
         let recovery_generation = self.recovery_generation;
         if range.modulus < planned {
             // The leader has not applied the split yet, and this changes nothing. Or a recovery has
-            // chosen an older copy.
+            // chosen an older replica.
             return Some(SplitCommand {
                 modulus: planned,
                 forks: false,
                 recovery_generation,
             });
         }
+
         let is_due = self
             .running_split()
             .is_some_and(|(parent, _)| parent == range);
@@ -77,6 +78,7 @@ impl MetaState {
             .settings
             .as_mut()
             .ok_or(MetaRejection::NotBootstrapped)?;
+
         if map.doubled_to(partitions) != partitions {
             let (first, most) = (settings.partitions, map.max_count());
             let reason = format!(
@@ -87,6 +89,7 @@ impl MetaState {
         if partitions <= target {
             return Ok(Vec::new());
         }
+
         settings.target_partitions = partitions;
         Ok(vec![MetaKey::Cluster])
     }
@@ -102,6 +105,7 @@ impl MetaState {
                 stored: row.version,
             });
         }
+
         (row.version, row.settled, row.is_splitting) = (version, version, true);
         Ok(vec![MetaKey::Partition(partition)])
     }
@@ -110,6 +114,7 @@ impl MetaState {
         if self.partitions.contains_key(&child) {
             return Ok(Vec::new());
         }
+
         let parent = self
             .running_split()
             .map(|(parent, _)| parent)
@@ -119,6 +124,7 @@ impl MetaState {
             .partition;
         let row = self.row_mut(GroupId::Partition(parent))?;
         row.is_splitting = false;
+
         // Not settled: a recovery may have changed the parent's row. No replica is dropped until
         // the child has compared.
         let child_row = PartitionRecord {

@@ -9,59 +9,60 @@ use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 pub struct ClusterSettings {
     /// The name from `--cluster`.
     pub name: String,
-    /// The partitions that the cluster began with: 1 to 128.
+    /// The number of partitions at bootstrap: 1 to 128.
     pub partitions: u32,
-    /// The partitions split until there are so many. It only rises. 0 until it does.
+    /// The number of partitions to reach by splitting. It only rises, and is 0 until it is first
+    /// raised.
     pub target_partitions: u32,
     /// Whether the cluster raises `target_partitions` by itself, when it gets more nodes or data.
     pub auto_split: bool,
-    /// RF: replicas wanted per partition; odd.
+    /// The replication factor: the desired number of replicas per partition. Always odd.
     pub replicas: u32,
     /// Version of the key-to-partition hash and of the ring algorithm.
     pub hash_version: u32,
-    /// Version of the positions on the ring. All nodes must place partitions by the same ones.
+    /// Version of the ring positions. All nodes must use the same version to place partitions.
     pub ring_version: u32,
     /// A host session lapses after this long without a response from the owner, in milliseconds.
     pub host_lease_ms: u64,
     /// How far a node's wall clock may be from the voters' median, in milliseconds.
     pub max_clock_offset_ms: u64,
-    /// A node removes its data directory when it stops, with all acknowledged writes in it.
+    /// Whether a node removes its data directory when it stops, including all acknowledged writes.
     pub ephemeral: bool,
 }
 
-/// What the cluster knows of a registered node, whether or not it is up.
+/// The record of a registered node, whether or not it is up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// For operators. Decisions use the id.
+    /// The name shown to operators. Decisions use the node id.
     pub name: String,
     /// Whether it may get replicas.
     pub role: StoredRole,
-    /// Nodes of one zone may fail together. Empty: not known.
+    /// The failure zone, or empty if unknown. Nodes in the same zone may fail together.
     pub zone: String,
-    /// Rises with every start of the node.
+    /// A number that rises with every start of the node.
     pub node_start: u64,
     /// The address of its peer port that it reported last. Only a hint; empty if it has reported
     /// none.
     pub address: String,
-    /// The node gives all its replicas to other nodes. A restart of the node ends this.
+    /// Whether the node is moving all its replicas to other nodes. Cleared when the node restarts.
     pub leaving: bool,
-    /// Its share of the replicas, compared with other nodes; at least 1.
+    /// The node's share of the replicas, compared with other nodes; at least 1.
     pub weight: u32,
     /// The latest protocol that the node spoke at its last start.
     pub protocol: u32,
-    /// Set if the node wants operators to show a token: the cluster's secret as the node knew it,
-    /// or a newer one.
+    /// The cluster's operator secret as the node knew it, or a newer one. Set if the node requires
+    /// a token from operators.
     pub operator_secret: Option<OperatorSecret>,
-    /// The node has `--name-owners`.
+    /// Whether the node runs with `--name-owners`.
     pub wants_name_owners: bool,
 }
 
 /// Whether a node may hold replicas, as the meta group has committed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoredRole {
-    /// It may get replicas.
+    /// The node may get replicas.
     Storage,
-    /// It gets no further replica. It keeps those that it has until they have moved.
+    /// The node gets no further replicas. It keeps its existing ones until they have moved.
     Gateway,
 }
 
@@ -72,7 +73,7 @@ pub struct ReplicaPlacement {
     pub node: NodeId,
     /// The id under which the replica votes.
     pub replica: ReplicaId,
-    /// It follows the log and has no vote.
+    /// Whether the replica follows the log without a vote.
     pub learner: bool,
 }
 
@@ -87,31 +88,31 @@ impl ReplicaPlacement {
 /// membership has reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionRecord {
-    /// The version of this row; 0: never placed.
+    /// The version of this row, or 0 if the group was never placed.
     pub version: u64,
-    /// At most one per node. The first voter is the preferred leader.
+    /// The desired replicas, at most one per node. The first voter is the preferred leader.
     pub replicas: Vec<ReplicaPlacement>,
-    /// The group has its first membership, and must never be initialised again.
+    /// Whether the group has its first membership, and must never be initialised again.
     pub initialized: bool,
-    /// The last version that the group's own membership has reached. Below `version`: the group is
-    /// still changing.
+    /// The last version that the group's own membership has reached. It is below `version` while
+    /// the group is still changing.
     pub settled: u64,
     /// Replicas that were removed from the row since the group last matched it. The group may still
     /// need them, so if one of their nodes is placed again, it is placed with the replica that it
     /// has.
     pub former: Vec<ReplicaPlacement>,
-    /// The partition is to split, or has split and its child has no row yet. It does not move
-    /// meanwhile.
+    /// Whether the partition is about to split, or has split and its child has no row yet. It does
+    /// not move meanwhile.
     pub is_splitting: bool,
 }
 
 impl PartitionRecord {
-    /// Whether the group's membership is that of the row.
+    /// Whether the group's membership matches the row.
     pub fn is_settled(&self) -> bool {
         self.settled >= self.version
     }
 
-    /// Whether the group neither forms, moves nor splits. Only then may a split begin.
+    /// Whether the group is not forming, moving or splitting. Only then may a split begin.
     pub fn is_stable(&self) -> bool {
         self.initialized && self.is_settled() && !self.is_splitting
     }
@@ -134,8 +135,8 @@ impl PartitionRecord {
     }
 
     /// The replicas that the group may have, whether or not the row still names them. A settled
-    /// group has only those of the row, even if `former` names a node that was to form it and has
-    /// not.
+    /// group has only those of the row, even if `former` names a node that was meant to form the
+    /// group but did not.
     pub fn possible_replicas(&self) -> impl Iterator<Item = &ReplicaPlacement> {
         self.replicas
             .iter()
@@ -153,15 +154,15 @@ impl PartitionRecord {
 /// has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSecrets {
-    /// Rises by one with each change; the first is 1.
+    /// The version of these secrets. It starts at 1 and rises by one with each change.
     pub version: u64,
-    /// Nodes issue their certificates and encrypt their gossip with it.
+    /// The secret with which nodes issue their certificates and encrypt their gossip.
     pub current: ClusterSecret,
     /// The secret before the current one. Nodes still accept certificates and gossip that were made
     /// with it.
     pub previous: Option<ClusterSecret>,
-    /// Lets a node join that has neither secret. Absent if the certificates come from outside the
-    /// cluster.
+    /// The join token for a node that has neither secret. Absent if the certificates come from
+    /// outside the cluster.
     pub token: Option<ClusterSecret>,
 }
 
@@ -169,15 +170,17 @@ pub struct ClusterSecrets {
 /// replaces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OperatorSecret {
-    /// 0 for the secret that a node offers because it knows none: it may only not know the
-    /// cluster's yet. After a rotation: the time in microseconds since 1970, but more than the
-    /// version before.
+    /// The version of the secret.
+    ///
+    /// A node that knows no secret offers one with version 0, because the cluster may already have
+    /// a secret that the node has not received yet. After a rotation, the version is the time in
+    /// microseconds since 1970, and always above the previous version.
     pub version: u64,
-    /// It is never sent to a client.
+    /// The secret itself. It is never sent to a client.
     pub secret: ClusterSecret,
 }
 
-/// Random bytes that only the nodes of the cluster know. Never shown.
+/// Random bytes that only the nodes of the cluster know. `Debug` does not print them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ClusterSecret(pub [u8; 32]);
 
@@ -191,9 +194,10 @@ impl std::fmt::Debug for ClusterSecret {
 /// shell.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct MetaState {
-    /// Set at bootstrap, together with `settings` and a record of every partition.
+    /// The cluster's id. Set at bootstrap, together with `settings` and a record of every
+    /// partition.
     pub cluster: Option<ClusterId>,
-    /// `None` until bootstrap.
+    /// The cluster-wide settings, or `None` until bootstrap.
     pub settings: Option<ClusterSettings>,
     /// All registered nodes, whether or not they are up.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
@@ -201,34 +205,32 @@ pub struct MetaState {
     pub partitions: BTreeMap<PartitionId, PartitionRecord>,
     /// The row of the meta group itself.
     pub meta: PartitionRecord,
-    /// (namespace, actor type) -> app id that registered it first.
+    /// The id of the app that first registered each actor type, by namespace and type.
     pub types: BTreeMap<(String, String), String>,
-    /// Higher than every replica id given out so far; the first one is 1. Ids from here on were
-    /// never used.
+    /// The next replica id to allocate. Neither it nor any higher id has been used. Ids start at 1.
     pub next_replica: u64,
     /// The recovery generation. It is raised when a cluster continues without the quorum that it
     /// lost. A node that has seen a higher one refuses messages with a lower one.
     pub recovery_generation: u64,
-    /// The protocol that the cluster uses. No registered node has an older one. 0: the cluster is
-    /// being made.
+    /// The protocol that the cluster uses. No registered node has an older one. It is 0 during
+    /// bootstrap.
     pub protocol: u32,
-    /// `None` in a cluster without encryption.
+    /// The cluster's secrets, or `None` in a cluster without encryption.
     pub keys: Option<ClusterSecrets>,
-    /// The first [`NodeRecord::operator_secret`] of the highest version. So an old secret does not
-    /// come back when the node that has replaced it leaves.
+    /// The first [`NodeRecord::operator_secret`] of the highest version. Storing it here keeps an
+    /// old secret from coming back when the node that replaced it leaves.
     pub operator_secret: Option<OperatorSecret>,
 }
 
 impl MetaState {
-    /// Whether operators need a token. They do on all nodes as long as one registered node wants
-    /// that.
+    /// Whether operators need a token. If any registered node requires one, all nodes do.
     pub fn wants_operator_token(&self) -> bool {
         self.nodes
             .values()
             .any(|record| record.operator_secret.is_some())
     }
 
-    /// Whether names have owners. They do on all nodes as long as one registered node wants that.
+    /// Whether names have owners. If any registered node enables this, it applies on all nodes.
     pub fn has_name_owners(&self) -> bool {
         self.nodes.values().any(|record| record.wants_name_owners)
     }

@@ -8,7 +8,7 @@
 //! # Invariants
 //!
 //! - The stored epoch rises by one with each claim, and only then.
-//! - A command that is answered neither `Claimed` nor `Done` changes no row but the record of the
+//! - A command whose response is neither `Claimed` nor `Done` changes no row but the record of the
 //!   actor's last write. That record keeps a rejection too, so that a repeat of the write gets the
 //!   same rejection. In a batch, this holds for each of its commands.
 //! - Revisions rise with each entry: a claim or a batch raises their offset from the log index, and
@@ -41,7 +41,7 @@ use crate::revision::revision_floor;
 ///
 /// # Errors
 ///
-/// Only those of `tables` (the disk): the batch must then be dropped.
+/// Fails only if `tables` (the disk) fails. The caller must then drop the write batch.
 pub fn apply<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -50,7 +50,9 @@ pub fn apply<T: PartitionRows>(
     let epoch_before = current_epoch(tables)?;
     let offset_before = tables.revision_offset();
     let clock_before = tables.clock()?;
+
     let outcome = apply_command(tables, index, command)?;
+
     debug_assert!(
         tables.revision_offset() >= offset_before,
         "revisions never go back"
@@ -72,6 +74,7 @@ pub fn apply<T: PartitionRows>(
             "only a claim lowers the clock"
         );
     }
+
     Ok(outcome)
 }
 
@@ -99,6 +102,7 @@ fn apply_command<T: PartitionRows>(
     }
 }
 
+/// Checks the batch against the epoch and the restore hold, then applies its commands one by one.
 fn apply_batch<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -114,28 +118,34 @@ fn apply_batch<T: PartitionRows>(
     {
         return Ok(rejected_by_restore());
     }
+
     if let Some(hold) = &batch.hold {
         if !hold.may_replace(tables.hold()) {
             return Ok(rejected_by_restore());
         }
         tables.set_hold(hold.clone())?;
     }
+
     raise_revisions(tables, index, batch.revision_floor)?;
+
     let mut outcome = ApplyOutcome::without_effects(PartitionResponse::Done);
     let mut rejected_primaries = Vec::new();
     for command in &batch.commands {
         if command.actor.is_companion() && rejected_primaries.contains(&command.actor.primary()) {
             continue;
         }
+
         let ApplyOutcome { response, effects } = apply_actor(tables, index, command)?;
         if response != PartitionResponse::Done && !command.actor.is_companion() {
             rejected_primaries.push(command.actor.primary());
         }
+
         outcome.effects.extend(effects);
         if outcome.response == PartitionResponse::Done {
             outcome.response = response;
         }
     }
+
     Ok(outcome)
 }
 
@@ -156,6 +166,7 @@ fn raise_revisions<T: PartitionRows>(
     Ok(())
 }
 
+/// Begins the next epoch with the claiming node as owner, and adjusts the revisions and the clock.
 fn apply_claim<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -167,6 +178,7 @@ fn apply_claim<T: PartitionRows>(
         claim.now,
     );
     raise_revisions(tables, index, floor)?;
+
     let epoch = current_epoch(tables)?.next();
     tables.set_ownership(PartitionOwnership {
         epoch,
@@ -174,6 +186,7 @@ fn apply_claim<T: PartitionRows>(
         replica: claim.replica,
         nonce: claim.nonce,
     })?;
+
     let mut effects = vec![PartitionEffect::Claimed {
         claim: claim.clone(),
         epoch,
@@ -185,6 +198,7 @@ fn apply_claim<T: PartitionRows>(
         }
         None => advance_clock(tables, claim.now)?,
     }
+
     debug_assert!(
         index.saturating_add(tables.revision_offset()) >= floor,
         "a claim skips all revisions that may have been given out"
@@ -195,6 +209,8 @@ fn apply_claim<T: PartitionRows>(
     })
 }
 
+/// Applies an actor's command unless it is fenced or a repeat. Records the response to a numbered
+/// write for later repeats.
 fn apply_actor<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -206,10 +222,12 @@ fn apply_actor<T: PartitionRows>(
     if let Some(response) = deduplicate_write(tables, command)? {
         return Ok(ApplyOutcome::without_effects(response));
     }
+
     let outcome = match CommandDraft::prepare(tables, index, command)? {
         Ok(changes) => commit(tables, index, command, changes)?,
         Err(rejection) => ApplyOutcome::without_effects(PartitionResponse::Rejected(rejection)),
     };
+
     if let Some((activation, number)) = command.write {
         let response = outcome.response.clone();
         tables.set_last_write(
@@ -222,9 +240,11 @@ fn apply_actor<T: PartitionRows>(
             },
         )?;
     }
+
     Ok(outcome)
 }
 
+/// Writes the changes of an accepted command and advances the stored clock.
 fn commit<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -236,6 +256,7 @@ fn commit<T: PartitionRows>(
         current_epoch(tables)?,
         "only the current owner writes"
     );
+
     let effects = changes.write(tables, index, &command.actor)?;
     advance_clock(tables, command.now)?;
     Ok(ApplyOutcome {
@@ -244,7 +265,9 @@ fn commit<T: PartitionRows>(
     })
 }
 
-/// The rule "a stale epoch is `Fenced`": only the epoch of the last applied claim may write, and
+/// Returns the `Fenced` response if `epoch` may not write.
+///
+/// Only the epoch of the last applied claim may write, and
 /// only if no split has ended it. Epoch 0 may not, so nothing is written to a partition before its
 /// first claim.
 fn fenced<T: PartitionRows>(
@@ -256,9 +279,10 @@ fn fenced<T: PartitionRows>(
     Ok((!is_owner).then_some(PartitionResponse::Fenced { current }))
 }
 
-/// The rule "a repeated write gets its first response": the number of the activation's last write
-/// gets the same response again, a lower number is refused. A higher number, or a write of another
-/// activation or epoch, has no response yet.
+/// Returns the response to a repeated or stale write, or `None` if the write is a fresh one.
+///
+/// A repeat of the activation's last write gets the original response, and a lower write number is
+/// rejected. A higher number, or a write of another activation or epoch, has no response yet.
 fn deduplicate_write<T: PartitionRows>(
     tables: &T,
     command: &ActorCommand,
@@ -269,12 +293,14 @@ fn deduplicate_write<T: PartitionRows>(
     let Some(last) = tables.last_write(&command.actor)? else {
         return Ok(None);
     };
+
     if (last.epoch, last.activation) != (command.epoch, activation) || number > last.number {
         return Ok(None);
     }
     if number == last.number {
         return Ok(Some(last.response));
     }
+
     Ok(Some(PartitionResponse::Rejected(
         CommandRejection::StaleWrite {
             given: number.0,
@@ -289,8 +315,8 @@ fn current_epoch<T: PartitionRows>(tables: &T) -> Result<Epoch, T::Error> {
         .map_or(Epoch::NONE, |ownership| ownership.epoch))
 }
 
-/// How far the stored clock is ahead of the claim's, in microseconds, if that is more than the
-/// claim allows.
+/// Returns how far the stored clock is ahead of the claim's, in microseconds, if that is more than
+/// the claim allows.
 fn clock_excess(stored: Timestamp, claim: &ClaimCommand) -> Option<u64> {
     if stored <= claim.now {
         return None;
@@ -299,8 +325,8 @@ fn clock_excess(stored: Timestamp, claim: &ClaimCommand) -> Option<u64> {
     (ahead > claim.max_clock_offset_micros).then_some(ahead)
 }
 
-/// The stored clock is the highest seen, so that expired values stay expired whichever node
-/// proposes next.
+/// Raises the stored clock to `now`. It keeps the highest time seen, so that expired values stay
+/// expired whichever node proposes next.
 fn advance_clock<T: PartitionRows>(tables: &mut T, now: Timestamp) -> Result<(), T::Error> {
     if now > tables.clock()? {
         tables.set_clock(now)?;

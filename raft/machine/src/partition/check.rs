@@ -1,4 +1,4 @@
-//! Whether a command is small enough to be proposed.
+//! Size limits that a command must meet before it is proposed.
 
 use callboard_types::{ActorKey, ShardKey, marked_namespace, target_namespace};
 
@@ -22,7 +22,7 @@ pub fn check(command: &ActorCommand) -> Result<(), LimitExceeded> {
     check_ops(&command.ops)
 }
 
-/// Checks what a command is to do.
+/// Checks the number and the sizes of a command's operations.
 ///
 /// # Errors
 ///
@@ -34,17 +34,20 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
         .count();
     // The owner adds this operation to a command of a restore, which may be full.
     let uncounted = usize::from(ops.contains(&ActorOp::Key(KeyOp::ForgetAll)));
+
     check_limit(
         "number of operations",
         ops.len() - conditions - uncounted,
         MAX_OPS,
     )?;
     check_limit("number of conditions", conditions, MAX_OPS)?;
+
     let mut total_bytes: usize = 0;
     for op in ops {
         total_bytes = total_bytes.saturating_add(check_op(op)?);
         check_limit("transaction", total_bytes, MAX_COMMAND_BYTES)?;
     }
+
     Ok(())
 }
 
@@ -134,6 +137,7 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
     }
 }
 
+/// Checks the names in a shard key, and returns their size in bytes.
 fn check_shard(shard: &ShardKey) -> Result<usize, LimitExceeded> {
     let topic = &shard.topic;
     check_limit("namespace", topic.namespace.len(), MAX_NAMESPACE_BYTES)?;
@@ -146,6 +150,7 @@ fn check_shard(shard: &ShardKey) -> Result<usize, LimitExceeded> {
     Ok(topic.namespace.len() + topic.pubsub.len() + topic.name.len())
 }
 
+/// Checks a topic operation, and returns the bytes that it carries.
 fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
     let (group, bytes) = match op {
         TopicOp::Release { .. } | TopicOp::PurgeDelayed => ("", 0),
@@ -180,10 +185,12 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
         | TopicOp::Discard { group, .. }
         | TopicOp::Seen { group, .. } => (group.as_str(), 0),
     };
+
     check_limit("name of the consumer group", group.len(), MAX_GROUP_BYTES)?;
     Ok(group.len() + bytes)
 }
 
+/// Checks a reminder's data and schedule strings, and returns their size in bytes.
 fn check_spec(spec: &ReminderSpec) -> Result<usize, LimitExceeded> {
     let data = spec.data.as_ref().map_or(0, |data| data.len());
     check_limit("reminder data", data, MAX_REMINDER_DATA_BYTES)?;
@@ -194,6 +201,7 @@ fn check_spec(spec: &ReminderSpec) -> Result<usize, LimitExceeded> {
     )?;
     check_limit("reminder period", spec.period.len(), MAX_TIME_TEXT_BYTES)?;
     check_limit("reminder ttl", spec.ttl.len(), MAX_TIME_TEXT_BYTES)?;
+
     Ok(data + spec.due_time.len() + spec.period.len() + spec.ttl.len())
 }
 

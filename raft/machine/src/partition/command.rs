@@ -1,8 +1,8 @@
 //! The commands in a partition's log, and the responses to them.
 //!
 //! A command has everything that it needs: the time at which it was made, the epoch that it belongs
-//! to, and absolute times instead of lengths. The rules are in [`apply`](super::apply()) and in the
-//! draft that it commits.
+//! to, and absolute times instead of durations. The rules are in [`apply`](super::apply()) and in
+//! the draft that it commits.
 
 use bytes::Bytes;
 use callboard_types::{
@@ -24,7 +24,7 @@ pub enum PartitionCommand {
     Actor(ActorCommand),
     /// Shows that the log accepts entries; changes nothing.
     Noop {
-        /// Any other epoch than the current one gets the response `Fenced`.
+        /// The proposer's epoch. The response is `Fenced` unless it is the current one.
         epoch: Epoch,
     },
     /// Changes of many actors, from a restore or an import; or of one actor and its companions.
@@ -36,35 +36,37 @@ pub enum PartitionCommand {
 /// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The response is
 /// `Done` if all have taken effect, else that of the first one that has not.
 ///
-/// The command of a [companion](callboard_types::companion_storage_key) is skipped after that of its
-/// primary was rejected.
+/// The command of a [companion](callboard_types::companion_storage_key) is skipped after that of
+/// its primary was rejected.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BatchCommand {
-    /// Any other epoch than the current one gets the response `Fenced`.
+    /// The proposer's epoch. The response is `Fenced` unless it is the current one.
     pub epoch: Epoch,
-    /// Values that this entry and all later ones write have at least this revision. 0 changes
+    /// The minimum revision of the values that this entry and all later ones write. 0 changes
     /// nothing.
     pub revision_floor: u64,
-    /// Replaces the partition's hold. The batch is rejected if that one is of a later run.
+    /// The replacement for the partition's hold. The batch is rejected if the stored hold belongs
+    /// to a later run.
     pub hold: Option<RestoreHold>,
-    /// The run of the restore whose rows these are. `None`: they are of no restore.
+    /// The restore run that these rows belong to, or `None` if they are not part of a restore.
     pub run: Option<u64>,
-    /// Applied in this order.
+    /// The commands, in the order in which they are applied.
     pub commands: Vec<ActorCommand>,
 }
 
-/// A leader asks to own the partition. A claim is never refused.
+/// A leader's request to own the partition. A claim is never refused.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClaimCommand {
     /// The node that becomes the owner.
     pub node: NodeId,
-    /// Its replica of the partition.
+    /// That node's replica of the partition.
     pub replica: ReplicaId,
-    /// Differs between two claims of one replica, so that each proposal learns its own epoch.
+    /// A number that differs between two claims of one replica, so that each proposal learns its
+    /// own epoch.
     pub nonce: u64,
     /// Wall clock of the proposer.
     pub now: Timestamp,
-    /// If the stored clock is ahead of `now` by more than this, the claim lowers it
+    /// How far the stored clock may be ahead of `now` before the claim lowers it
     /// (`max_clock_offset`).
     pub max_clock_offset_micros: u64,
 }
@@ -72,34 +74,34 @@ pub struct ClaimCommand {
 /// One transaction on the rows of one actor.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ActorCommand {
-    /// The epoch of the proposer. Any other epoch than the current one gets the response `Fenced`.
+    /// The proposer's epoch. The response is `Fenced` unless it is the current one.
     pub epoch: Epoch,
-    /// All operations are on the rows of this actor, except those that name a shard.
+    /// The actor whose rows the operations use, except for operations that name a shard.
     pub actor: ActorKey,
     /// The activation and write number that this command belongs to. A repeat of the last write
-    /// gets its first response again. `None`: the owner's own commands (results of reminders, admin),
-    /// which are not repeated without a check.
+    /// gets its first response again. `None` for the owner's own commands (results of reminders,
+    /// admin), which are not repeated without a check.
     pub write: Option<(Activation, WriteNumber)>,
     /// Wall clock of the proposer, by which relative times were made absolute.
     pub now: Timestamp,
-    /// Applied in this order. The first rejected one rejects the whole command, and nothing is
-    /// written.
+    /// The operations, applied in order. The first rejected one rejects the whole command, and
+    /// nothing is written.
     pub ops: Vec<ActorOp>,
 }
 
 /// One change or condition within an [`ActorCommand`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum ActorOp {
-    /// `expires_at: None` clears any earlier expiry.
+    /// Inserts or replaces a state value. `expires_at: None` clears any earlier expiry.
     Upsert {
         /// The state key, unique within the actor.
         key: String,
-        /// The machine does not interpret it.
+        /// The value, which is opaque to the state machine.
         value: Bytes,
         /// The value is invisible from this instant on.
         expires_at: Option<Timestamp>,
     },
-    /// Deleting an absent key is no error.
+    /// Deletes a state value. A missing key is not an error.
     Delete {
         /// The state key.
         key: String,
@@ -109,28 +111,28 @@ pub enum ActorOp {
     Expect {
         /// The state key.
         key: String,
-        /// See [`StateValue::revision`](super::StateValue::revision).
+        /// The expected [`StateValue::revision`](super::StateValue::revision).
         revision: Option<u64>,
     },
     /// Creates or replaces a reminder; its version is the log index of this entry.
     PutReminder {
-        /// Unique within the actor.
+        /// The name of the reminder, unique within the actor.
         name: String,
         /// The request as the app made it.
         spec: ReminderSpec,
         /// When the first occurrence is due.
         due: Timestamp,
-        /// `false`: an existing reminder of the name rejects the command.
+        /// Whether to replace an existing reminder of this name. Otherwise the command is rejected
+        /// if one exists.
         overwrite: bool,
     },
-    /// Deleting an absent reminder is no error.
+    /// Deletes a reminder. A missing reminder is not an error.
     DeleteReminder {
         /// The name of the reminder within the actor.
         name: String,
     },
-    /// The app answered one occurrence. `next`: when the following one is due; `None` ends the
-    /// reminder. The operation has no effect if the reminder has another version or another
-    /// occurrence is due.
+    /// Records that the app has handled an occurrence. Has no effect if the reminder has another
+    /// version or another occurrence is due.
     ReminderFired {
         /// The name of the reminder within the actor.
         name: String,
@@ -138,13 +140,14 @@ pub enum ActorOp {
         reminder_version: u64,
         /// The occurrence that fired, from 1.
         occurrence: u64,
-        /// Calculated by the owner: the machine knows no schedules.
+        /// When the next occurrence is due; `None` ends the reminder. The owner calculates it,
+        /// because the state machine does not interpret schedules.
         next: Option<Timestamp>,
-        /// See [`StoredReminder::skipped`]. The value after this operation.
+        /// The value of [`StoredReminder::skipped`] after this operation.
         skipped: u64,
     },
-    /// One occurrence was given up, because it has failed or was missed. It is counted and
-    /// recorded. Otherwise as `ReminderFired`.
+    /// Counts and records an occurrence that was dropped because it failed or was missed. Otherwise
+    /// behaves like `ReminderFired`.
     ReminderDropped {
         /// The name of the reminder within the actor.
         name: String,
@@ -154,9 +157,9 @@ pub enum ActorOp {
         occurrence: u64,
         /// When the following one is due; `None` ends the reminder.
         next: Option<Timestamp>,
-        /// See [`StoredReminder::skipped`]. The value after this operation.
+        /// The value of [`StoredReminder::skipped`] after this operation.
         skipped: u64,
-        /// For operators. A long text is cut.
+        /// The reason shown to operators. A long text is truncated.
         reason: String,
     },
     /// Records a registration that was discarded with a failed turn, as a dropped first firing. It
@@ -166,25 +169,25 @@ pub enum ActorOp {
         name: String,
         /// When it would have fired first.
         due: Timestamp,
-        /// Empty: it had none. `None`: it was too large to be kept.
+        /// The reminder's data. Empty if it had none, and `None` if it was too large to keep.
         data: Option<Bytes>,
     },
     /// Stores or deletes an intent: the record of a write that the owner holds in memory. A later
     /// owner finds the record if the write was lost.
     Intent {
-        /// It belongs to the partition, not to the actor.
+        /// The intent's id, which is scoped to the partition, not to the actor.
         id: IntentId,
-        /// The machine does not interpret it. `None` deletes it.
+        /// The record, which is opaque to the state machine. `None` deletes the intent.
         record: Option<Bytes>,
     },
-    /// Deletes everything of the actor: state, reminders, and the record of its last write.
+    /// Deletes all of the actor's data: state, reminders, and the record of its last write.
     DeleteActor,
     /// Changes a shard of a topic.
     Topic {
-        /// The proposer must make sure that it is in this partition. Only [`TopicOp::Seen`] may
-        /// name any shard.
+        /// The shard to change. The proposer must make sure that it is in this partition. Only
+        /// [`TopicOp::Seen`] may name any shard.
         shard: ShardKey,
-        /// What happens to it.
+        /// The change to apply.
         op: TopicOp,
     },
     /// Changes the idempotency keys of the actor.
@@ -201,9 +204,11 @@ impl ActorOp {
         }
     }
 
-    /// About how many bytes of an app's data the operation brings. 0: a full disk takes it.
+    /// Estimates the bytes of app data that the operation adds. An operation that adds 0 is
+    /// accepted even when the disk is full.
     pub fn added_bytes(&self) -> u64 {
         const ROW_OVERHEAD: usize = 64;
+
         let bytes = if let Self::Upsert { key, value, .. } = self {
             ROW_OVERHEAD + key.len() + value.len()
         } else if let Self::PutReminder { name, spec, .. } = self {
@@ -219,6 +224,7 @@ impl ActorOp {
         } else {
             0
         };
+
         bytes as u64
     }
 }
@@ -228,7 +234,7 @@ impl ActorOp {
 pub enum PartitionResponse {
     /// The response to a `Claim`: the epoch that it began.
     Claimed {
-        /// The epoch before it, plus one.
+        /// The previous epoch plus one.
         epoch: Epoch,
     },
     /// The command took effect; a repeated write took effect the first time.
@@ -259,15 +265,15 @@ pub enum CommandRejection {
         /// The last one that was applied.
         last: u64,
     },
-    /// The key has another visible value than the command expects.
+    /// The key's visible value is not the one that the command expects.
     #[error("{}", describe_revision(key, *revision))]
     Unexpected {
         /// The key of the first `Expect` that does not hold.
         key: String,
-        /// The revision that the key has; `None`: it has no visible value.
+        /// The key's actual revision, or `None` if it has no visible value.
         revision: Option<u64>,
     },
-    /// A [`RestoreHold`] covers the rows, or the command is of a run that has ended.
+    /// A [`RestoreHold`] covers the rows, or the command belongs to a run that has ended.
     #[error(
         "a restore of this data has not ended. If it was interrupted, repeat its command, or \
          give it up with `callboard restore --abandon`"
@@ -288,8 +294,8 @@ fn describe_revision(key: &str, revision: Option<u64>) -> String {
     }
 }
 
-/// What the shell learns from an applied entry in addition to the response. The same on every
-/// replica.
+/// A change that an applied entry reports to the shell, in addition to the response. It is the same
+/// on every replica.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionEffect {
     /// A claim was applied.
@@ -299,20 +305,20 @@ pub enum PartitionEffect {
         /// The epoch that it began.
         epoch: Epoch,
     },
-    /// A reminder exists in this form: it was created, replaced, or moved to its next occurrence.
+    /// A reminder was created, replaced, or advanced to its next occurrence.
     ReminderSet {
         /// The actor that has the reminder.
         actor: ActorKey,
-        /// Its name within the actor.
+        /// The reminder's name within the actor.
         name: String,
-        /// Its row after the command.
+        /// The reminder's row after the command.
         reminder: StoredReminder,
     },
-    /// A reminder is gone.
+    /// A reminder was deleted or has ended.
     ReminderGone {
         /// The actor that had the reminder.
         actor: ActorKey,
-        /// Its name within the actor.
+        /// The reminder's name within the actor.
         name: String,
         /// The version that is gone. A later one is not affected.
         reminder_version: u64,
@@ -323,12 +329,13 @@ pub enum PartitionEffect {
         /// The stored clock before the claim, minus the clock of the claim.
         by_micros: u64,
     },
-    /// A shard has another head or other groups, or a restore has written it. Acknowledgements and
-    /// attempts have no effect. For `ShardKey::for_groups`: a group was registered or forgotten.
+    /// A shard's head or groups have changed, or a restore has written it. Acknowledgements and
+    /// attempts do not produce this effect. For `ShardKey::for_groups`: a group was registered or
+    /// forgotten.
     ShardChanged {
         /// The shard.
         shard: ShardKey,
-        /// Its head after the command.
+        /// The shard's head after the command.
         head: ShardHead,
     },
 }
@@ -337,8 +344,8 @@ pub enum PartitionEffect {
 /// [`PartitionRows`](super::PartitionRows).
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApplyOutcome {
-    /// For the proposer.
+    /// The response for the proposer.
     pub response: PartitionResponse,
-    /// For the shell, in the order of their operations.
+    /// The effects for the shell, in the order of their operations.
     pub effects: Vec<PartitionEffect>,
 }

@@ -1,7 +1,6 @@
-//! What the operations of one command do to the actor's rows, calculated before anything is
-//! written.
+//! Stages the changes of one command to an actor's rows before anything is written.
 //!
-//! A [`CommandDraft`] takes the operations in order. Each one sees the table with the changes of
+//! A [`CommandDraft`] stages the operations in order. Each one sees the table with the changes of
 //! the earlier ones, so "delete the reminder, then create it without overwrite" is accepted. The
 //! first rejected operation or unmet condition rejects the command; nothing has been written by
 //! then, so nothing has to be undone. The result is [`CommandWrites`]: one write per changed row,
@@ -42,18 +41,20 @@ pub(super) struct CommandDraft<'a, T> {
 /// All writes of an accepted command.
 #[derive(Default)]
 pub(super) struct CommandWrites {
-    /// The actor was deleted: its state and last write are deleted first, then `state` is written.
+    /// Whether the actor was deleted. If so, its state and last write are deleted first, then
+    /// `state` is written.
     deletes_actor: bool,
-    /// By key; `None`: deleted.
+    /// The changed state values by key. `None` marks a deletion.
     state: BTreeMap<String, Option<StateValue>>,
     reminders: BTreeMap<String, ReminderChange>,
-    /// Each with the position of the operation that gave the occurrence up.
+    /// The dropped firings, each with the position of the operation that dropped it.
     dropped: Vec<(u32, DroppedFiring)>,
     intents: Vec<(IntentId, Option<Bytes>)>,
     topics: TopicDraft,
     keys: KeyDraft,
 }
 
+/// The net change that a command makes to one reminder.
 struct ReminderChange {
     /// The reminder in the table.
     before: Option<StoredReminder>,
@@ -72,7 +73,7 @@ struct ReportedOccurrence<'a> {
 }
 
 impl<'a, T: PartitionRows> CommandDraft<'a, T> {
-    /// Takes all operations of the command, or none.
+    /// Stages all operations of the command. Returns their writes, or the first rejection.
     pub(super) fn prepare(
         tables: &'a T,
         index: u64,
@@ -89,15 +90,19 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
             command,
             changes,
         };
+
         for (position, op) in command.ops.iter().enumerate() {
             let position = u32::try_from(position).unwrap_or(u32::MAX);
             if let Err(rejection) = draft.stage(position, op)? {
                 return Ok(Err(rejection));
             }
         }
+
         Ok(Ok(draft.changes))
     }
 
+    /// Stages the operation at `position`. The outer error is a storage failure, the inner one a
+    /// rejection.
     fn stage(
         &mut self,
         position: u32,
@@ -210,17 +215,19 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 return Ok(verdict.map_err(CommandRejection::Topic));
             }
         }
+
         Ok(Ok(()))
     }
 
-    /// The revision of the key's visible value. The clock is never below the stored one, so that an
-    /// expired value stays expired.
+    /// Returns the revision of the key's visible value. The clock is never below the stored one, so
+    /// that an expired value stays expired.
     fn revision(&self, key: &str) -> Result<Option<u64>, T::Error> {
         let value = match self.changes.state.get(key) {
             Some(changed) => changed.clone(),
             None if self.changes.deletes_actor => None,
             None => self.tables.state(&self.command.actor, key)?,
         };
+
         let clock = self.command.now.max(self.tables.clock()?);
         Ok(value
             .filter(|value| is_visible(value, clock))
@@ -242,6 +249,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 name: name.to_owned(),
             }));
         }
+
         let spec = spec.clone();
         change.after = Some(StoredReminder {
             spec,
@@ -255,6 +263,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(Ok(()))
     }
 
+    /// Advances the reminder past the reported occurrence, if that one is still pending.
     fn record_fired(
         &mut self,
         position: u32,
@@ -270,6 +279,8 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(())
     }
 
+    /// Records the reported occurrence as dropped and advances the reminder, if the occurrence is
+    /// still pending.
     fn record_dropped(
         &mut self,
         position: u32,
@@ -290,6 +301,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         );
         reminder.dropped = reminder.dropped.saturating_add(1);
         change.after = reported.advance(reminder);
+
         let firing = DroppedFiring {
             actor: self.command.actor.clone(),
             name: reported.name.to_owned(),
@@ -304,10 +316,12 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         Ok(())
     }
 
-    /// Records of dropped firings stay: they belong to the partition and not to the actor.
+    /// Stages the deletion of the actor's state and reminders. Records of dropped firings stay:
+    /// they belong to the partition and not to the actor.
     fn delete_actor(&mut self, position: u32) -> Result<(), T::Error> {
         self.changes.deletes_actor = true;
         self.changes.state.clear();
+
         for (name, reminder) in self.tables.reminders(&self.command.actor)? {
             let untouched = || ReminderChange {
                 before: Some(reminder.clone()),
@@ -316,16 +330,18 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
             };
             self.changes.reminders.entry(name).or_insert_with(untouched);
         }
+
         for change in self.changes.reminders.values_mut() {
             if change.after.take().is_some() {
                 change.position = position;
             }
         }
+
         Ok(())
     }
 
-    /// The reminder as the earlier operations have left it, for the operation at `position` to
-    /// change.
+    /// Returns the reminder as the earlier operations have left it, for the operation at `position`
+    /// to change.
     fn touch(&mut self, position: u32, name: &str) -> Result<&mut ReminderChange, T::Error> {
         let change = match self.changes.reminders.entry(name.to_owned()) {
             Entry::Occupied(change) => change.into_mut(),
@@ -338,19 +354,20 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 })
             }
         };
+
         change.position = position;
         Ok(change)
     }
 }
 
 impl ReportedOccurrence<'_> {
-    /// The rule "a result counts only for its own occurrence": it does not change a reminder that
+    /// Whether this is the reminder's pending occurrence. A result must not change a reminder that
     /// was registered again or has moved to another occurrence.
     fn is_pending_in(&self, reminder: &StoredReminder) -> bool {
         (reminder.reminder_version, reminder.occurrence) == (self.reminder_version, self.number)
     }
 
-    /// The reminder at its next occurrence; `None`: this was the last one.
+    /// Moves the reminder to its next occurrence. Returns `None` if this was the last one.
     fn advance(&self, mut reminder: StoredReminder) -> Option<StoredReminder> {
         reminder.due = self.next?;
         reminder.occurrence = reminder.occurrence.saturating_add(1);
@@ -373,6 +390,7 @@ impl CommandWrites {
             tables.delete_all_state(actor)?;
             tables.delete_last_write(actor)?;
         }
+
         let mut restore_effect = None;
         for (key, value) in self.state {
             restore_effect =
@@ -382,6 +400,7 @@ impl CommandWrites {
                 None => tables.delete_state(actor, &key)?,
             }
         }
+
         self.keys.write(tables, index, actor)?;
         if !self.dropped.is_empty() {
             push_dropped(tables, index, self.dropped)?;
@@ -389,6 +408,7 @@ impl CommandWrites {
         for (id, record) in self.intents {
             tables.set_intent(id, record)?;
         }
+
         let mut effects = write_reminders(tables, actor, self.reminders)?;
         effects.extend(restore_effect);
         self.topics.write(tables, actor, &mut effects)?;
@@ -396,6 +416,7 @@ impl CommandWrites {
     }
 }
 
+/// Writes the reminders that have changed, and returns their effects in operation order.
 fn write_reminders<T: PartitionRows>(
     tables: &mut T,
     actor: &ActorKey,
@@ -407,6 +428,7 @@ fn write_reminders<T: PartitionRows>(
         .collect();
     // The sort is stable, so the reminders that one `DeleteActor` removed stay in name order.
     changed.sort_by_key(|(_, change)| change.position);
+
     let mut effects = Vec::with_capacity(changed.len());
     for (name, change) in changed {
         match (change.before, change.after) {
@@ -429,10 +451,11 @@ fn write_reminders<T: PartitionRows>(
             (None, None) => {}
         }
     }
+
     Ok(effects)
 }
 
-/// Keeps the newest [`limits::MAX_DROPPED`] rows of the partition.
+/// Stores dropped firings, keeping only the newest [`limits::MAX_DROPPED`] rows of the partition.
 fn push_dropped<T: PartitionRows>(
     tables: &mut T,
     index: u64,
@@ -441,6 +464,7 @@ fn push_dropped<T: PartitionRows>(
     for (position, firing) in dropped {
         tables.push_dropped(index, position, firing)?;
     }
+
     for _ in limits::MAX_DROPPED..tables.dropped_len()? {
         tables.pop_oldest_dropped()?;
     }

@@ -1,4 +1,6 @@
-//! The rule "only a restore uses what it covers". Each partition has the hold in its own log, so
+//! Restore holds, which give a restore exclusive use of the data that it covers.
+//!
+//!  Each partition has the hold in its own log, so
 //! the hold survives crashes and moves, and every write is either before it or refused.
 //!
 //! Each run of a restore has a higher number, which is its fencing token: late requests of a run
@@ -11,16 +13,16 @@ use callboard_types::{ActorKey, target_namespace};
 use super::command::ActorOp;
 use super::topic::TopicOp;
 
-/// What the latest restore holds in a partition. The default: there was none.
+/// The hold of the latest restore on a partition. The default means that there has been no restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RestoreHold {
     /// The number of its run.
     pub run: u64,
-    /// What it covers.
+    /// The data that the hold covers.
     pub scope: HoldScope,
 }
 
-/// What a restore covers.
+/// The data that a restore covers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum HoldScope {
     /// The run has ended.
@@ -34,7 +36,7 @@ pub enum HoldScope {
         namespace: String,
         /// Their types.
         types: BTreeSet<String>,
-        /// Their ids. Empty: all actors of these types.
+        /// Their ids. An empty set covers all actors of these types.
         ids: BTreeSet<String>,
     },
 }
@@ -86,17 +88,19 @@ impl RestoreHold {
                 }
             )
         };
+
         self.covers(actor) && ops.iter().any(uses_rows)
     }
 
-    /// Whether this run may load rows into the actor. `None`: an import asks.
+    /// Whether the restore `run` may load rows into the actor. An import passes `None`.
     pub fn admits(&self, run: Option<u64>, actor: &ActorKey) -> bool {
         run == self.covers(actor).then_some(self.run)
     }
 
-    /// Whether this hold may take the place of the stored one. A run that has ended never holds
+    /// Whether this hold may replace the stored one. A run that has ended never holds
     /// again.
     pub(super) fn may_replace(&self, stored: &Self) -> bool {
+        // Holds are ordered by run. Within a run, the release comes last.
         let order = |hold: &Self| (hold.run, hold.scope == HoldScope::Released);
         order(self) >= order(stored)
     }

@@ -1,7 +1,7 @@
 //! Idempotency keys: a command that uses a key takes effect at most once while the key lasts.
 //!
-//! Each used key is a row under the `idempotency_storage_key` of the command's actor or shard, and expires at
-//! the end of its window. One more row counts the keys.
+//! Each used key is a row under the `idempotency_storage_key` of the command's actor or shard, and
+//! expires at the end of its window. One more row counts the keys.
 //!
 //! # Invariants
 //!
@@ -21,7 +21,7 @@ use callboard_types::Timestamp;
 use super::row::StateValue;
 use super::topic::TopicRow;
 
-/// The key of the row that has the [`KeyUsage`]. No [`IdempotencyKey::id`] has this character.
+/// The key of the row that stores the [`KeyUsage`]. No [`IdempotencyKey::id`] has this character.
 pub const USAGE_KEY: &str = "#";
 /// [`KeyUsage`] divides a window into at most this many periods.
 const PERIODS: u64 = 16;
@@ -44,12 +44,13 @@ pub enum KeyOp {
     Use {
         /// The key of the request.
         key: Box<IdempotencyKey>,
-        /// See [`UsedKey::response`].
+        /// The response to store in the [`UsedKey`] row.
         response: Option<Bytes>,
-        /// The proposer names the limit, so that all replicas apply the same one.
+        /// The maximum number of keys. The proposer sets it, so that all replicas apply the same
+        /// one.
         max_keys: u64,
     },
-    /// Deletes all keys. A restore does that when it takes the effects of their requests back.
+    /// Deletes all keys. A restore does that when it reverts the effects of their requests.
     ForgetAll,
 }
 
@@ -71,7 +72,8 @@ pub enum KeyRefusal {
          ones expire; a shorter --idempotency-window allows more requests"
     )]
     Full = 3,
-    /// Only the owner finds this reason: it cannot hold the writes of turns that overlap.
+    /// The actor type is reentrant. Only the owner reports this: it cannot buffer the writes of
+    /// overlapping turns.
     #[error("a reentrant actor type takes no idempotency key")]
     Reentrant = 4,
 }
@@ -85,18 +87,18 @@ impl KeyRefusal {
     }
 }
 
-/// The row of a key.
+/// The stored record of an idempotency key that is in use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UsedKey {
-    /// That of the request that has used it.
+    /// The fingerprint of the request that used the key.
     pub fingerprint: String,
-    /// What a repetition gets. The machine does not interpret it. `None`: there was none, or it was
-    /// too large.
+    /// The response to replay for a repeated request, opaque to the state machine. `None` if there
+    /// was no response, or if it was too large.
     pub response: Option<Bytes>,
 }
 
 impl UsedKey {
-    /// Decodes the row. A damaged one matches no request, so its key stays in use.
+    /// Decodes the row. A corrupt row matches no request, so its key stays in use.
     pub fn decode(row: &StateValue) -> Self {
         TopicRow::from_row(&row.value)
             .map(|(fingerprint, response)| Self {
@@ -112,9 +114,11 @@ impl UsedKey {
     }
 }
 
-/// How many keys and bytes of answers are kept, by the end of the period in which they expire. So a
-/// key counts for up to an eighth of its window longer than it lasts, and no command has to scan
-/// for expired keys.
+/// The number of stored keys and response bytes, grouped by the end of the period in which they
+/// expire.
+///
+/// Grouping saves commands from scanning for expired keys. In return, a key is counted for up to an
+/// eighth of its window after it expires.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyUsage(BTreeMap<Timestamp, (u64, u64)>);
 
@@ -138,23 +142,25 @@ impl KeyUsage {
             .fold(0, |sum, (keys, _)| sum.saturating_add(*keys))
     }
 
-    /// The bytes of their responses.
+    /// The total size of the stored responses, in bytes.
     pub fn bytes(&self) -> u64 {
         self.0
             .values()
             .fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
+    /// Counts one key and its response in the period that contains `expires_at`.
     pub(super) fn add(&mut self, expires_at: Timestamp, window_micros: u64, response_bytes: u64) {
         // With powers of two, nodes that have different windows share most ends of periods.
         let period = (window_micros / PERIODS).next_power_of_two();
         let end = Timestamp::from_micros(expires_at.as_micros() | (period - 1).cast_signed());
+
         let (keys, bytes) = self.0.entry(end).or_default();
         *keys = keys.saturating_add(1);
         *bytes = bytes.saturating_add(response_bytes);
     }
 
-    /// The row expires with its last period.
+    /// Encodes the usage as a row that expires with its last period.
     pub(super) fn into_row(self) -> StateValue {
         let expires_at = self.0.keys().next_back().copied();
         StateValue {

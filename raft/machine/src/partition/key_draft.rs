@@ -1,5 +1,4 @@
-//! What the operations on idempotency keys of one command do, calculated before anything is
-//! written.
+//! Stages one command's operations on idempotency keys before anything is written.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,16 +11,17 @@ use super::row::{StateValue, is_visible};
 use super::table::PartitionRows;
 use super::topic::TopicRow;
 
-/// What the key operations of one command write.
+/// The staged writes of one command's key operations.
 #[derive(Default)]
 pub(super) struct KeyDraft {
-    /// All stored rows are deleted before `rows` are written.
+    /// Whether all stored rows are deleted before `rows` are written.
     forgets_all: bool,
     rows: BTreeMap<String, StateValue>,
 }
 
 impl KeyDraft {
-    /// The rule "a key is used once". `target` and `now` are the actor and the time of the command.
+    /// Stages `op`, and refuses a key that is already in use or exceeds the limit. `target` and
+    /// `now` are the actor and the time of the command.
     pub(super) fn stage<T: PartitionRows>(
         &mut self,
         tables: &T,
@@ -35,12 +35,14 @@ impl KeyDraft {
             max_keys,
         } = op
         else {
+            // The operation is `KeyOp::ForgetAll`.
             *self = Self {
                 forgets_all: true,
                 rows: BTreeMap::new(),
             };
             return Ok(Ok(()));
         };
+
         let keys_actor = idempotency_storage_key(target);
         let clock = now.max(tables.clock()?);
         if let Some(row) = self
@@ -54,16 +56,19 @@ impl KeyDraft {
                 KeyRefusal::Reused
             }));
         }
+
         let mut usage = KeyUsage::decode(self.row(tables, &keys_actor, USAGE_KEY)?.as_ref(), clock);
         if usage.keys() >= *max_keys {
             return Ok(Err(KeyRefusal::Full));
         }
+
         let expires_at = clock.saturating_add(Duration::from_micros(key.window_micros));
         usage.add(
             expires_at,
             key.window_micros,
             response.as_ref().map_or(0, Bytes::len) as u64,
         );
+
         let value = (key.fingerprint.clone(), response.clone()).to_row();
         self.rows.insert(
             key.id.clone(),
@@ -77,6 +82,7 @@ impl KeyDraft {
         Ok(Ok(()))
     }
 
+    /// Reads a row, including the changes staged so far.
     fn row<T: PartitionRows>(
         &self,
         tables: &T,
@@ -90,6 +96,7 @@ impl KeyDraft {
         }
     }
 
+    /// Writes the staged rows with the revision of the entry at `index`.
     pub(super) fn write<T: PartitionRows>(
         self,
         tables: &mut T,
@@ -99,6 +106,7 @@ impl KeyDraft {
         if self.forgets_all {
             tables.delete_all_state(&idempotency_storage_key(target))?;
         }
+
         for (key, row) in self.rows {
             let revision = index.saturating_add(tables.revision_offset());
             tables.put_state(

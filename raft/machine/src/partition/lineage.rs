@@ -1,4 +1,4 @@
-//! The splits that a partition comes from.
+//! Partition splits, and the lineage that they leave in each half.
 //!
 //! One entry of the parent's log splits it. Each replica then has a replica of the child beside it,
 //! whose log continues at the index of that entry. Both halves continue the epochs, the clock and
@@ -10,7 +10,7 @@
 
 use callboard_types::{AncestorEpoch, Epoch, HashRange, PartitionId};
 
-/// The leader ends the current epoch, and keeps only half of the partition's keys. It proposes this
+/// Ends the current epoch and keeps only half of the partition's keys. The leader proposes it
 /// between two of its epochs. A repeat changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SplitCommand {
@@ -23,27 +23,29 @@ pub struct SplitCommand {
     pub recovery_generation: u64,
 }
 
-/// What a partition knows of splits. The default: it comes from none.
+/// A partition's history of splits. The default means that there has been none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartitionLineage {
-    /// See [`HashRange::modulus`]. `None`: the partition has the range with which it began.
+    /// The current [`HashRange::modulus`], or `None` if the partition still has its initial range.
     pub modulus: Option<u32>,
     /// The last epoch before its latest split. Commands of that epoch may be for actors of the
     /// other half.
     pub ended_epoch: Epoch,
-    /// The entry of its parent's log after which its own log begins. `None`: it has no parent.
+    /// The entry of its parent's log after which its own log begins. `None` if it has no parent.
     pub forked_at: Option<u64>,
     /// The partitions that had its actors before, the parent last.
     pub ancestors: Vec<AncestorEpoch>,
 }
 
 impl PartitionLineage {
-    /// The keys of `partition`, which has this lineage. `None`: its rows have no others.
+    /// Returns the hash range of `partition`, which has this lineage. Returns `None` if there was
+    /// no split, so that it stores no rows outside its range.
     pub fn range(&self, partition: PartitionId) -> Option<HashRange> {
         self.modulus.map(|modulus| HashRange { partition, modulus })
     }
 
-    /// The lineage after a split that ends `epoch`. `None`: that split has happened already.
+    /// Returns the lineage after a split that ends `epoch`, or `None` if that split has already
+    /// happened.
     pub(super) fn split(&self, command: &SplitCommand, epoch: Epoch) -> Option<Self> {
         let modulus = Some(command.modulus);
         (self.modulus < modulus).then(|| Self {
@@ -53,8 +55,8 @@ impl PartitionLineage {
         })
     }
 
-    /// The child that the entry at `index` makes. `self` is the lineage of `parent` after that
-    /// entry.
+    /// Returns the id and the lineage of the child that the entry at `index` creates. `self` is the
+    /// lineage of `parent` after that entry.
     pub fn child(
         &self,
         parent: PartitionId,
@@ -66,6 +68,7 @@ impl PartitionLineage {
             modulus: command.modulus / 2,
         }
         .halves();
+
         let recovery_generation = command.recovery_generation;
         let mut lineage = Self {
             forked_at: Some(index),

@@ -193,6 +193,7 @@ impl PartitionRows for MemoryTables {
             },
             ..*reminder
         };
+
         Ok(rows
             .map(|(name, reminder)| (name.clone(), without_data(reminder)))
             .collect())
@@ -263,6 +264,7 @@ impl PartitionRows for MemoryTables {
     }
 }
 
+/// Removes one row of an actor, and the actor's map if that leaves it empty.
 fn remove_inner<V>(
     rows: &mut BTreeMap<ActorKey, BTreeMap<String, V>>,
     actor: &ActorKey,

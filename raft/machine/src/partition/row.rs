@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use callboard_types::{ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp};
 
-/// One state key of an actor.
+/// The value stored under one state key of an actor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateValue {
-    /// As the app gave it. The machine does not interpret it.
+    /// The bytes that the app wrote, opaque to the state machine.
     pub value: Bytes,
     /// The value is invisible from this instant on.
     pub expires_at: Option<Timestamp>,
@@ -21,20 +21,23 @@ pub fn is_visible(value: &StateValue, clock: Timestamp) -> bool {
     value.expires_at.is_none_or(|end| clock < end)
 }
 
-/// The request that registered a reminder. Texts are kept as given, because answers repeat them.
+/// The request that registered a reminder. Strings are stored verbatim, because responses echo
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReminderSpec {
-    /// JSON text for the app; `None`: the request had no `data`, which is not the same as `null`.
+    /// JSON text for the app, or `None` if the request had no `data`, which is not the same as
+    /// `null`.
     pub data: Option<Bytes>,
-    /// An instant or a duration; empty: not given.
+    /// The first due time, as an instant or a duration. Empty if not specified.
     pub due_time: String,
-    /// The owner parses it again to calculate the next occurrence.
+    /// The repetition period. The owner parses it again to calculate the next occurrence.
     pub period: String,
-    /// An instant or a duration; empty: not given. `expires_at` has its meaning.
+    /// The time to live, as an instant or a duration. Empty if not specified. `expires_at` holds
+    /// the resolved value.
     pub ttl: String,
-    /// Total number of firings, including the first one; `None`: no limit.
+    /// Total number of firings, including the first one, or `None` for no limit.
     pub repeats: Option<u64>,
-    /// No occurrence is due after this instant (inclusive).
+    /// The latest instant at which an occurrence may be due (inclusive).
     pub expires_at: Option<Timestamp>,
     /// How many attempts one occurrence gets.
     pub policy: FailurePolicy,
@@ -53,10 +56,10 @@ pub struct StoredReminder {
     pub due: Timestamp,
     /// Wall clock of the proposer at creation.
     pub registered: Timestamp,
-    /// How many occurrences were given up by the failure policy.
+    /// The number of occurrences that the failure policy has dropped.
     pub dropped: u64,
-    /// How many missed firings were left out without an occurrence of their own. They are not part
-    /// of `occurrence`.
+    /// The number of missed firings that were skipped without an occurrence of their own. They are
+    /// not part of `occurrence`.
     pub skipped: u64,
 }
 
@@ -67,7 +70,7 @@ impl StoredReminder {
     }
 }
 
-/// An occurrence that was given up because of its failure policy.
+/// An occurrence that was dropped because of its failure policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DroppedFiring {
     /// The actor of the reminder. The record stays when the actor is deleted.
@@ -76,16 +79,16 @@ pub struct DroppedFiring {
     pub name: String,
     /// The version of the reminder at that time.
     pub reminder_version: u64,
-    /// Which firing was given up: see [`StoredReminder::number`].
+    /// The [number](StoredReminder::number) of the dropped firing.
     pub occurrence: u64,
     /// When it was due.
     pub due: Timestamp,
-    /// Wall clock of the proposer that gave it up.
+    /// Wall clock of the proposer that dropped it.
     pub dropped_at: Timestamp,
     /// Why the last attempt failed, for operators; at most 1 KiB.
     pub reason: String,
-    /// The reminder's data, so that an operator can fire it again. Empty: it had none. `None`: it
-    /// was too large to be kept.
+    /// The reminder's data, so that an operator can fire it again. Empty if it had none, and `None`
+    /// if it was too large to keep.
     pub data: Option<Bytes>,
 }
 
@@ -94,7 +97,7 @@ pub struct DroppedFiring {
 pub struct IntentId {
     /// The epoch whose owner holds the write.
     pub epoch: Epoch,
-    /// That owner counts its intents.
+    /// The sequence number among that owner's intents.
     pub number: u64,
 }
 
@@ -107,7 +110,7 @@ pub struct PartitionOwnership {
     pub node: NodeId,
     /// The replica on that node.
     pub replica: ReplicaId,
-    /// See [`ClaimCommand::nonce`](super::ClaimCommand::nonce).
+    /// The [nonce](super::ClaimCommand::nonce) of the claim.
     pub nonce: u64,
 }
 

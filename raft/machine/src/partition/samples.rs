@@ -19,12 +19,13 @@ pub(super) struct SamplePartition {
 }
 
 impl SamplePartition {
-    /// A partition that was claimed `epochs` times, with its clock at zero.
+    /// Creates a partition that was claimed `epochs` times, with its clock at zero.
     pub(super) fn claimed(epochs: u64) -> Self {
         let mut partition = Self {
             tables: MemoryTables::default(),
             index: 0,
         };
+
         for nonce in 1..=epochs {
             assert_eq!(
                 partition.apply(&claim(nonce, 0)).response,
@@ -33,6 +34,7 @@ impl SamplePartition {
                 }
             );
         }
+
         partition
     }
 
@@ -46,6 +48,7 @@ impl SamplePartition {
     pub(super) fn apply_expecting_no_change(&mut self, command: &PartitionCommand) -> ApplyOutcome {
         let before = self.tables.clone();
         let outcome = self.apply(command);
+
         assert_eq!(self.tables, before, "{command:?} wrote");
         assert_eq!(outcome.effects, [], "{command:?} had an effect");
         outcome
@@ -86,7 +89,7 @@ pub(super) fn claim(nonce: u64, now: i64) -> PartitionCommand {
     })
 }
 
-/// The owner's own command, without a write number.
+/// Builds a command of the owner itself, without a write number.
 pub(super) fn owner_command(epoch: u64, ops: Vec<ActorOp>) -> PartitionCommand {
     PartitionCommand::Actor(ActorCommand {
         epoch: Epoch(epoch),
@@ -97,7 +100,7 @@ pub(super) fn owner_command(epoch: u64, ops: Vec<ActorOp>) -> PartitionCommand {
     })
 }
 
-/// A command of an activation.
+/// Builds a numbered write of an activation.
 pub(super) fn write(
     epoch: u64,
     activation: u64,
@@ -114,6 +117,7 @@ pub(super) fn write(
     })
 }
 
+/// Sets the proposer's clock in `command`, if it has one.
 pub(super) fn with_time(now: i64, command: PartitionCommand) -> PartitionCommand {
     match command {
         PartitionCommand::Actor(command) => PartitionCommand::Actor(ActorCommand {

@@ -15,17 +15,17 @@ use super::hold::RestoreHold;
 use super::lineage::PartitionLineage;
 use super::row::{DroppedFiring, IntentId, PartitionOwnership, StateValue, StoredReminder};
 
-/// The last write of an actor, so that a repeat gets the same response. Its response is always `Done`
-/// or `Rejected`.
+/// The last write of an actor, so that a repeat gets the same response. Its response is always
+/// `Done` or `Rejected`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LastWrite {
     /// The epoch in which it was written.
     pub epoch: Epoch,
     /// The activation that wrote it, within that epoch.
     pub activation: Activation,
-    /// A repeat has this number; a lower one of the same activation is refused.
+    /// The write number. A repeat has the same one; a lower one of the same activation is refused.
     pub number: WriteNumber,
-    /// What a repeat gets.
+    /// The response to return for a repeat.
     pub response: PartitionResponse,
 }
 
@@ -34,10 +34,10 @@ pub struct LastWrite {
 /// The implementation keeps the due-time index of reminders: it changes with `put_reminder` and
 /// `delete_reminder`.
 pub trait PartitionRows {
-    /// The disk has failed: the batch is dropped and the node ends.
+    /// A disk failure. The batch is dropped and the node exits.
     type Error;
 
-    /// The last applied claim; `None`: there was none.
+    /// Returns the last applied claim, if any.
     ///
     /// # Errors
     ///
@@ -50,21 +50,22 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn set_ownership(&mut self, ownership: PartitionOwnership) -> Result<(), Self::Error>;
 
-    /// The highest proposer clock seen, which decides about expiry; the Unix epoch if there was
-    /// none.
+    /// Returns the highest proposer clock seen, which determines expiry. Defaults to the Unix
+    /// epoch.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn clock(&self) -> Result<Timestamp, Self::Error>;
-    /// Replaces the clock, even by an earlier one.
+    /// Replaces the clock, even with an earlier one.
     ///
     /// # Errors
     ///
     /// The store cannot be written.
     fn set_clock(&mut self, clock: Timestamp) -> Result<(), Self::Error>;
 
-    /// What is added to a log index to get the revision of a value. See [`crate::revision`].
+    /// Returns the offset that is added to a log index to get the revision of a value. See
+    /// [`crate::revision`].
     fn revision_offset(&self) -> u64;
     /// Replaces the offset of revisions.
     ///
@@ -73,7 +74,7 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn set_revision_offset(&mut self, offset: u64) -> Result<(), Self::Error>;
 
-    /// What the latest restore holds.
+    /// Returns the hold of the latest restore.
     fn hold(&self) -> &RestoreHold;
     /// Replaces the hold.
     ///
@@ -82,7 +83,7 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Self::Error>;
 
-    /// The splits that the partition comes from.
+    /// Returns the partition's history of splits.
     fn lineage(&self) -> &PartitionLineage;
     /// Replaces the lineage.
     ///
@@ -91,13 +92,13 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn set_lineage(&mut self, lineage: PartitionLineage) -> Result<(), Self::Error>;
 
-    /// The value of a state key, even if it has expired.
+    /// Returns the value of a state key, even if it has expired.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Self::Error>;
-    /// The lowest state key of a range, even if its value has expired.
+    /// Returns the lowest state key in a range, even if its value has expired.
     ///
     /// # Errors
     ///
@@ -142,15 +143,15 @@ pub trait PartitionRows {
         keys: Range<String>,
     ) -> Result<(), Self::Error>;
 
-    /// One reminder, with its data.
+    /// Returns one reminder, with its data.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn reminder(&self, actor: &ActorKey, name: &str)
     -> Result<Option<StoredReminder>, Self::Error>;
-    /// All reminders of the actor, by name, without their data, which may not fit into memory
-    /// together.
+    /// Returns all reminders of the actor, ordered by name. Their data is omitted, because it may
+    /// not all fit into memory.
     ///
     /// # Errors
     ///
@@ -174,8 +175,10 @@ pub trait PartitionRows {
     /// The store cannot be read or written.
     fn delete_reminder(&mut self, actor: &ActorKey, name: &str) -> Result<(), Self::Error>;
 
-    /// `None`: the actor has made no numbered write, or the shell has forgotten it after many
-    /// entries.
+    /// Returns the record of the actor's last write.
+    ///
+    /// Returns `None` if the actor has made no numbered write, or the shell has forgotten it after
+    /// many entries.
     ///
     /// # Errors
     ///
@@ -194,14 +197,14 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn delete_last_write(&mut self, actor: &ActorKey) -> Result<(), Self::Error>;
 
-    /// Number of dropped firings that are kept. Only commands that drop a firing call this.
+    /// Returns the number of stored dropped firings. Only commands that drop a firing call this.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn dropped_len(&self) -> Result<u64, Self::Error>;
-    /// The key is the log index and the position within the command, so that the oldest one comes
-    /// first.
+    /// Stores a dropped firing. Its key is the log index and the position within the command, so
+    /// that the oldest one comes first.
     ///
     /// # Errors
     ///
@@ -212,7 +215,7 @@ pub trait PartitionRows {
         position: u32,
         firing: DroppedFiring,
     ) -> Result<(), Self::Error>;
-    /// Deletes the dropped firing with the lowest key, to make room for another one.
+    /// Deletes the oldest dropped firing, which has the lowest key.
     ///
     /// # Errors
     ///

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //!
-//! - A position is given out once. The kept events have no gap.
+//! - A position is assigned only once. The stored events have no gap.
 //! - A delayed event gets one position, and not before it is due.
 //! - A cursor passes only events that are acknowledged, or that a limit, a purge or a seek has
 //!   counted as dropped.
@@ -14,7 +14,7 @@
 //!   registered group a cursor before it trims.
 //! - No group needs a retained event. So a limit removes those first, and does not count them.
 //! - An actor commits at most one turn for an event of a group, and one more for each seek that
-//!   asks for it.
+//!   requests it.
 //!
 //! Deliberately absent: timers, retry policies, and the expiry of events.
 

@@ -1,4 +1,4 @@
-//! What the topic operations of one command do, calculated before anything is written.
+//! Stages the topic operations of one command before anything is written.
 //!
 //! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the
 //! head, and writes its events; it reads nothing else. A row that cannot be decoded counts as
@@ -32,42 +32,44 @@ use super::topic::{
 use crate::limits;
 use crate::limits::MAX_GROUPS;
 
-/// A full shard removes one in this many of its retained events beyond its need, so that few
-/// publishes must delete.
+/// A full shard evicts an extra `1 / EXTRA_EVICTION_DIVISOR` of its retained events, so that few
+/// publishes have to delete.
 const EXTRA_EVICTION_DIVISOR: u64 = 16;
-/// Retained events leave one in this many parts of the limit free. A new group or a seek makes them
-/// wait again, and publishers need room until that group has caught up.
+/// Retained events leave `1 / CATCH_UP_RESERVE_DIVISOR` of the limit free. A new group or a seek
+/// turns them into backlog again, and publishers need capacity until that group has caught up.
 const CATCH_UP_RESERVE_DIVISOR: u64 = 8;
 
-/// Whether an operation is accepted, or the error of the disk.
+/// The result of staging an operation. The outer error is a disk failure, the inner one a
+/// rejection.
 type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;
 
 /// The changes of all shards and marks of one command.
 #[derive(Default)]
 pub(crate) struct TopicDraft {
-    /// That of the command's entry.
+    /// The revision of the command's entry.
     revision: u64,
     shards: BTreeMap<ShardKey, ShardWrites>,
     /// The marks of the command's actor, by key.
     marks: BTreeMap<String, StateValue>,
-    /// The last `Guard` has failed.
+    /// Whether the last `Guard` failed, so that shard operations are skipped.
     is_outdated: bool,
 }
 
 /// The changes of one shard.
 struct ShardWrites {
+    /// The actor key under which the shard's rows are stored.
     storage_key: ActorKey,
-    /// As the table has it. `None`: the shard does not exist.
+    /// The head before the command, or `None` if the shard does not exist.
     stored_head: Option<ShardHead>,
     head: ShardHead,
-    /// Deleted before `rows` are written.
+    /// The key ranges to delete before `rows` are written.
     cleared: Vec<Range<String>>,
-    /// By key; `None`: deleted.
+    /// The changed rows by key. `None` marks a deletion.
     rows: BTreeMap<String, Option<Bytes>>,
     /// The groups that an operation has changed. They stay decoded, because a command may have many
     /// operations.
     groups: BTreeMap<String, GroupProgress>,
-    /// A group was added, moved or removed.
+    /// Whether a group was added, moved or removed.
     groups_changed: bool,
 }
 
@@ -87,7 +89,7 @@ impl TopicDraft {
         }
     }
 
-    /// Takes one operation of the command. After a rejection the draft must be dropped.
+    /// Stages one operation of the command. After a rejection the draft must be dropped.
     pub(crate) fn stage<T: PartitionRows>(
         &mut self,
         tables: &T,
@@ -107,9 +109,11 @@ impl TopicDraft {
             };
             return self.mark_seen(tables, command, mark_key(shard, group), stamp);
         }
+
         if self.is_outdated && !matches!(op, TopicOp::Guard { .. }) {
             return Ok(Ok(()));
         }
+
         let mut edit =
             ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
         match op {
@@ -186,15 +190,18 @@ impl TopicDraft {
                 terms,
             } => return edit.register(topic, group, *since, *terms),
             TopicOp::Unregister { topic, group } => edit.unregister(topic, group)?,
-            // It changes no shard.
+            // Handled above: it changes no shard.
             TopicOp::Seen { .. } => {}
         }
+
+        // The operation may have moved a cursor back.
         ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?
             .unretain_needed()?;
         Ok(Ok(()))
     }
 
-    /// The rule "an actor commits at most one turn for an event".
+    /// Advances the actor's mark to `stamp`, or rejects an event that it has already seen. This
+    /// lets an actor commit at most one turn per event.
     fn mark_seen<T: PartitionRows>(
         &mut self,
         tables: &T,
@@ -207,12 +214,14 @@ impl TopicDraft {
             Some(changed) => Some(changed.clone()),
             None => tables.state(&marks_storage_key(&command.actor), &key)?,
         };
+
         let mark = row
             .filter(|row| is_visible(row, clock))
             .and_then(|row| EventStamp::from_row(&row.value));
         if mark.is_some_and(|mark| stamp <= mark) {
             return Ok(Err(TopicRejection::AlreadySeen));
         }
+
         let expires_at = Some(clock.saturating_add(MARK_TTL));
         self.marks.insert(
             key,
@@ -225,7 +234,7 @@ impl TopicDraft {
         Ok(Ok(()))
     }
 
-    /// Writes everything, and adds an effect for each shard that the owner must look at.
+    /// Writes everything, and adds an effect for each shard that the owner must re-examine.
     pub(crate) fn write<T: PartitionRows>(
         self,
         tables: &mut T,
@@ -240,6 +249,7 @@ impl TopicDraft {
                 StateValue { revision, ..mark },
             )?;
         }
+
         for (shard, writes) in self.shards {
             let ShardWrites {
                 storage_key,
@@ -266,6 +276,7 @@ impl TopicDraft {
                     .all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
                 "no group needs a retained event"
             );
+
             let head_changed = head != before;
             if head_changed || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
                 rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
@@ -280,6 +291,7 @@ impl TopicDraft {
                     .iter()
                     .map(|(group, progress)| (progress_key(group), Some(progress.to_row()))),
             );
+
             for keys in cleared {
                 tables.delete_state_range(&storage_key, keys)?;
             }
@@ -297,6 +309,7 @@ impl TopicDraft {
                     None => tables.delete_state(&storage_key, &key)?,
                 }
             }
+
             if head_changed || groups_changed {
                 effects.push(PartitionEffect::ShardChanged { shard, head });
             }
@@ -305,8 +318,8 @@ impl TopicDraft {
     }
 }
 
-/// The effect of a plain write of this state row, if it is the last row of a shard that a restore
-/// brings.
+/// Returns the effect of a plain state write if it is the last row that a restore writes for a
+/// shard.
 pub(crate) fn restored_shard(
     storage_key: &ActorKey,
     key: &str,
@@ -322,6 +335,7 @@ pub(crate) fn restored_shard(
 }
 
 impl<'a, T: PartitionRows> ShardEdit<'a, T> {
+    /// Starts editing `shard`, and reads its head if the command has not touched it yet.
     fn open(
         tables: &'a T,
         shards: &'a mut BTreeMap<ShardKey, ShardWrites>,
@@ -347,6 +361,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 })
             }
         };
+
         Ok(Self {
             tables,
             writes,
@@ -355,7 +370,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         })
     }
 
-    /// The rule "a shard keeps no more than its limit".
+    /// Stores the events and enforces the shard's limit. Retained events are evicted as needed;
+    /// `limit.overflow` applies if the backlog is too large even without them.
     fn publish(
         &mut self,
         topic: &str,
@@ -367,16 +383,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let size = head
             .pinned_bytes()
             .saturating_add(events.iter().map(event_size).sum());
-        // What remains for the events that the shard has.
+        // The capacity that remains for the events already in the shard.
         let max_events = limit.events.saturating_sub(count);
         let max_bytes = limit.bytes.saturating_sub(size);
+
         let exceeds_capacity =
             |head: ShardHead| head.waiting() > max_events || head.waiting_bytes() > max_bytes;
         if exceeds_capacity(head) {
-            // The owner marks delivered events only once in a second.
+            // The owner marks delivered events only once per second.
             let delivered = self.slowest_cursor()?;
             self.set_first_waiting(delivered)?;
         }
+
         let can_fit = count <= limit.events && size <= limit.bytes;
         if !can_fit || exceeds_capacity(self.writes.head) {
             match limit.overflow {
@@ -392,11 +410,13 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 }
             }
         }
+
         self.evict(
             max_events.saturating_sub(limit.events / CATCH_UP_RESERVE_DIVISOR),
             max_bytes.saturating_sub(limit.bytes / CATCH_UP_RESERVE_DIVISOR),
         )?;
         self.append_or_delay(events);
+
         debug_assert!(
             limit.overflow == BacklogOverflow::Admit
                 || self
@@ -410,19 +430,21 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(Ok(()))
     }
 
-    /// Deletes retained events until the kept ones fit into this room, or until none is retained.
+    /// Deletes retained events until the stored events fit within both limits, or until none is
+    /// retained.
     fn evict(&mut self, max_events: u64, max_bytes: u64) -> Result<(), T::Error> {
         let head = self.writes.head;
         if head.retained.events == 0 || (head.events() <= max_events && head.bytes() <= max_bytes) {
             return Ok(());
         }
+
         let before = self
             .first_within(max_events, max_bytes)?
             .min(head.first_waiting());
         self.trim(before + (head.first_waiting() - before) / EXTRA_EVICTION_DIVISOR)
     }
 
-    /// The first position from which the kept events fit into this room.
+    /// Returns the first position from which the stored events fit within both limits.
     fn first_within(&self, max_events: u64, max_bytes: u64) -> Result<u64, T::Error> {
         let head = self.writes.head;
         let by_count = head.first.max(head.next.saturating_sub(max_events));
@@ -438,6 +460,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             // replace.
             self.clear(event_key(first)..event_key(end));
         }
+
         for event in events {
             let head = &mut self.writes.head;
             let (position, offset) = (head.next, head.next_offset);
@@ -457,23 +480,28 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 self.put_events(std::mem::take(&mut batch));
             }
         }
+
         self.put_events(batch);
     }
 
+    /// Stores consecutive events in one row if they end at a batch boundary and fit, or else in one
+    /// row each.
     fn put_events(&mut self, events: Vec<StoredEvent>) {
         let Some(last) = events.last().map(|last| last.position) else {
             return;
         };
+
         let bytes: usize = events.iter().map(|stored| stored.event.size()).sum();
         if last == batch_end(last) && bytes <= EventBatch::MAX_BYTES {
             return self.put(event_key(last), &EventBatch(events));
         }
+
         for stored in events {
             self.put(event_key(stored.position), &EventBatch(vec![stored]));
         }
     }
 
-    /// The row that has this event. `None`: the event is not kept.
+    /// Reads the row that contains this event. Returns `None` if the event is not stored.
     fn read_batch(&self, position: u64) -> Result<Option<EventBatch>, T::Error> {
         if !(self.writes.head.first..self.writes.head.next).contains(&position) {
             return Ok(None);
@@ -489,9 +517,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             .and_then(|mut batch| batch.take(position)))
     }
 
-    /// The first position from `low` on that has at least this offset. It is mostly near, so the
-    /// steps double first (Bentley and Yao, "An Almost Optimal Algorithm for Unbounded Searching",
-    /// 1976).
+    /// Finds the first position from `low` on that has at least this offset. It is usually near, so
+    /// this uses exponential search (Bentley and Yao, "An Almost Optimal Algorithm for Unbounded
+    /// Searching", 1976).
     fn first_at_offset(&self, mut low: u64, offset: u64) -> Result<u64, T::Error> {
         let next = self.writes.head.next;
         let (mut high, mut step) = (low, 1_u64);
@@ -500,6 +528,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             high = high.saturating_add(step).min(next);
             step = step.saturating_mul(2);
         }
+
         while low < high {
             let middle = low.midpoint(high);
             if self.offset_at(middle)? < offset {
@@ -508,9 +537,11 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 high = middle;
             }
         }
+
         Ok(low)
     }
 
+    /// Returns the byte offset of an event, or that of the shard's end if the event is not stored.
     fn offset_at(&self, position: u64) -> Result<u64, T::Error> {
         Ok(self
             .event(position)?
@@ -523,8 +554,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.set_first_waiting(before.max(self.writes.head.first_waiting()))
     }
 
-    /// The rule "no group needs a retained event": the events after a cursor that was put back wait
-    /// again.
+    /// Turns retained events into waiting ones again if a cursor has moved back to them. No group
+    /// may need a retained event.
     fn unretain_needed(&mut self) -> Result<(), T::Error> {
         let head = self.writes.head;
         let cursors = self
@@ -536,6 +567,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.set_first_waiting(needed)
     }
 
+    /// Moves the boundary between retained and waiting events to `position`.
     fn set_first_waiting(&mut self, position: u64) -> Result<(), T::Error> {
         if position != self.writes.head.first_waiting() {
             let offset = self.offset_at(position)?;
@@ -546,7 +578,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
-    /// The rule "a trim stays behind the slowest group".
+    /// Deletes the events before `before`, but never passes the slowest group.
     fn trim(&mut self, before: u64) -> Result<(), T::Error> {
         let slowest = self.slowest_cursor()?;
         self.delete_events(before.min(slowest))?;
@@ -557,6 +589,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
+    /// Deletes the events before `before`, and counts those that were still needed as dropped.
     fn purge(&mut self, before: u64) -> Result<(), T::Error> {
         let needed = before
             .min(self.writes.head.next)
@@ -565,15 +598,19 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.delete_events(before)
     }
 
+    /// Deletes the events before `before` and updates the head. Rewrites a batch that spans the
+    /// boundary.
     fn delete_events(&mut self, before: u64) -> Result<(), T::Error> {
         let (first, before) = (self.writes.head.first, before.min(self.writes.head.next));
         if before <= first {
             return Ok(());
         }
+
         let batch = self.read_batch(before)?.unwrap_or_default().0;
         let (removed, kept): (Vec<_>, Vec<_>) = batch
             .into_iter()
             .partition(|stored| stored.position < before);
+
         let head = &mut self.writes.head;
         let offset = kept
             .first()
@@ -585,6 +622,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             .saturating_sub(offset.saturating_sub(head.first_offset));
         head.first = before;
         head.first_offset = offset;
+
         self.clear(event_key(first)..event_key(before));
         if !removed.is_empty() {
             self.put_events(kept);
@@ -592,7 +630,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
-    /// Without a group, all events but the retained ones are still needed.
+    /// Returns the lowest cursor of all groups. Without a group, all events but the retained ones
+    /// are still needed.
     fn slowest_cursor(&self) -> Result<u64, T::Error> {
         let mut cursors = Vec::new();
         for group in self.joined_groups()? {
@@ -612,8 +651,10 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         if joined.len() >= MAX_GROUPS {
             return Ok(Err(TopicRejection::TooManyGroups));
         }
+
         joined.insert(index, group.to_owned());
         self.put(JOINED_KEY.to_owned(), &joined);
+
         let cursor = position
             .min(self.writes.head.next)
             .max(self.writes.head.first);
@@ -624,6 +665,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         };
         self.writes.groups.insert(group.to_owned(), progress);
         self.writes.groups_changed = true;
+
         self.unretain_needed()?;
         Ok(Ok(()))
     }
@@ -638,6 +680,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             self.count_dropped(lost);
             self.unbind(group)?;
             self.writes.groups.remove(group);
+
             let mut joined = self.joined_groups()?;
             joined.retain(|name| name != group);
             self.put(JOINED_KEY.to_owned(), &joined);
@@ -649,6 +692,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn acknowledge(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
         self.prepare_outcomes(group, positions)?;
+
         let next = self.writes.head.next;
         if let Some(progress) = self.progress_mut(group)? {
             positions
@@ -696,6 +740,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
+    /// Acknowledges a waiting event, and stores a copy of it for operators.
     fn park(
         &mut self,
         group: &str,
@@ -706,24 +751,29 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let Some(stored) = self.event(position)? else {
             return Ok(());
         };
+
         if self.is_waiting(group, position)? {
             // A replay may park an event a second time.
             self.unpark(group, position)?;
             self.prepare_outcomes(group, &[position])?;
         }
+
         let progress = self
             .progress_mut(group)?
             .filter(|progress| !progress.is_acknowledged(position));
         let Some(progress) = progress else {
             return Ok(());
         };
+
         let size = event_size(&stored.event);
         progress.acknowledge(position);
         progress.parked = progress.parked.saturating_add(1);
         progress.parked_bytes = progress.parked_bytes.saturating_add(size);
+
         let head = &mut self.writes.head;
         head.parked = head.parked.saturating_add(1);
         head.parked_bytes = head.parked_bytes.saturating_add(size);
+
         let reason = limits::truncate(reason, limits::MAX_DROP_REASON_BYTES).to_owned();
         self.put(
             parked_key(group, position),
@@ -755,6 +805,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let Some(parked) = self.get::<ParkedRecord>(&key)? else {
             return Ok(None);
         };
+
         self.count_unparked(group, 1, event_size(&parked.stored.event))?;
         self.writes.rows.insert(key, None);
         Ok(Some(parked.stored))
@@ -779,17 +830,20 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
+    /// Subtracts from the parked counters of both the group and the shard.
     fn count_unparked(&mut self, group: &str, events: u64, bytes: u64) -> Result<(), T::Error> {
         if let Some(progress) = self.progress_mut(group)? {
             progress.parked = progress.parked.saturating_sub(events);
             progress.parked_bytes = progress.parked_bytes.saturating_sub(bytes);
         }
+
         let head = &mut self.writes.head;
         head.parked = head.parked.saturating_sub(events);
         head.parked_bytes = head.parked_bytes.saturating_sub(bytes);
         Ok(())
     }
 
+    /// Adds the record of a consumer group, or refreshes the existing one.
     fn register(
         &mut self,
         topic: &str,
@@ -834,6 +888,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 self.writes.groups_changed = true;
             }
         }
+
         self.put(GROUPS_KEY.to_owned(), &records);
         Ok(Ok(()))
     }
@@ -856,7 +911,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
-    /// The groups that have a cursor, sorted. A shard without a head has none.
+    /// Returns the groups that have a cursor, sorted. A shard without a head has none.
     fn joined_groups(&self) -> Result<Vec<String>, T::Error> {
         if self.writes.stored_head.is_none() && !self.writes.rows.contains_key(JOINED_KEY) {
             return Ok(Vec::new());
@@ -864,7 +919,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(self.get(JOINED_KEY)?.unwrap_or_default())
     }
 
-    /// The progress of a group that has joined.
+    /// Reads the progress of a group that has joined.
     fn read_progress(&self, group: &str) -> Result<GroupProgress, T::Error> {
         let mut progress = match self.writes.groups.get(group) {
             Some(changed) => changed.clone(),
@@ -872,11 +927,13 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 .get::<GroupProgress>(&progress_key(group))?
                 .unwrap_or_default(),
         };
+
         progress.skip_to(self.writes.head.first);
         Ok(progress)
     }
 
-    /// The progress of a group, for an operation to change. `None`: it has not joined.
+    /// Returns a group's progress for an operation to change, or `None` if the group has not
+    /// joined.
     fn progress_mut(&mut self, group: &str) -> Result<Option<&mut GroupProgress>, T::Error> {
         if !self.writes.groups.contains_key(group)
             && self.joined_groups()?.iter().any(|name| name == group)
@@ -884,6 +941,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             let progress = self.read_progress(group)?;
             self.writes.groups.insert(group.to_owned(), progress);
         }
+
         let first = self.writes.head.first;
         let Some(progress) = self.writes.groups.get_mut(group) else {
             return Ok(None);
@@ -892,6 +950,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(Some(progress))
     }
 
+    /// Reads and decodes a row, including the changes staged so far.
     fn get<R: TopicRow>(&self, key: &str) -> Result<Option<R>, T::Error> {
         let contains_key =
             |keys: &Range<String>| (keys.start.as_str()..keys.end.as_str()).contains(&key);
@@ -903,6 +962,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 .state(&self.writes.storage_key, key)?
                 .map(|row| row.value),
         };
+
         Ok(row.and_then(|row| R::from_row(&row)))
     }
 
@@ -910,6 +970,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.writes.rows.insert(key, Some(row.to_row()));
     }
 
+    /// Stages the deletion of a key range, merging it with the previous range if they are adjacent.
     fn clear(&mut self, keys: Range<String>) {
         self.writes.rows.retain(|key, _| !keys.contains(key));
         match self

@@ -1,4 +1,4 @@
-//! What a registry command changes.
+//! Applies a registry command to the group's rows.
 
 use bytes::Bytes;
 
@@ -7,10 +7,10 @@ use crate::limits::MAX_OUTCOMES;
 
 /// The rows of the group, and the outcomes of its last commands. Writes are visible to later reads.
 pub trait RegistryRows {
-    /// The disk has failed: the batch is dropped and the node ends.
+    /// A disk failure. The batch is dropped and the node exits.
     type Error;
 
-    /// The log index of the entry that wrote the row; `None`: there is no such row.
+    /// Returns the log index of the entry that wrote the row, or `None` if there is no such row.
     ///
     /// # Errors
     ///
@@ -41,7 +41,7 @@ pub trait RegistryRows {
     /// The store cannot be read or written.
     fn delete_prefix(&mut self, prefix: &Bytes) -> Result<(), Self::Error>;
 
-    /// The log index and the response of a command that took effect.
+    /// Returns the log index and the response of a command that took effect.
     ///
     /// # Errors
     ///
@@ -72,7 +72,8 @@ pub trait RegistryRows {
 ///
 /// # Errors
 ///
-/// Only those of `rows`. A check that does not hold is the response [`RegistryResponse::Conflict`].
+/// Fails only if `rows` fails. A check that does not hold yields the response
+/// [`RegistryResponse::Conflict`].
 pub fn apply<R: RegistryRows>(
     rows: &mut R,
     index: u64,
@@ -81,11 +82,13 @@ pub fn apply<R: RegistryRows>(
     if let Some((revision, response)) = rows.outcome(command.id)? {
         return Ok((RegistryResponse::Done { revision, response }, false));
     }
+
     for check in &command.checks {
         if !is_satisfied(rows, check)? {
             return Ok((RegistryResponse::Conflict, false));
         }
     }
+
     for write in &command.writes {
         match write {
             RowWrite::Put { key, value } => rows.put(key, index, value)?,
@@ -93,6 +96,7 @@ pub fn apply<R: RegistryRows>(
             RowWrite::DeleteBelow { prefix } => rows.delete_prefix(prefix)?,
         }
     }
+
     rows.record_outcome(command.id, index, &command.response)?;
     rows.forget_outcomes(index.saturating_sub(MAX_OUTCOMES))?;
     Ok((

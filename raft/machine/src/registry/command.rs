@@ -2,23 +2,26 @@
 
 use bytes::Bytes;
 
-/// One transaction.
+/// One transaction on the registry's rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryCommand {
-    /// Random. The proposer repeats a command under the same id if it has not got the response.
+    /// A random id. The proposer repeats a command under the same id if it has not got the
+    /// response.
     pub id: u128,
-    /// All must hold before the first write, or the command changes nothing.
+    /// The preconditions. All must hold before the first write, or the command changes nothing.
     pub checks: Vec<RowCheck>,
-    /// In this order.
+    /// The writes, in the order in which they are applied.
     pub writes: Vec<RowWrite>,
-    /// Returned with [`RegistryResponse::Done`], also if another node repeats the command.
+    /// The payload returned with [`RegistryResponse::Done`], even if another node repeats the
+    /// command.
     pub response: Bytes,
 }
 
-/// What must be true of the rows when the command is applied.
+/// A precondition that must hold when the command is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RowCheck {
-    /// The row was last written by the entry at this log index; `None`: there is no such row.
+    /// The row was last written by the entry at this log index, or does not exist if `revision` is
+    /// `None`.
     Revision {
         /// The whole key of the row.
         key: Bytes,
@@ -32,7 +35,7 @@ pub enum RowCheck {
     },
     /// No key begins with this prefix.
     NoneBelow {
-        /// Compared byte by byte.
+        /// The key prefix, compared byte by byte.
         prefix: Bytes,
     },
 }
@@ -42,19 +45,20 @@ pub enum RowCheck {
 pub enum RowWrite {
     /// Creates or replaces a row. Its revision becomes the log index of the entry.
     Put {
-        /// The first byte says whether the row is large: see [`is_large`](super::is_large).
+        /// The key of the row. Its first byte says whether the row is large: see
+        /// [`is_large`](super::is_large).
         key: Bytes,
-        /// Replaces the whole value.
+        /// The complete new value.
         value: Bytes,
     },
-    /// Deleting an absent row is no error.
+    /// Deletes a row. A missing row is not an error.
     Delete {
         /// The whole key of the row.
         key: Bytes,
     },
     /// Deletes every row whose key begins with this prefix.
     DeleteBelow {
-        /// Compared byte by byte.
+        /// The key prefix, compared byte by byte.
         prefix: Bytes,
     },
 }
@@ -66,7 +70,7 @@ pub enum RegistryResponse {
     Done {
         /// The log index, which is the revision of the rows that it wrote.
         revision: u64,
-        /// The [`RegistryCommand::response`] of the command that took effect.
+        /// The response stored with the [`RegistryCommand`] that took effect.
         response: Bytes,
     },
     /// A row is not as the command expects. Nothing was written.

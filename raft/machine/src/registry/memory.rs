@@ -12,7 +12,7 @@ use super::apply::RegistryRows;
 pub struct MemoryRows {
     /// Revision and value, by key.
     pub rows: BTreeMap<Bytes, (u64, Bytes)>,
-    /// Log index and answer, by the id of the command.
+    /// Log index and response, by the id of the command.
     pub outcomes: BTreeMap<u128, (u64, Bytes)>,
 }
 

@@ -1,5 +1,5 @@
-//! Appends overlap, openraft gets their responses in order, and no response stands for an append that
-//! may not have arrived.
+//! Appends overlap, openraft gets their responses in order, and no response stands for an append
+//! that may not have arrived.
 
 use futures_util::FutureExt;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};

@@ -1,7 +1,7 @@
 //! Seeks from actor to actor, through the two tables in which an actor may have a row.
 //!
 //! Every step is a seek: it skips the other keys of an actor, and ids that do not match. For a
-//! query by the beginning of the id over all types, that makes a few seeks per type and table,
+//! query by id prefix over all types, that makes a few seeks per type and table,
 //! however many ids there are.
 
 use std::ops::Range;
@@ -15,12 +15,12 @@ use callboard_types::{ActorKey, Timestamp};
 use super::{ActorQuery, ActorRow, MAX_SCAN, PartitionReader};
 
 impl PartitionReader {
-    /// The actor of each of the first `limit` state rows in a range of actors, also of rows that
-    /// have expired.
+    /// Returns the actor of each of the first `limit` state rows in a range of actors, including
+    /// expired rows.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a key is damaged.
+    /// The store cannot be read, or a key is corrupt.
     pub fn state_row_actors(
         &self,
         actors: &Range<ActorKey>,
@@ -29,11 +29,11 @@ impl PartitionReader {
         self.row_actors(&STATE, actors, limit)
     }
 
-    /// The actor of each of the first `limit` reminders in a range of actors.
+    /// Returns the actor of each of the first `limit` reminders in a range of actors.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a key is damaged.
+    /// The store cannot be read, or a key is corrupt.
     pub fn reminder_row_actors(
         &self,
         actors: &Range<ActorKey>,
@@ -51,6 +51,7 @@ impl PartitionReader {
         if actors.is_empty() {
             return Ok(Vec::new());
         }
+
         let first_key = |actor| (rows.actor_range)(self.state.row_prefix(), actor).start;
         let keys = self.view()?.keys(
             rows.table,
@@ -83,6 +84,7 @@ impl<'a> ActorSeek<'a> {
             state,
             reminders,
         };
+
         if let Some(actor) = query.after {
             seek.skip_actor(actor);
         }
@@ -95,6 +97,7 @@ impl<'a> ActorSeek<'a> {
         self.reminders.skip_actor(self.row_prefix, actor);
     }
 
+    /// Returns the next matching actor from either table, and moves past its rows.
     pub fn next(&mut self) -> Result<Option<ActorKey>, Error> {
         let with_state = self
             .state
@@ -102,6 +105,7 @@ impl<'a> ActorSeek<'a> {
         let with_reminder = self
             .reminders
             .first(&*self.view, self.row_prefix, self.id_prefix)?;
+
         let actor = match (with_state, with_reminder) {
             (Some(state), Some(reminder)) => Some(state.min(reminder)),
             (state, reminder) => state.or(reminder),
@@ -112,6 +116,7 @@ impl<'a> ActorSeek<'a> {
         Ok(actor)
     }
 
+    /// Lists up to `max_keys` visible state keys of `actor`, and counts its reminders.
     pub fn describe(
         &self,
         actor: ActorKey,
@@ -139,6 +144,7 @@ impl<'a> ActorSeek<'a> {
         if let Some(error) = failure {
             return Err(error);
         }
+
         let reminders = keyspace::actor_reminders_range(self.row_prefix, &actor);
         let reminders = self
             .view
@@ -157,21 +163,22 @@ impl<'a> ActorSeek<'a> {
 struct VisibleKeys {
     clock: Timestamp,
     max: usize,
-    /// How many keys were looked at.
+    /// The number of keys examined.
     examined: usize,
     keys: Vec<String>,
-    /// There is another visible key, or one that was not looked at.
+    /// Whether there is another visible key, or one that was not examined.
     has_more: bool,
 }
 
 impl VisibleKeys {
-    /// Looks at the next row. False: no further row is needed.
+    /// Examines the next row, and returns whether the scan should continue.
     fn visit(&mut self, key: &[u8], row: &[u8]) -> Result<bool, Error> {
         self.examined += 1;
         if self.examined > MAX_SCAN {
             self.has_more = true;
             return Ok(false);
         }
+
         // The value is not needed, and may be large.
         let head = StateValue {
             value: Bytes::new(),
@@ -188,7 +195,7 @@ impl VisibleKeys {
     }
 }
 
-/// How the rows of a table are found.
+/// The key layout of a table: how to parse its keys and build its ranges.
 struct RowLocation {
     table: StateTable,
     parse_actor: fn(&[u8]) -> Result<ActorKey, Error>,
@@ -238,7 +245,8 @@ impl TableWalk {
         }
     }
 
-    /// The first remaining actor whose id begins with `id_prefix`; the rows before it are skipped.
+    /// Returns the first remaining actor whose id begins with `id_prefix`; the rows before it are
+    /// skipped.
     fn first(
         &mut self,
         view: &dyn StateView,
@@ -258,6 +266,8 @@ impl TableWalk {
             if is_listed && actor.actor_id.starts_with(id_prefix) {
                 return Ok(Some(actor));
             }
+
+            // Seek to the matching ids of this type if they are still ahead, or else past the type.
             let ids = |prefix: &str| {
                 (self.rows.type_range)(row_prefix, &actor.namespace, &actor.actor_type, prefix)
             };

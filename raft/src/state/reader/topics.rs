@@ -16,12 +16,12 @@ use crate::convert::corrupt;
 use crate::state::partition_tables::decode_state_value;
 
 impl PartitionReader {
-    /// The shards of all namespaces that follow `after` in the store. The list is empty only at its
-    /// end.
+    /// Lists the shards of all namespaces that follow `after` in the store. The list is empty only
+    /// at its end.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn shards(
         &self,
         after: Option<&ShardKey>,
@@ -30,16 +30,17 @@ impl PartitionReader {
         self.scan_shard_rows(after, HEAD_KEY, limit.min(MAX_SCAN))
     }
 
-    /// The size of the backlogs of all shards, and that of their retained events, in bytes. It
-    /// reads each head.
+    /// Returns the size of the backlogs of all shards, and that of their retained events, in bytes.
+    /// It reads each head.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn topic_bytes(&self) -> Result<(u64, u64), Error> {
         let mut backlog = 0_u64;
         let mut retained = 0_u64;
         let mut after = None;
+
         loop {
             let mut shards = self.shards(after.as_ref(), MAX_SCAN)?;
             for (_, head) in &shards {
@@ -53,11 +54,11 @@ impl PartitionReader {
         }
     }
 
-    /// The head of a shard. A shard that does not exist is empty.
+    /// Reads the head of a shard. A shard that does not exist is empty.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn head(&self, shard: &ShardKey) -> Result<ShardHead, Error> {
         let key = keyspace::actor_state(self.state.row_prefix(), &shard.storage_key(), HEAD_KEY);
         Ok(self
@@ -68,12 +69,12 @@ impl PartitionReader {
             .unwrap_or_default())
     }
 
-    /// The head of a shard and the progress of its groups, of one moment. A shard that does not
-    /// exist is empty.
+    /// Reads the head of a shard and the progress of its groups, at one point in time. A shard that
+    /// does not exist is empty.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn shard(&self, shard: &ShardKey) -> Result<ShardProgress, Error> {
         let (row_prefix, view, storage_key) = (
             self.state.row_prefix(),
@@ -84,6 +85,7 @@ impl PartitionReader {
         let Some(head) = read::<ShardHead>(&*view, &key(HEAD_KEY))? else {
             return Ok(ShardProgress::default());
         };
+
         let mut shard_progress = ShardProgress {
             head,
             ..ShardProgress::default()
@@ -97,12 +99,12 @@ impl PartitionReader {
         Ok(shard_progress)
     }
 
-    /// The kept events of a shard from a position on, in order. The list may end early because they
-    /// are large.
+    /// Reads the stored events of a shard from a position on, in order. The list may end early
+    /// because they are large.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn events(
         &self,
         shard: &ShardKey,
@@ -119,6 +121,7 @@ impl PartitionReader {
         if from >= end {
             return Ok(Vec::new());
         }
+
         let key = |position| {
             keyspace::actor_state(self.state.row_prefix(), &storage_key, &event_key(position))
         };
@@ -132,6 +135,7 @@ impl PartitionReader {
                 key < &last[..] && bytes < SCAN_BYTES
             },
         )?;
+
         let batches: Vec<EventBatch> = rows.iter().map(decode).collect::<Result<_, _>>()?;
         let mut events: Vec<StoredEvent> = Vec::new();
         for stored in batches.into_iter().flat_map(|batch| batch.0) {
@@ -146,13 +150,13 @@ impl PartitionReader {
         Ok(events)
     }
 
-    /// The first kept position whose event was published at or after `time`, or else `head.next`.
-    /// This is a binary search: where a clock has gone back over `time`, it finds one of the places
-    /// at which the times pass it.
+    /// Finds the first stored position whose event was published at or after `time`, or else
+    /// `head.next`. This is a binary search: where a clock has gone back over `time`, it finds one
+    /// of the positions at which the times pass it.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn position_at(
         &self,
         shard: &ShardKey,
@@ -176,12 +180,12 @@ impl PartitionReader {
         Ok(range.start)
     }
 
-    /// The row that has this event if it is kept, and if the store has the response in memory. The
-    /// batch may be empty.
+    /// Reads the batch that would contain this event, but only if the store can do so from memory.
+    /// The batch may be empty.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn cached_batch(
         &self,
         shard: &ShardKey,
@@ -199,12 +203,12 @@ impl PartitionReader {
         Ok(CacheLookup::Hit(EventBatch::default()))
     }
 
-    /// The delayed events of a shard from an id on, in order. The list may end early because they
-    /// are large.
+    /// Reads the delayed events of a shard from an id on, in order. The list may end early because
+    /// they are large.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn delayed(
         &self,
         shard: &ShardKey,
@@ -214,11 +218,13 @@ impl PartitionReader {
         let Some(first) = self.head(shard)?.delayed.first else {
             return Ok(Vec::new());
         };
+
         let range = keyspace::actor_keys_range(
             self.state.row_prefix(),
             &shard.storage_key(),
             &from.max(first).keys_from(),
         );
+
         let mut rows = Vec::new();
         self.scan(StateTable::State, range, limit, |(_, row)| {
             rows.push(decode::<DelayedRecord>(row)?);
@@ -227,12 +233,12 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// The parked events of a group from a position on, in order. The list may end early because
-    /// they are large.
+    /// Reads the parked events of a group from a position on, in order. The list may end early
+    /// because they are large.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn parked(
         &self,
         shard: &ShardKey,
@@ -243,6 +249,7 @@ impl PartitionReader {
         let keys = parked_key(group, from)..parked_keys(group).end;
         let range =
             keyspace::actor_keys_range(self.state.row_prefix(), &shard.storage_key(), &keys);
+
         let mut rows = Vec::new();
         self.scan(StateTable::State, range, limit, |(_, row)| {
             rows.push(decode::<ParkedRecord>(row)?);
@@ -251,11 +258,11 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// The consumer groups of all topics of a component. Only partition 0 has them.
+    /// Reads the consumer groups of all topics of a component. Only partition 0 has them.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn groups(&self, namespace: &str, pubsub: &str) -> Result<Vec<GroupRecord>, Error> {
         let storage_key = ShardKey::for_groups(namespace, pubsub).storage_key();
         let row = self.checked_db()?.get(
@@ -265,12 +272,12 @@ impl PartitionReader {
         row.map_or(Ok(Vec::new()), |row| decode(&row))
     }
 
-    /// The consumer groups of the first [`MAX_SCAN`] components of all namespaces. Only partition 0
-    /// has them.
+    /// Reads the consumer groups of the first [`MAX_SCAN`] components of all namespaces. Only
+    /// partition 0 has them.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn all_groups(&self) -> Result<Vec<(TopicKey, GroupRecord)>, Error> {
         let mut all = Vec::new();
         for (shard, records) in
@@ -285,11 +292,11 @@ impl PartitionReader {
         Ok(all)
     }
 
-    /// The highest stamp of a shard for which the actor has committed a turn of this group.
+    /// Returns the highest stamp of a shard for which the actor has committed a turn of this group.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the row is damaged.
+    /// The store cannot be read, or the row is corrupt.
     pub fn last_seen_stamp(
         &self,
         actor: &ActorKey,
@@ -304,21 +311,23 @@ impl PartitionReader {
         mark.map(|mark| decode_value(&mark.value)).transpose()
     }
 
-    /// The first 16 marks that the actor has for a shard, each with its group. Expired ones may be
-    /// among them.
+    /// Returns the first 16 marks that the actor has for a shard, each with its group. Expired ones
+    /// may be among them.
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or a row is damaged.
+    /// The store cannot be read, or a row is corrupt.
     pub fn marks(
         &self,
         actor: &ActorKey,
         shard: &ShardKey,
     ) -> Result<Vec<(String, EventStamp)>, Error> {
         const MAX_MARKS: usize = 16;
+
         let keys = mark_key(shard, "")..mark_key(shard, &char::MAX.to_string());
         let range =
             keyspace::actor_keys_range(self.state.row_prefix(), &marks_storage_key(actor), &keys);
+
         let mut marks = Vec::new();
         for (key, row) in self
             .checked_db()?
@@ -333,8 +342,8 @@ impl PartitionReader {
         Ok(marks)
     }
 
-    /// The shards that have a row with this key. It seeks from shard to shard, so their events cost
-    /// nothing.
+    /// Reads the row with this key from each shard that has one. It seeks from shard to shard, so
+    /// their events cost nothing.
     fn scan_shard_rows<R: TopicRow>(
         &self,
         after: Option<&ShardKey>,
@@ -346,6 +355,7 @@ impl PartitionReader {
         if let Some(after) = after {
             range.start = keyspace::actor_range(row_prefix, &after.storage_key()).end;
         }
+
         let mut found = Vec::new();
         while found.len() < limit {
             let Some(first) = view.keys(StateTable::State, range.clone(), 1)?.pop() else {

@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use super::{Host, current, now};
 
 static DISKS: Mutex<BTreeMap<Host, Disk>> = Mutex::new(BTreeMap::new());
-/// See [`SimulatedEngine::kept_entries`]; 0: as many as usual.
+/// The value of [`SimulatedEngine::kept_entries`], or 0 for the default.
 pub static KEPT_ENTRIES: AtomicU64 = AtomicU64::new(0);
-/// See [`Plan::store`](crate::plan::Plan::store).
+/// The probabilities of random store behaviour, from [`Plan::store`](crate::plan::Plan::store).
 pub static STORE_CHANCES: OnceLock<StoreChances> = OnceLock::new();
 
 #[derive(Default)]
@@ -29,10 +29,11 @@ pub struct Disk {
     /// How long a sync takes, beyond one millisecond. `Duration::MAX`: the disk hangs.
     pub sync_delay: Duration,
     committer: Option<LogCommitter>,
-    /// The batch whose sync runs, and since when.
+    /// The batch that is being synced, and when its sync began.
     syncing: Option<(CommitBatch, Duration)>,
 }
 
+/// Runs `work` with the disk of `host`.
 pub fn with<T>(host: Host, work: impl FnOnce(&mut Disk) -> T) -> T {
     work(DISKS.lock().entry(host).or_default())
 }
@@ -60,7 +61,7 @@ impl Disk {
         }
     }
 
-    /// Commits the batch whose sync runs. Returns whether there was one.
+    /// Commits the batch that is being synced. Returns whether there was one.
     pub fn commit(&mut self) -> bool {
         let Some((committer, (batch, _))) = self.committer.as_ref().zip(self.syncing.take()) else {
             return false;
@@ -72,18 +73,19 @@ impl Disk {
         true
     }
 
-    /// The node's process has ended. What it has not committed is gone.
+    /// Discards uncommitted writes after the node's process has ended.
     pub fn release(&mut self) {
         (self.committer, self.syncing) = (None, None);
     }
 }
 
+/// The storage hook that gives the product the disk of the current machine.
 pub struct CurrentDisk;
 
 impl SimulatedEngine for CurrentDisk {
     fn open(&self, dir: &Path) -> Result<StorePair, Error> {
-        // The product and operators remove or rename the directories of a store. Then the next store is
-        // empty.
+        // The product and operators remove or rename the directories of a store. Then the next
+        // store is empty.
         let is_new = std::fs::create_dir(dir.join("state")).is_ok();
         Ok(with(current(), |disk| {
             if is_new {

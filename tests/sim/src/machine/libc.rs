@@ -1,7 +1,7 @@
 //! Replaces `clock_gettime(3)` and `getrandom(3)` of the C library in this program.
 //!
-//! tokio, openraft, hyper, chitchat and every hash map read clocks and draw random numbers. All of
-//! them end here.
+//! tokio, openraft, hyper, chitchat and every hash map read clocks and draw random numbers. All
+//! those calls arrive here.
 
 #![allow(unsafe_code)]
 
@@ -16,11 +16,13 @@ use crate::random::Random;
 const CLOCK_REALTIME: c_int = 0;
 
 static IS_VIRTUAL: AtomicBool = AtomicBool::new(false);
-/// Both in microseconds.
+/// The simulated monotonic clock, in microseconds.
 static MONOTONIC: AtomicU64 = AtomicU64::new(0);
+/// The simulated wall clock, in microseconds.
 static WALL: AtomicU64 = AtomicU64::new(0);
 static RANDOM: AtomicU64 = AtomicU64::new(0);
 
+/// Switches to the simulated clocks, and seeds `getrandom`.
 pub fn take_over(seed: u64) {
     RANDOM.store(Random::new(!seed).next(), Ordering::Relaxed);
     IS_VIRTUAL.store(true, Ordering::Relaxed);
@@ -42,6 +44,7 @@ extern "C" fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int {
     } else {
         (ClockId::Monotonic, &MONOTONIC)
     };
+
     *time = if IS_VIRTUAL.load(Ordering::Relaxed) {
         let micros = simulated.load(Ordering::Relaxed) as i64;
         Timespec {
@@ -49,7 +52,7 @@ extern "C" fn clock_gettime(clock: c_int, time: &mut Timespec) -> c_int {
             tv_nsec: micros % 1_000_000 * 1_000,
         }
     } else {
-        // rustix asks the kernel without the C library.
+        // rustix calls the kernel without the C library.
         rustix::time::clock_gettime(real)
     };
     0

@@ -20,9 +20,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{Host, OUTSIDE, current, now};
 use crate::random::Random;
 
-/// Most bytes in one direction of a connection that are written and not read.
+/// The maximum number of unread bytes in one direction of a connection.
 const WINDOW_BYTES: usize = 256 << 10;
-/// Most datagrams that wait at a port.
+/// The maximum number of datagrams queued at a port.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// Linux repeats a SYN after this time.
 const SYN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub fn ip(host: Host) -> IpAddr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 1).to_bits() + host as u32).into()
 }
 
-/// The machine that `from` reaches at this address.
+/// Returns the machine that `from` reaches at this address.
 fn host_at(from: Host, address: SocketAddr) -> Option<Host> {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_loopback() => Some(from),
@@ -46,28 +46,29 @@ fn host_at(from: Host, address: SocketAddr) -> Option<Host> {
     }
 }
 
-/// What does not pass between machines. Each pair is (from, to).
+/// The traffic that is blocked between machines. Each pair is (from, to).
 #[derive(Debug, Clone, Default)]
 pub struct Firewall {
     /// Connections that the first machine opens to the second. Those in the other direction work.
     pub tcp: BTreeSet<(Host, Host)>,
     pub udp: BTreeSet<(Host, Host)>,
-    /// A new connection is refused at once. Otherwise it gets no response.
+    /// Whether a blocked connection is refused immediately. Otherwise it gets no response.
     pub rejects: bool,
-    /// Connections that are open go on.
+    /// Whether established connections keep working.
     pub keeps_open: bool,
 }
 
+/// All ports, connections and packets in flight, and the faults that apply to them.
 #[derive(Default)]
 pub struct Network {
     pub firewall: Firewall,
     /// Machines without power.
     pub powered_off: BTreeSet<Host>,
-    /// What each message between two nodes takes at least.
+    /// The minimum latency of each message between two nodes.
     pub steady_delay: Duration,
     /// Some messages take up to this much longer, and some datagrams are lost or arrive twice.
     pub jitter: Duration,
-    /// Some connections to an app take long to open.
+    /// Whether some connections to an app take long to open.
     pub has_slow_apps: bool,
     /// A hash of every byte that was sent, and of its time.
     pub digest: u64,
@@ -78,19 +79,20 @@ pub struct Network {
     connections: BTreeMap<u64, Connection>,
     /// The connections that have something in flight.
     busy: BTreeSet<u64>,
-    /// By the time of their arrival.
+    /// The datagrams in flight, ordered by arrival time.
     datagrams: BTreeMap<(Duration, u64), Datagram>,
 }
 
+/// A bound port with its queue of incoming connections or datagrams.
 struct Port<T> {
     id: u64,
-    /// The machine whose node has it, or [`OUTSIDE`].
+    /// The machine whose node has bound the port, or [`OUTSIDE`].
     owner: Host,
     queue: VecDeque<T>,
     reader: Option<Waker>,
 }
 
-/// Side 0 has dialled.
+/// A TCP connection. In each array, side 0 is the client and side 1 the server.
 struct Connection {
     hosts: [Host; 2],
     owners: [Host; 2],
@@ -99,9 +101,10 @@ struct Connection {
     is_closed: [bool; 2],
 }
 
+/// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
-    /// With the times of arrival. No bytes: the end of the stream.
+    /// The chunks in transit, with their arrival times. An empty chunk marks the end of the stream.
     in_flight: VecDeque<(Duration, Bytes)>,
     arrived: VecDeque<Bytes>,
     unread: usize,
@@ -128,7 +131,7 @@ impl Network {
         self.rng = Random::new(seed.rotate_left(32));
     }
 
-    /// Delivers what is due.
+    /// Delivers all bytes and datagrams that are due.
     pub fn deliver(&mut self) {
         let Self {
             firewall,
@@ -141,6 +144,7 @@ impl Network {
         } = self;
         let has_power =
             |(from, to): (Host, Host)| !powered_off.contains(&from) && !powered_off.contains(&to);
+
         busy.retain(|id| {
             let Some(Connection { hosts, pipes, .. }) = connections.get_mut(id) else {
                 return false;
@@ -151,6 +155,7 @@ impl Network {
             }
             pipes.iter().any(|pipe| !pipe.in_flight.is_empty())
         });
+
         while let Some(next) = datagrams.first_entry().filter(|next| next.key().0 <= now()) {
             let Datagram { from, to, bytes } = next.remove();
             let passes = has_power((from.0, to.0)) && !firewall.udp.contains(&(from.0, to.0));
@@ -163,10 +168,11 @@ impl Network {
         }
     }
 
-    /// Closes what the node of this machine has open, as the kernel does when a process ends.
+    /// Closes all sockets of a machine's node, as the kernel does when a process ends.
     pub fn close_all(&mut self, owner: Host) {
         self.ports.retain(|_, port| port.owner != owner);
         self.datagram_ports.retain(|_, port| port.owner != owner);
+
         let ends = self
             .connections
             .iter()
@@ -189,6 +195,7 @@ impl Network {
         if from == to {
             return Duration::ZERO;
         }
+
         let jitter = if self.rng.one_in(8) {
             self.jitter.as_millis() as u64
         } else {
@@ -206,10 +213,12 @@ impl Network {
         self.digest = xxh3_64_with_seed(bytes, self.digest ^ now().as_millis() as u64);
     }
 
+    /// Sends bytes from one side of a connection. Empty `bytes` shut that direction down.
     fn send(&mut self, id: u64, side: usize, bytes: Bytes) {
         let Some([from, to]) = self.connections.get(&id).map(|connection| connection.hosts) else {
             return;
         };
+
         self.update_digest(&bytes);
         let due = now() + self.delay(from, to);
         let pipe = &mut self
@@ -234,6 +243,7 @@ impl Network {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
+
         connection.is_closed[side] = true;
         wake(&mut connection.pipes[1 - side].writer);
         if connection.is_closed == [true; 2] {
@@ -241,7 +251,7 @@ impl Network {
         }
     }
 
-    /// `None`: the SYN gets no response.
+    /// Attempts to open a connection. Returns `None` if the SYN gets no response.
     fn open(&mut self, from: Host, address: SocketAddr) -> Option<io::Result<SimStream>> {
         let refused = Some(Err(ErrorKind::ConnectionRefused.into()));
         let Some(to) = host_at(from, address) else {
@@ -253,6 +263,7 @@ impl Network {
         if self.firewall.tcp.contains(&(from, to)) {
             return refused.filter(|_| self.firewall.rejects);
         }
+
         let id = self.next_id();
         let Some(port) = self.ports.get_mut(&(to, address.port())) else {
             return refused;
@@ -275,11 +286,12 @@ impl Network {
         Some(Ok(SimStream { id, side: 0, local }))
     }
 
-    /// The key and the id of a new port.
+    /// Returns the key and the id for a new port. Port 0 stands for an ephemeral one.
     fn allocate_port(&mut self, host: Host, address: SocketAddr) -> io::Result<((Host, u16), u64)> {
         if address.is_ipv6() {
             return Err(ErrorKind::AddrNotAvailable.into());
         }
+
         let id = self.next_id();
         Ok((
             (
@@ -352,6 +364,7 @@ pub async fn connect(from: Host, address: SocketAddr) -> io::Result<SimStream> {
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
     }
+
     loop {
         if let Some(opened) = state().open(from, address) {
             return opened;
@@ -450,6 +463,7 @@ impl SimulatedDatagrams for SimDatagrams {
             return;
         };
         network.update_digest(datagram);
+
         let copies = if network.jitter.is_zero() || !network.rng.one_in(4) {
             1
         } else {
@@ -500,6 +514,7 @@ impl SimStream {
         let Some(connection) = network.connections.get_mut(&self.id) else {
             return Poll::Ready(T::default());
         };
+
         let pipe = &mut connection.pipes[1 - self.side];
         if pipe.arrived.is_empty() && !pipe.has_ended {
             pipe.reader = Some(cx.waker().clone());
@@ -555,11 +570,13 @@ impl AsyncWrite for SimStream {
         let Some(connection) = connection else {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         };
+
         let pipe = &mut connection.pipes[side];
         if pipe.unread >= WINDOW_BYTES {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let length = bytes.len().min(WINDOW_BYTES - pipe.unread);
         if length > 0 {
             network.send(self.id, side, Bytes::copy_from_slice(&bytes[..length]));

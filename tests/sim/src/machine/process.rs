@@ -1,4 +1,4 @@
-//! A process: a runtime of one thread, which runs only when the simulation lets it.
+//! A simulated process: a single-threaded runtime that runs only when the simulation steps it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Notify;
 
-/// Dropping it is `kill -9`: no task runs again.
+/// A runtime and its main future. Dropping it acts like `kill -9`: no task runs again.
 pub struct Process<T> {
-    /// `None` only while it is dropped.
+    /// The runtime, which is `None` only during `drop`.
     runtime: Option<Runtime>,
-    /// One future. This set polls it only after it was woken.
+    /// The main future, in a set so that it is polled only after a wake-up.
     main: FuturesUnordered<LocalBoxFuture<'static, T>>,
     /// Notified when no task is ready.
     idle: Arc<Notify>,
@@ -39,6 +39,7 @@ impl<T> Process<T> {
             .on_thread_start(move || on_start.wait_until_open())
             .on_thread_stop(move || on_stop.record_exit())
             .build();
+
         let main = FuturesUnordered::from_iter([Box::pin(main) as LocalBoxFuture<'static, T>]);
         Self {
             runtime: Some(runtime.expect("make a runtime")),
@@ -62,6 +63,7 @@ impl<T> Process<T> {
             blocking,
         } = self;
         let runtime = runtime.as_ref().expect("it is not dropped");
+
         loop {
             let ended = runtime.block_on(async {
                 // The runtime fires the timers that are due.
@@ -95,7 +97,7 @@ impl<T> Drop for Process<T> {
 /// race.
 ///
 /// The thread ends as soon as it has no work. So the runtime spawns one whenever there is new work,
-/// and asks for its name first.
+/// and first calls `thread_name_fn`.
 #[derive(Default)]
 struct BlockingGate {
     state: Mutex<GateState>,
@@ -124,12 +126,13 @@ impl BlockingGate {
         self.changed.notify_all();
     }
 
-    /// Returns whether there was work.
+    /// Lets the blocking thread run until it exits. Returns whether there was one.
     fn run_waiting(&self) -> bool {
         let mut state = self.state.lock();
         if !state.has_thread {
             return false;
         }
+
         state.is_open = true;
         self.changed.notify_all();
         self.changed

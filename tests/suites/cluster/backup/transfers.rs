@@ -1,8 +1,8 @@
-//! A load whose writes depend on each other, so that a backup that is not consistent shows.
+//! A workload whose writes depend on each other, which exposes an inconsistent backup.
 //!
-//! Round `n` of a worker has three writes to three actors. Each is sent when the last one is
-//! acknowledged: the payer gives the `n`th coin, the payee gets it, and one of the links of a chain
-//! notes it.
+//! Round `n` of a worker has three writes to three actors. Each is sent when the previous one is
+//! acknowledged: the payer gives the `n`th coin, the payee gets it, and one link of a chain records
+//! it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,10 +22,10 @@ use crate::CAT;
 
 const WORKERS: usize = 4;
 const LINKS: usize = 8;
-/// The pause of a caller after a failed call.
+/// The delay before a failed call is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The workers run until this is dropped.
+/// A running transfer workload. Its workers run until it is dropped.
 pub struct TransferLoad {
     records: Arc<Mutex<TransferRecords>>,
     _workers: JoinSet<()>,
@@ -33,7 +33,7 @@ pub struct TransferLoad {
 
 #[derive(Default)]
 struct TransferRecords {
-    /// By worker: when each round was acknowledged.
+    /// The time at which each round was acknowledged, per worker.
     rounds: [Vec<Instant>; WORKERS],
     latencies: Vec<Duration>,
     failed: usize,
@@ -49,13 +49,14 @@ impl TransferLoad {
                 records.clone(),
             ));
         }
+
         Self {
             records,
             _workers: workers,
         }
     }
 
-    /// Waits until each worker has done a whole further round. Returns the rounds of each.
+    /// Waits until each worker has completed another full round. Returns their round counts.
     pub async fn wait_for_progress(&self) -> Vec<usize> {
         let rounds = || {
             self.records
@@ -65,6 +66,7 @@ impl TransferLoad {
                 .map(Vec::len)
                 .collect::<Vec<_>>()
         };
+
         let before = rounds();
         eventually(TIMEOUT, "all workers go on", async || {
             Some(rounds()).filter(|now| {
@@ -76,7 +78,7 @@ impl TransferLoad {
         .await
     }
 
-    /// The p99 of the calls since the last time, and how many of them have failed.
+    /// Returns the p99 latency and the number of failed calls, and resets both.
     pub fn take_stats(&self) -> (Duration, usize) {
         let mut records = self.records.lock();
         let mut latencies = std::mem::take(&mut records.latencies);
@@ -90,7 +92,8 @@ impl TransferLoad {
         )
     }
 
-    /// When the oldest round was acknowledged that a cluster with these rounds lacks.
+    /// Returns when the oldest lost round was acknowledged, given each worker's restored round
+    /// count.
     pub fn first_lost(&self, restored: &[usize]) -> Option<Instant> {
         let records = self.records.lock();
         records
@@ -116,6 +119,7 @@ async fn run_worker(endpoint: SocketAddr, worker: usize, records: Arc<Mutex<Tran
                 json!({"last": n, (n.to_string()): n}),
             ),
         ];
+
         for (id, values) in writes {
             let started_at = Instant::now();
             while !try_save(&session, endpoint, &id, &values).await {
@@ -142,6 +146,7 @@ async fn try_save(session: &Session, endpoint: SocketAddr, id: &str, values: &Va
         &format!("/v1.0/actors/{CAT}/{id}/method/relay"),
     )
     .json(&relayed);
+
     session
         .send(call)
         .await
@@ -158,8 +163,8 @@ pub async fn save(endpoint: SocketAddr, id: &str, values: Value) {
     .await;
 }
 
-/// Expects that each actor is whole, and that no write is there without those before it. Returns
-/// the whole rounds of each worker.
+/// Asserts that each actor's state is consistent, and that no write exists without its
+/// predecessors. Returns the number of complete rounds of each worker.
 pub async fn restored_transfers(node: &Node) -> Vec<usize> {
     let mut values: BTreeMap<(String, String), i64> = BTreeMap::new();
     for row in exported(node, CAT).await {
@@ -169,12 +174,14 @@ pub async fn restored_transfers(node: &Node) -> Vec<usize> {
             row["value"].as_i64().expect("a number"),
         );
     }
+
     let value = |id: &str, key: &str| {
         values
             .get(&(id.to_owned(), key.to_owned()))
             .copied()
             .unwrap_or(0)
     };
+
     let rounds = (0..WORKERS).map(|worker| {
         let (payer, payee) = (format!("payer-{worker}"), format!("payee-{worker}"));
         let (paid, received) = (value(&payer, "coins"), value(&payee, "coins"));
@@ -183,6 +190,7 @@ pub async fn restored_transfers(node: &Node) -> Vec<usize> {
             (-paid, received),
             "worker {worker}"
         );
+
         let mut chain: Vec<i64> = Vec::new();
         for link in (0..LINKS).map(|link| format!("link-{worker}-{link}")) {
             let recorded = values
@@ -196,12 +204,14 @@ pub async fn restored_transfers(node: &Node) -> Vec<usize> {
             );
             chain.extend(recorded);
         }
+
         chain.sort_unstable();
         let rounds = chain.len() as i64;
         assert!(
             chain.iter().copied().eq(1..=rounds),
             "the chain of worker {worker} has a gap: {chain:?}"
         );
+
         let is_in_order = rounds <= received && received <= paid && paid <= rounds + 1;
         assert!(
             is_in_order,

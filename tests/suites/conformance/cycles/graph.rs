@@ -5,19 +5,20 @@ use std::fmt;
 
 use super::source::{Mentions, Segments};
 
-/// This many files of one directory may use each other, but not at the top of a crate.
+/// The maximum number of files of one directory that may form a cycle. No cycle is allowed at the
+/// top of a crate.
 const MAX_CYCLE_FILES: usize = 3;
 
 /// The name of a directory's own file among its modules: `lib.rs`, `mod.rs`, or `a.rs` beside `a/`.
 const OWN_FILE: &str = "self";
 
-/// A module that uses another one of the same directory, and that other one.
+/// A dependency between two modules of the same directory, as `(user, used)`.
 type Edge<'a> = (&'a str, &'a str);
 
 /// Modules of one directory that use each other.
 pub struct ModuleCycle<'a> {
     directory: String,
-    /// With the names that make each edge.
+    /// The edges of the cycle, each with the names that cause it.
     edges: BTreeMap<Edge<'a>, BTreeSet<&'a str>>,
 }
 
@@ -35,7 +36,8 @@ impl fmt::Display for ModuleCycle<'_> {
     }
 }
 
-/// The directories that hold the root of a crate. `sources` has the path and the text of each file.
+/// Returns the directories that hold the root of a crate. `sources` has the path and the text of
+/// each file.
 pub fn crate_roots(sources: &[(String, String)]) -> BTreeSet<&str> {
     sources
         .iter()
@@ -46,7 +48,7 @@ pub fn crate_roots(sources: &[(String, String)]) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The cycles that break the rule, in all crates of `sources`.
+/// Finds the forbidden cycles in all crates of `sources`.
 pub fn find_cycles(sources: &[(String, String)]) -> Vec<ModuleCycle<'_>> {
     let mut found = Vec::new();
     for root in crate_roots(sources) {
@@ -81,6 +83,7 @@ impl<'a> ModuleTree<'a> {
             .iter()
             .any(|(path, _)| path.strip_prefix(root) == Some("/lib.rs"));
         let root_file = if has_library { "lib" } else { "main" };
+
         let files = sources.iter().filter_map(|(path, text)| {
             let relative_path = path
                 .strip_prefix(root)?
@@ -93,13 +96,15 @@ impl<'a> ModuleTree<'a> {
         Self(files.collect())
     }
 
-    /// The module that defines what `path` means in `from`, and its name there. An item of another
-    /// crate has none.
+    /// Resolves `path`, as written in the module `from`, to the defining module and the name there.
+    ///
+    /// Returns `None` for an item of another crate.
     fn resolve(&self, from: &[&'a str], path: &[&'a str]) -> Option<(Segments<'a>, &'a str)> {
         let mut module = from.to_vec();
         let mut rest = VecDeque::from(path.to_vec());
         let mut followed = BTreeSet::new();
         let mut is_first = true;
+
         while let Some(segment) = rest.pop_front() {
             let child = [&module[..], &[segment]].concat();
             let is_module = self.0.contains_key(&child);
@@ -119,10 +124,12 @@ impl<'a> ModuleTree<'a> {
             }
             is_first = false;
         }
+
         // The path names a module. The paths that go through it count.
         None
     }
 
+    /// Builds the dependency graph of each directory.
     fn directories(&self) -> BTreeMap<Segments<'a>, DirectoryGraph<'a>> {
         let mut directories: BTreeMap<_, DirectoryGraph> = BTreeMap::new();
         for (module, mentions) in &self.0 {
@@ -140,6 +147,7 @@ impl<'a> ModuleTree<'a> {
                     .or_default()
                     .insert(name);
             }
+
             for (defining_module, _) in mentions
                 .impl_types
                 .iter()
@@ -154,6 +162,7 @@ impl<'a> ModuleTree<'a> {
                         .extend([(part, whole), (whole, part)]);
                 }
             }
+
             if let [top] = module[..] {
                 directories
                     .entry(Vec::new())
@@ -164,6 +173,8 @@ impl<'a> ModuleTree<'a> {
                     .insert("mod");
             }
         }
+
+        // Modules that implement the same type may use each other.
         for DirectoryGraph { uses, same_type } in directories.values_mut() {
             uses.retain(|(user, used), _| !reachable_from(same_type, user).contains(used));
         }
@@ -183,7 +194,7 @@ impl<'a> ModuleTree<'a> {
     }
 }
 
-/// The modules of one directory. A subfolder is one module, with all that its files use.
+/// The modules of one directory. A subdirectory is one module, with all that its files use.
 #[derive(Default)]
 struct DirectoryGraph<'a> {
     uses: BTreeMap<Edge<'a>, BTreeSet<&'a str>>,
@@ -192,11 +203,12 @@ struct DirectoryGraph<'a> {
 }
 
 impl<'a> DirectoryGraph<'a> {
-    /// The strongly connected components with several modules.
+    /// Returns the strongly connected components with several modules.
     fn cycles(&self) -> BTreeSet<BTreeSet<&'a str>> {
         let forward: Vec<_> = self.uses.keys().copied().collect();
         let backward: Vec<_> = forward.iter().map(|&(user, used)| (used, user)).collect();
         let users: BTreeSet<_> = forward.iter().map(|&(user, _)| user).collect();
+
         let components = users
             .into_iter()
             .map(|user| &reachable_from(&forward, user) & &reachable_from(&backward, user));
@@ -204,7 +216,8 @@ impl<'a> DirectoryGraph<'a> {
     }
 }
 
-/// The deepest directory that holds both modules, and the two of its own modules in which they are.
+/// Returns the deepest directory that holds both modules, and the edge between its two members that
+/// contain them.
 fn common_directory<'a>(user: &[&'a str], used: &[&'a str]) -> (Segments<'a>, Edge<'a>) {
     let depth = user
         .iter()
@@ -215,7 +228,7 @@ fn common_directory<'a>(user: &[&'a str], used: &[&'a str]) -> (Segments<'a>, Ed
     (user[..depth].to_vec(), (member(user), member(used)))
 }
 
-/// `start`, and all modules to which edges lead from it.
+/// Returns all modules that are reachable from `start`, including `start`.
 fn reachable_from<'a>(edges: &[Edge<'a>], start: &'a str) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::from([start]);
     while let Some((_, next)) = edges

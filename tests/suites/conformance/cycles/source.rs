@@ -1,4 +1,4 @@
-//! Reads the paths that a Rust file names. It knows words and braces, and no grammar.
+//! Reads the paths that a Rust file names. It works on tokens and does not parse the grammar.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ impl<'a> Mentions<'a> {
         let tokens = tokenize(text);
         let mut mentions = Self::default();
         let mut rest = &tokens[..];
+
         loop {
             match rest {
                 [] => return mentions,
@@ -81,6 +82,7 @@ fn take_path<'a>(tokens: &mut &[&'a str]) -> Segments<'a> {
 fn take_use_tree<'a>(tokens: &mut &[&'a str], prefix: &[&'a str]) -> Vec<(&'a str, Segments<'a>)> {
     let mut path = [prefix, &take_path(tokens)].concat();
     path.pop_if(|last| *last == "self");
+
     match *tokens {
         ["{", ..] => {
             let mut names = Vec::new();
@@ -102,7 +104,7 @@ fn take_use_tree<'a>(tokens: &mut &[&'a str], prefix: &[&'a str]) -> Vec<(&'a st
     }
 }
 
-/// The type that an `impl` is for, from the tokens after that word.
+/// Returns the type that an `impl` is for, given the tokens after the keyword.
 fn self_type<'a>(header: &[&'a str]) -> Segments<'a> {
     let mut depth = 0;
     let mut outside_generics = Vec::new();
@@ -116,6 +118,7 @@ fn self_type<'a>(header: &[&'a str]) -> Segments<'a> {
             _ => {}
         }
     }
+
     take_path(&mut &outside_generics[..])
 }
 
@@ -127,7 +130,7 @@ fn is_word(token: &str) -> bool {
     token.chars().all(is_word_character)
 }
 
-/// The words, literals and signs of a text, without its comments.
+/// Splits a text into words, literals and punctuation, and drops its comments.
 fn tokenize(mut text: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     loop {
@@ -135,6 +138,7 @@ fn tokenize(mut text: &str) -> Vec<&str> {
         if text.is_empty() {
             return tokens;
         }
+
         let (token, rest) = text.split_at(token_length(text).unwrap_or(text.len()));
         if !token.starts_with("//") {
             tokens.push(token);
@@ -143,7 +147,8 @@ fn tokenize(mut text: &str) -> Vec<&str> {
     }
 }
 
-/// The bytes of the first token, or `None` if it does not end before the text does.
+/// Returns the length of the first token in bytes, or `None` if it does not end before the text
+/// does.
 fn token_length(text: &str) -> Option<usize> {
     let offset_after = |start: usize, end: &str| Some(start + text[start..].find(end)? + end.len());
     match text.as_bytes() {

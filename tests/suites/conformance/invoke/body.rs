@@ -233,8 +233,8 @@ async fn a_response_may_be_larger_than_the_limit_of_requests() {
 }
 
 /// dapr.md 10: the node does not use a pooled connection that the app has closed after a short
-/// keep-alive. This app closes each connection right after its first response, and the response does
-/// not announce it.
+/// keep-alive. This app closes each connection right after its first response, and the response
+/// does not announce it.
 #[tokio::test]
 async fn a_connection_that_the_app_has_closed_is_not_used_again() {
     let app = App::raw(json!({}), |_| {

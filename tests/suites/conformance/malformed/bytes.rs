@@ -273,8 +273,8 @@ async fn a_request_with_two_framings_is_refused_or_read_by_its_chunks() {
     victim.must_be_unharmed().await;
 }
 
-/// A request of the gossip library, which any program can send. The response would be forty times as
-/// long.
+/// A request of the gossip library, which any program can send. The response would be forty times
+/// as long.
 #[tokio::test]
 async fn gossip_does_not_answer_an_unauthenticated_datagram() {
     let victim = Victim::start().await;

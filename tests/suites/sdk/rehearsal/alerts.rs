@@ -19,13 +19,14 @@ use tokio::task::JoinHandle;
 
 const RULES: &str = "deploy/grafana/alarms.yaml";
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
-/// The last scrape is repeated for this long. That is more than any alert waits, so what the day
-/// has left behind fires.
+/// How long the last scrape is repeated. That is longer than any alert waits, so a condition that
+/// remains at the end fires its alert.
 const PADDING_DURATION: Duration = Duration::from_secs(15 * 60);
 
 /// The value of each series at one moment.
 type Scrape = BTreeMap<String, String>;
 
+/// Scrapes the metrics of the watched nodes in the background.
 pub struct MetricsRecorder {
     targets: Arc<Mutex<BTreeSet<SocketAddr>>>,
     scrapes: Arc<Mutex<Vec<Scrape>>>,
@@ -48,11 +49,12 @@ impl MetricsRecorder {
         self.targets.lock().insert(node.metrics());
     }
 
-    /// The node is gone for good, as a pod that Kubernetes has deleted.
+    /// Stops scraping a node that is gone for good, like a pod that Kubernetes has deleted.
     pub fn forget(&self, node: &Node) {
         self.targets.lock().remove(&node.metrics());
     }
 
+    /// Stops recording, and asserts with `promtool` that no alert would have fired.
     pub async fn expect_no_alert(self) {
         // The next scrape may have begun already.
         let target_count = self.scrapes.lock().len() + 2;
@@ -124,8 +126,8 @@ async fn record(targets: Arc<Mutex<BTreeSet<SocketAddr>>>, scrapes: Arc<Mutex<Ve
     }
 }
 
-/// The series of one node that the rules use. The free space of the disk is left out: it is the
-/// machine's.
+/// Fetches those series of one node that the rules use. Free disk space is left out, because it
+/// depends on the test machine.
 async fn scrape(target: SocketAddr, rules: &str) -> Scrape {
     let labels = format!(r#"job="callboard",instance="{target}""#);
     let page = request(target, "GET", "/metrics")

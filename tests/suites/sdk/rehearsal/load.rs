@@ -12,33 +12,35 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-/// The turn of a slow order takes this long.
+/// The duration of a slow order's turn.
 const SLOW_ORDER: Duration = Duration::from_secs(8);
-/// So many slow orders run at any time. Most partitions then never have a moment without one.
+/// The number of concurrent slow orders. It is high enough that most partitions always run one.
 const SLOW_CUSTOMERS: u32 = 48;
 const QUICK_CUSTOMERS: u32 = 2;
 const ACCOUNTS: usize = 16;
-/// Each of these has an actor of its own, which is free whenever it is called.
+/// The number of shelves. Each has its own actor, which is idle whenever it is called.
 const SHELVES: usize = 16;
-/// The pause of a customer between two short calls, and between two quick orders.
+/// How long a customer waits between two short calls, and between two quick orders.
 const THINK_TIME: Duration = Duration::from_millis(400);
-/// The limit of a call, which is that of the SDKs, and of a workflow.
+/// The timeout of a call, which is the same as in the SDKs.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const WORKFLOW_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy)]
 pub struct WorkflowSizes {
-    /// The activities of `restock`, one after the other.
+    /// The number of sequential activities of `restock`.
     pub steps: u64,
-    /// The children of `stocktaking`, all at once.
+    /// The number of concurrent children of `stocktaking`.
     pub children: u64,
 }
 
+/// The running workload of the shop: orders, short calls and workflows.
 pub struct ShopLoad {
     customers: Arc<Customers>,
     tasks: JoinSet<()>,
 }
 
+/// The state that all customer tasks share.
 #[derive(Default)]
 struct Customers {
     endpoints: Vec<SocketAddr>,
@@ -47,7 +49,7 @@ struct Customers {
     /// [`ACCOUNTS`].
     orders: AtomicUsize,
     slow_orders_placed: AtomicUsize,
-    /// The calls of each shelf.
+    /// The number of calls to each shelf.
     shelf_calls: Mutex<BTreeMap<usize, u64>>,
     workflows: AtomicUsize,
     latencies: Mutex<Vec<Duration>>,
@@ -60,6 +62,7 @@ impl ShopLoad {
             endpoints,
             ..Customers::default()
         });
+
         let mut tasks = JoinSet::new();
         for number in 0..SLOW_CUSTOMERS {
             tasks.spawn(
@@ -78,12 +81,14 @@ impl ShopLoad {
         for shelf in 0..SHELVES {
             tasks.spawn(customers.clone().poll_shelf(shelf));
         }
+
         tasks.spawn(customers.clone().run_workflows("restock", sizes.steps));
         tasks.spawn(
             customers
                 .clone()
                 .run_workflows("stocktaking", sizes.children),
         );
+
         Self { customers, tasks }
     }
 
@@ -97,7 +102,7 @@ impl ShopLoad {
         .await;
     }
 
-    /// How long each short call since the last time has taken.
+    /// Takes the latencies of the short calls made since the previous take.
     pub fn take_latencies(&self) -> Vec<Duration> {
         std::mem::take(&mut *self.customers.latencies.lock())
     }
@@ -152,7 +157,7 @@ impl Customers {
         request(self.endpoints[number % self.endpoints.len()], method, path).timeout(CALL_TIMEOUT)
     }
 
-    /// Sends the request once, and notes a failure.
+    /// Sends the request once, and records any failure.
     async fn send(&self, label: &str, request: TestRequest) {
         match request.try_send().await {
             Ok(response) if (200..300).contains(&response.status) => {}
@@ -212,7 +217,7 @@ impl Customers {
         }
     }
 
-    /// Waits for the end of a workflow.
+    /// Waits for a workflow to complete, and returns its output.
     async fn wait_for_output(&self, name: &str, number: usize) -> Value {
         let path = format!("/v1.0/workflows/dapr/{name}-{number}");
         loop {
@@ -223,6 +228,7 @@ impl Customers {
                 .await
                 .expect(200)
                 .json();
+
             assert!(state["runtimeStatus"] != "FAILED", "{state}");
             if state["runtimeStatus"] == "COMPLETED" {
                 return state["properties"]["dapr.workflow.output"].clone();
@@ -235,8 +241,8 @@ impl Customers {
 struct Books(SocketAddr);
 
 impl Books {
-    /// Each order has run once, and has had its reminder and its event. Returns how many of these
-    /// two came again.
+    /// Asserts that each order ran once, and received its reminder and its event. Returns the
+    /// numbers of duplicate reminders and duplicate events.
     async fn audit_orders(&self, orders: usize) -> (u64, u64) {
         let mut repeated = (0, 0);
         for order in 0..orders {
@@ -263,7 +269,8 @@ impl Books {
         repeated
     }
 
-    /// Each payment is in its account once, by a call, and in its ledger once, by an event.
+    /// Asserts that each payment is in its account once, by a call, and in its ledger once, by an
+    /// event.
     async fn audit_accounts(&self, orders: usize) {
         for account in 0..ACCOUNTS {
             let paid: u64 = (account..orders)
@@ -288,7 +295,7 @@ impl Books {
         }
     }
 
-    /// A number in the state of an actor. 0 if it has none.
+    /// Reads a number from the state of an actor. Returns 0 if the key is missing.
     async fn read_number(&self, kind: &str, id: usize, key: &str) -> u64 {
         let response = request(
             self.0,

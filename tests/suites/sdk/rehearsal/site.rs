@@ -19,7 +19,7 @@ use crate::{Kit, STARTED_WITHIN, python};
 
 /// The grace time of the chart's storage nodes, and the default of Kubernetes for an app.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// All replicas have moved within this time.
+/// The time within which all replicas must have moved.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What a pod runs.
@@ -35,18 +35,19 @@ struct Pod {
     process: Process,
 }
 
+/// The deployment of the shop: storage nodes, pods and sidecars.
 pub struct ShopSite {
     storage: Vec<Node>,
-    /// The sidecars of the callers. They stay.
+    /// The sidecars of the callers, which are never replaced.
     caller_sidecars: Vec<Node>,
-    /// The oldest first.
+    /// The pods of the app, oldest first.
     apps: VecDeque<Pod>,
     workers: VecDeque<Pod>,
     metrics: MetricsRecorder,
 }
 
 impl ShopSite {
-    /// Three storage nodes, two pods of the app, a worker, and two sidecars for callers.
+    /// Starts three storage nodes, two pods of the app, a worker, and two sidecars for callers.
     pub async fn open() -> Self {
         let mut site = Self {
             storage: Vec::new(),
@@ -55,6 +56,7 @@ impl ShopSite {
             workers: VecDeque::new(),
             metrics: MetricsRecorder::start(),
         };
+
         for _ in 0..3 {
             site.add_storage_node().await;
         }
@@ -65,6 +67,7 @@ impl ShopSite {
         site.caller_sidecars
             .iter()
             .for_each(|node| site.metrics.watch(node));
+
         for program in [Program::App, Program::App, Program::Worker] {
             site.add_pod(program).await;
         }
@@ -107,6 +110,7 @@ impl ShopSite {
         for _ in 0..nodes {
             self.add_storage_node().await;
         }
+
         eventually(SETTLE_TIMEOUT, "the partitions split", async || {
             (self.settle().await > before).then_some(())
         })
@@ -114,7 +118,7 @@ impl ShopSite {
         (before, self.settle().await)
     }
 
-    /// Lets the latest storage nodes leave, one after the other.
+    /// Makes the newest storage nodes leave, one after the other.
     pub async fn shrink(&mut self, nodes: usize) {
         for _ in 0..nodes {
             let mut node = self.storage.pop().expect("a storage node");
@@ -124,6 +128,7 @@ impl ShopSite {
                 .send()
                 .await
                 .expect(200);
+
             assert!(
                 node.wait_exit(GRACE_PERIOD * 2).await.success(),
                 "{}",
@@ -134,7 +139,7 @@ impl ShopSite {
         }
     }
 
-    /// No call of a handler has failed, and no alert would fire.
+    /// Asserts that no call made by a handler has failed, and that no alert would fire.
     pub async fn expect_healthy(self) {
         self.apps
             .iter()
@@ -176,6 +181,7 @@ impl ShopSite {
         let setup = Setup::new("callboard")
             .splitting()
             .args(&["--role=storage", &name, &grace]);
+
         let node = self.with_join_peers(setup).ready().await;
         self.metrics.watch(&node);
         self.storage.push(node);
@@ -216,7 +222,7 @@ impl ShopSite {
     /// Waits until nothing moves or splits, and a node may fail. Returns the number of partitions.
     async fn settle(&self) -> u64 {
         eventually(SETTLE_TIMEOUT, "the cluster settles", async || {
-            // A survey asks every node, so it must not be a load of its own.
+            // A status request queries every node, so poll slowly to avoid adding load.
             tokio::time::sleep(Duration::from_millis(250)).await;
             let status = self.storage[0]
                 .get("/cluster/v1/status")
@@ -224,6 +230,7 @@ impl ShopSite {
                 .await
                 .expect(200)
                 .json();
+
             let is_healthy =
                 status["nodes"]["storage"] == self.storage.len() && status["mayFail"].as_u64()? > 0;
             let is_stable = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
@@ -244,8 +251,10 @@ fn is_ready(program: Program, metadata: &Value) -> bool {
     }
 }
 
-/// A reminder or an event whose handler fails comes again, so only the log shows that a call in it
-/// has failed.
+/// Asserts that the app has logged no exception.
+///
+/// A reminder or an event is redelivered if its handler fails, so only the log shows that a call in
+/// the handler has failed.
 fn expect_no_exception(process: &Process) {
     let log = process.log();
     assert!(!log.contains("Exception in ASGI application"), "{log}");

@@ -1,4 +1,4 @@
-//! The rows for what apps and clients of the registry send: JSON, protobuf, CEL, contracts and
+//! Worst-case inputs that apps and registry clients can send: JSON, protobuf, CEL, contracts and
 //! patterns.
 
 use callboard_proto::dapr::common::StateItem;
@@ -16,7 +16,8 @@ use super::{HostileBody, WORK_TIMEOUT, json, nested};
 const STATE: &str = "/v1.0/state/statestore";
 const SERVICES: &str = "/v4/default/registry/microservices";
 
-/// The topic, the routing rule, and the data of an event that must be parked.
+/// Returns the cases for routing rules: the topic, the rule, and the data of an event that must be
+/// parked.
 fn rule_rows() -> [(&'static str, String, String); 5] {
     let doubling = format!(
         "size([event.data]{}) == 0",
@@ -47,7 +48,7 @@ fn rule_rows() -> [(&'static str, String, String); 5] {
     ]
 }
 
-/// An app with the subscriptions of [`rule_rows`], and with some that are hard to compile.
+/// Starts an app with the subscriptions of [`rule_rows`], and with some that are hard to compile.
 pub async fn subscribing_app() -> App {
     let expensive_rules = [
         format!("{}1", "1+".repeat(2_000)),
@@ -60,6 +61,7 @@ pub async fn subscribing_app() -> App {
         .into_iter()
         .chain(expensive_rules.map(|rule| ("refused", rule)));
     let entry = |(topic, rule)| json!({"pubsubname": "pubsub", "topic": topic, "routes": {"rules": [{"match": rule, "path": "/"}]}});
+
     let app = App::hosting(&["Cart"]).await;
     app.respond_with(
         "/dapr/subscribe",
@@ -82,7 +84,7 @@ fn object(members: usize) -> String {
     )
 }
 
-/// The path, the body, and the status that it must get.
+/// Returns the cases for JSON bodies: the path, the body, and the expected status.
 fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
     let numbers = list("0", 1_500_000);
     let empty = json("empty items", list("{}", 1_000_000));
@@ -99,6 +101,7 @@ fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
         "many members",
         format!(r#"{{{}"":0}}"#, r#""":0,"#.repeat(700_000)),
     );
+
     vec![
         (STATE, save_body("wide value", "value", &numbers), 204),
         (
@@ -149,7 +152,8 @@ fn json_rows() -> Vec<(&'static str, HostileBody, u16)> {
     ]
 }
 
-/// Each contract is stored. The node reads what it can of it.
+/// Returns hostile contracts with their names. The node stores each, and parses as much of it as it
+/// can.
 fn contract_rows() -> [(&'static str, String); 4] {
     let laughs: String = (1..10)
         .map(|index| {
@@ -167,7 +171,7 @@ fn contract_rows() -> [(&'static str, String); 4] {
     ]
 }
 
-/// Leads to more than 100,000 references.
+/// Builds a contract that expands to more than 100,000 references.
 fn shared_references(title: &str) -> String {
     let shared = json!({"get": {"parameters": vec![json!({"$ref": "#/circle"}); 250]}});
     let paths: Value = (0..60)
@@ -189,6 +193,7 @@ pub async fn attack(node: &Node) {
             response.text()
         );
     }
+
     let empty = SaveStateRequest {
         store_name: "statestore".into(),
         states: vec![StateItem::default(); 500_000],
@@ -199,6 +204,7 @@ pub async fn attack(node: &Node) {
         .await
         .expect_err("too many fields");
     assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+
     // Each of these fits into the memory, but not all together.
     let large = json(
         "large metadata",
@@ -207,6 +213,7 @@ pub async fn attack(node: &Node) {
     for response in join_all((0..12).map(|_| large.to(node.post(STATE)).send())).await {
         assert!([204, 503].contains(&response.status), "{}", response.text());
     }
+
     attack_rules(node).await;
     attack_registry(node).await;
 }
@@ -218,6 +225,7 @@ async fn attack_rules(node: &Node) {
             .send()
             .await
             .expect(204);
+
         let parked = format!(
             "/cluster/v1/topics/parked?pubsub=pubsub&topic={topic}&group={}",
             node.app_id()
@@ -241,6 +249,7 @@ async fn attack_rules(node: &Node) {
 async fn attack_registry(node: &Node) {
     let service = json!({"service": {"serviceId": "stock", "serviceName": "stock"}});
     node.post(SERVICES).json(&service).send().await.expect(200);
+
     let upload = async |contracts: &[(String, String)]| {
         let schemas = contracts
             .iter()
@@ -262,9 +271,11 @@ async fn attack_registry(node: &Node) {
         )
         .await
     };
+
     for (name, text) in contract_rows() {
         upload(&[(name.to_owned(), text)]).await.expect(200);
     }
+
     let many: Vec<_> = (0..90)
         .map(|index| (format!("s{index}"), shared_references(&index.to_string())))
         .collect();
@@ -280,6 +291,7 @@ async fn attack_registry(node: &Node) {
             .await
             .expect(200);
     }
+
     eventually(
         WORK_TIMEOUT,
         "the list of policies is refused",

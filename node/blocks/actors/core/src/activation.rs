@@ -6,11 +6,11 @@
 //! never opened has no instance in an app, so it needs no `DELETE`.
 //!
 //! The idle deadline is the start of the last turn plus the type's idle timeout. It applies only to
-//! an actor at rest: if a turn takes longer than the timeout, the activation is idle when the turn
-//! ends. Timers and reminders are turns, so they keep an activation alive.
+//! an actor without a running turn: if a turn takes longer than the timeout, the activation is idle
+//! when the turn ends. Timers and reminders are turns, so they keep an activation alive.
 //!
-//! This module does not know whether a turn runs. The mailbox knows, and asks here only about an
-//! actor at rest.
+//! This module does not know whether a turn runs. The mailbox does, and checks the deadline only
+//! between turns.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub enum EndReason {
     WriteFenced,
     /// The host does not have it: there is nothing to delete.
     Superseded,
-    /// It had no turn for long, and other actors need its place.
+    /// It has had no turn for a long time, and is evicted to free its slot for another actor.
     Crowded,
 }
 
@@ -90,9 +90,10 @@ pub(crate) struct ActivationLife {
     pub number: Activation,
     /// The node that hosts it. The shell chooses it after the first start.
     pub host: Option<NodeId>,
-    /// A request for it may have reached the app.
+    /// Whether a request for this activation may have reached the app.
     pub opened: bool,
-    /// It may not begin another write: its instance is gone, has lost held writes, or was cut off.
+    /// Whether further writes are refused, because the instance is gone, has lost held writes, or
+    /// was cut off.
     pub closed: bool,
     /// When its last turn, or the last nested call, started.
     pub last_start: Instant,
@@ -104,7 +105,8 @@ pub(crate) struct ActivationLife {
 }
 
 impl ActivationLife {
-    /// An activation whose first turn starts at `now`. It has no host yet, and is not opened.
+    /// Creates an activation whose first turn starts at `now`. It has no host yet, and is not
+    /// opened.
     pub const fn begin(number: Activation, now: Instant) -> Self {
         Self {
             number,
@@ -117,7 +119,7 @@ impl ActivationLife {
         }
     }
 
-    /// When it becomes idle if no other turn starts.
+    /// Returns when the activation becomes idle if no other turn starts.
     pub fn idle_deadline(&self, idle_timeout: Duration) -> Instant {
         self.last_start.saturating_add(idle_timeout)
     }
@@ -131,8 +133,9 @@ impl ActivationLife {
         }
     }
 
-    /// Its turn has outlived the drain time. The host must not wait for that turn, whatever other
-    /// reason there was to end.
+    /// Closes the activation because its turn has outlived the drain time.
+    ///
+    /// The host must not wait for that turn, whatever other reason there was to end.
     pub(crate) fn cut_off(&mut self) {
         self.opened = true;
         self.closed = true;

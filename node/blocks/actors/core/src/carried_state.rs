@@ -1,16 +1,15 @@
 //! The state of a small actor, as it travels with a turn to a host on another node.
 //!
-//! The host answers the app's reads from these rows, which saves a round trip to the owner. An
-//! answer must be the one that the owner would give at that moment. Three things can change that
-//! answer:
+//! The host serves the app's reads from these rows, which saves a round trip to the owner. The
+//! result must be the one that the owner would return at that moment. Three things can change it:
 //!
-//! | what changes it | why the host does not answer then |
+//! | what changes it | why the host does not serve the read then |
 //! |---|---|
 //! | a write of the activation | It passes through the host, whose fence then drops the rows. |
 //! | any other write | It needs the end of the activation. The host sees that end, or the owner waits until the host's lease is over. The rows end no later than that lease. |
 //! | the expiry of a value | The owner sends no rows if a value may expire before they end. |
 //!
-//! In every case of doubt the host asks the owner. It never changes the rows, and never reads its
+//! When in doubt, the host reads from the owner. It never changes the rows, and never reads its
 //! wall clock for them. The host's part of the rule is in `fence/carried.rs`.
 //!
 //! The rows are a cache under a lease: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant
@@ -22,22 +21,24 @@ use bytes::Bytes;
 use callboard_types::Timestamp;
 use callboard_util::Instant;
 
-/// An actor is small if it has at most this many keys.
+/// The maximum number of keys in state that is carried with a turn.
 pub const MAX_CARRIED_KEYS: usize = 16;
-/// The keys and values of a small actor have at most this many bytes together.
+/// The maximum total size of carried keys and values, in bytes.
 pub const MAX_CARRIED_BYTES: usize = 8 << 10;
 
-/// After a turn that has read the state, this many turns get the rows.
+/// The number of turns that carry the rows after a turn has read the state.
 const TURNS_AFTER_READ: u8 = 4;
-/// After a look at rows that cannot travel, the owner does not look for this many turns.
+/// The number of turns for which the owner skips reading the rows after finding them unfit to
+/// carry.
 const TURNS_AFTER_UNFIT: u8 = 64;
 
 /// One value, with all that a read at the owner returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarriedValue {
-    /// As the app gave it.
+    /// The value as the app wrote it.
     pub value: Bytes,
-    /// Only for the response: the rows end before it.
+    /// When the value expires. It is only reported to the app: the carried rows become invalid
+    /// earlier.
     pub expires_at: Option<Timestamp>,
     /// The ETag. 0 while an output gate holds the value.
     pub revision: u64,
@@ -46,7 +47,7 @@ pub struct CarriedValue {
 /// All visible rows of one actor. A key that is not among them has no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarriedState {
-    /// By key.
+    /// The values, by key.
     pub rows: BTreeMap<String, CarriedValue>,
     /// The end of a lease that the owner has given to the host, on the host's clock.
     pub until: Instant,
@@ -62,18 +63,20 @@ impl CarriedState {
             .map(|(key, row)| key.len() + row.value.len())
             .sum();
         let is_small = self.rows.len() <= MAX_CARRIED_KEYS && bytes <= MAX_CARRIED_BYTES;
+
         let expires = self
             .rows
             .values()
             .any(|row| row.expires_at.is_some_and(|end| end <= horizon));
+
         is_small && !expires
     }
 }
 
-/// Says for which turns of one activation the owner reads the rows. Only speed depends on it.
+/// Decides for which turns of one activation the owner reads the rows. Only speed depends on it.
 ///
 /// The first turn gets them, because SDKs load the state then. Later turns get them while the app
-/// goes on reading.
+/// keeps reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CarryPlan {
     /// How many more turns get the rows, unless one reads.
@@ -89,7 +92,7 @@ impl CarryPlan {
         turns_to_skip: 0,
     };
 
-    /// A turn begins. Returns whether the owner reads the rows for it.
+    /// Counts the start of a turn, and returns whether the owner reads the rows for it.
     pub const fn begin_turn(&mut self) -> bool {
         let carries = self.turns_to_carry > 0 && self.turns_to_skip == 0;
         self.turns_to_carry = self.turns_to_carry.saturating_sub(1);
@@ -97,12 +100,12 @@ impl CarryPlan {
         carries
     }
 
-    /// The app has read the state in a turn, with or without the rows.
+    /// Records that the app has read the state in a turn, with or without the rows.
     pub const fn record_read(&mut self) {
         self.turns_to_carry = TURNS_AFTER_READ;
     }
 
-    /// The rows could not travel.
+    /// Records that the rows were unfit to carry, which suspends carrying for a while.
     pub const fn record_unfit(&mut self) {
         self.turns_to_skip = TURNS_AFTER_UNFIT;
     }

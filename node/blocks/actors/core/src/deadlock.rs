@@ -7,12 +7,12 @@
 //!
 //! **Certain causes.** Only a context that the node has made for one turn, and has given only to
 //! that turn's app, is a proof: the mark in the turn's span, or a reentrancy id that began with the
-//! turn. An id that came with a call is none, and neither is a common trace: a client may send them
-//! with many calls, and a turn may send two calls at once.
+//! turn. An id that came with a call is no proof, and neither is a common trace: a client may send
+//! them with many calls, and a turn may send two calls at once.
 //!
 //! **Suspected causes.** Most SDKs pass no context on. Then the node guesses that a call comes from
 //! the latest turn that ran in the calling app when the call arrived. A cycle with such a guess is
-//! only shown.
+//! only reported, never broken.
 //!
 //! **No phantom cycles.** The owners report at different moments. But a call never returns to an
 //! earlier state, and reports how long it has been in its present one. So all calls of a cycle were
@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The node guesses only about calls that are at least this old.
+/// The minimum age of a call before the node guesses its cause.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(3);
 /// How many turns, and how many waiting calls, take part in the guessing.
 const MAX_GUESSED_CALLS: usize = 512;
@@ -43,10 +43,10 @@ const MAX_DISPLAYED_CALLS: usize = 12;
 /// How many characters of a type, an id or a method a text shows.
 const MAX_NAME_CHARS: usize = 80;
 
-/// Names one call at one owner. The order is that of arrival.
+/// Identifies one call at one owner. Ids sort in order of arrival.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LiveCallId {
-    /// Microseconds of the owner's wall clock.
+    /// The arrival time, in microseconds of the owner's wall clock.
     pub arrived: i64,
     /// The node that has the mailbox.
     pub owner: u64,
@@ -71,7 +71,7 @@ pub struct TurnMark {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LiveCall {
-    /// It stays the same from the arrival to the end of the turn.
+    /// The id of the call, which stays the same from its arrival to the end of its turn.
     pub id: LiveCallId,
     /// The namespace of the actor.
     pub namespace: String,
@@ -79,34 +79,35 @@ pub struct LiveCall {
     pub actor_type: String,
     /// The id of the actor.
     pub actor_id: String,
-    /// What the actor is asked to do.
+    /// The method that is invoked.
     pub method: String,
     /// Whether it still waits for its turn.
     pub waits: bool,
     /// How long it has waited, or how long it has run, in milliseconds.
     pub age_ms: u64,
-    /// When that began, in microseconds of the owner's wall clock.
+    /// When it began to wait or to run, in microseconds of the owner's wall clock.
     pub since: i64,
     /// The node whose app runs the turn.
     pub host: Option<u64>,
-    /// The id of that app.
+    /// The id of the app that runs the turn.
     pub host_app: Option<String>,
     /// The app id of the node where the call came in. `None`: the runtime has started it.
     pub caller: Option<String>,
-    /// What came with the call.
+    /// The turn mark that arrived with the call.
     pub cause: Option<TurnMark>,
-    /// What the app has got with the turn.
+    /// The turn mark that was sent to the app with this turn.
     pub mark: Option<TurnMark>,
     /// The reentrancy id of the call.
     pub chain: Option<String>,
-    /// The owner has made that id for this turn.
+    /// Whether the owner created the reentrancy id for this turn.
     pub begins_chain: bool,
-    /// The caller of the turn has left.
+    /// Whether the caller has stopped waiting for the turn.
     pub is_abandoned: bool,
 }
 
 impl LiveCall {
-    /// Equal for a waiting call and the turn that it waits for.
+    /// Returns the identity of the call's mailbox, which a waiting call shares with the turn that
+    /// it waits for.
     pub fn mailbox(&self) -> (u64, u64, &str, &str, &str) {
         (
             self.id.owner,
@@ -124,7 +125,7 @@ impl LiveCall {
 }
 
 impl fmt::Display for LiveCall {
-    /// `Account/a.transfer`
+    /// Formats the call as `Account/a.transfer`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             actor_type,
@@ -154,16 +155,18 @@ pub struct WaitCycle {
 }
 
 impl WaitCycle {
-    /// How long until the victim may fail; zero if it may now. `None`: never. A cycle must have
-    /// lasted for `min_age`, because a turn may have sent its call without waiting for it.
-    /// `survey_time` is how long the owners took to report.
+    /// Returns the time until the victim may be failed: zero if it may be now, `None` if never.
+    ///
+    /// A cycle must have lasted for `min_age`, because a turn may have sent its call without
+    /// waiting for it. `survey_time` is how long the owners took to report.
     pub fn breaks_in(&self, min_age: Duration, survey_time: Duration) -> Option<Duration> {
         let breaks = self.is_certain && !min_age.is_zero();
         breaks.then(|| min_age.saturating_add(survey_time).saturating_sub(self.age))
     }
 
-    /// `Account/a.transfer -> Account/b.deposit -> Account/a.balance`. `calls` is the list in which
-    /// it was found.
+    /// Formats the cycle as `Account/a.transfer -> Account/b.deposit -> Account/a.balance`.
+    ///
+    /// `calls` is the list in which it was found.
     pub fn describe(&self, calls: &[LiveCall]) -> String {
         let name = |member: &usize| calls[*member].to_string();
         let mut names: Vec<String> = self
@@ -181,7 +184,7 @@ impl WaitCycle {
     }
 }
 
-/// The cycles among these calls: first the certain ones, then the suspected ones.
+/// Finds the cycles among these calls: first the certain ones, then the suspected ones.
 pub fn find_cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
     let mut graph = WaitGraph::new(calls);
     let mut cycles = graph.close_cycles(&BTreeSet::new());
@@ -189,6 +192,7 @@ pub fn find_cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
         .iter()
         .flat_map(|cycle| cycle.members.iter().copied())
         .collect();
+
     graph.guess_causes(&explained);
     let suspected = graph
         .close_cycles(&explained)
@@ -198,6 +202,7 @@ pub fn find_cycles(calls: &[LiveCall]) -> Vec<WaitCycle> {
         is_certain: false,
         ..cycle
     }));
+
     cycles
 }
 
@@ -213,7 +218,7 @@ struct WaitGraph<'a> {
 }
 
 impl<'a> WaitGraph<'a> {
-    /// The graph of the certain edges.
+    /// Builds the graph of the certain edges.
     fn new(calls: &'a [LiveCall]) -> Self {
         let mut holders = BTreeMap::<_, Vec<usize>>::new();
         let mut marks = BTreeMap::<TurnMark, Vec<usize>>::new();
@@ -231,6 +236,7 @@ impl<'a> WaitGraph<'a> {
                 Some(_) | None => {}
             }
         }
+
         let count = calls.len();
         let mut graph = Self {
             calls,
@@ -238,11 +244,13 @@ impl<'a> WaitGraph<'a> {
             is_awaited: vec![false; count],
             sender: vec![None; count],
         };
+
         for (index, call) in calls.iter().enumerate() {
             if call.waits {
                 graph.awaited[index] = holders.get(&call.mailbox()).cloned().unwrap_or_default();
             }
             graph.sender[index] = call.cause.and_then(|cause| single_turn(marks.get(&cause)?));
+
             let chain = call
                 .chain
                 .as_deref()
@@ -251,9 +259,11 @@ impl<'a> WaitGraph<'a> {
                 graph.add_cause(turn, index);
             }
         }
+
         graph
     }
 
+    /// Adds the edge from `turn` to a call that it has caused, unless the caller has left.
     fn add_cause(&mut self, turn: usize, call: usize) {
         if !self.calls[call].is_abandoned {
             self.awaited[turn].push(call);
@@ -261,15 +271,16 @@ impl<'a> WaitGraph<'a> {
         }
     }
 
-    /// Gives old calls a sender: the first waiting call of each actor, then the turns from the
-    /// latest one on. Each turn is taken to have sent one call. The calls in `explained` take no
-    /// part.
+    /// Guesses the senders of old calls: the first waiting call of each actor, then the turns from
+    /// the latest one on. Each turn is taken to have sent one call. The calls in `explained` take
+    /// no part.
     fn guess_causes(&mut self, explained: &BTreeSet<usize>) {
         let calls = self.calls;
         let is_old =
             |index: &usize| calls[*index].age() >= SUSPECT_AFTER && !explained.contains(index);
         let mut old: Vec<usize> = (0..calls.len()).filter(is_old).collect();
         old.sort_by_key(|index| calls[*index].id);
+
         let (mut waiting, mut turns): (Vec<usize>, Vec<usize>) =
             old.into_iter().partition(|index| calls[*index].waits);
         let mut mailboxes = BTreeSet::new();
@@ -278,11 +289,13 @@ impl<'a> WaitGraph<'a> {
         });
         waiting.truncate(MAX_GUESSED_CALLS);
         turns.truncate(MAX_GUESSED_CALLS);
+
         let mut senders: BTreeSet<usize> = self.sender.iter().flatten().copied().collect();
         for index in waiting.into_iter().chain(turns.iter().rev().copied()) {
             if self.sender[index].is_some() {
                 continue;
             }
+
             let candidates = turns
                 .iter()
                 .filter(|turn| **turn != index && !senders.contains(*turn));
@@ -306,8 +319,10 @@ impl<'a> WaitGraph<'a> {
         };
         let mut waiting: Vec<usize> = (0..calls.len()).filter(may_close).collect();
         waiting.sort_by_key(|index| calls[*index].id);
+
         let mut is_added: Vec<bool> = calls.iter().map(|call| !call.waits).collect();
         let (mut cycles, mut steps) = (Vec::new(), MAX_SEARCH_STEPS);
+
         for victim in waiting {
             match self.shortest_cycle(victim, &is_added, &mut steps) {
                 Some(members) => {
@@ -326,10 +341,13 @@ impl<'a> WaitGraph<'a> {
                 None => is_added[victim] = true,
             }
         }
+
         cycles
     }
 
-    /// The shortest way from a call back to itself. It ends with that call.
+    /// Finds the shortest path from `call` back to itself. The path ends with `call`.
+    ///
+    /// Each edge uses up one of `steps`, and the search gives up when none is left.
     fn shortest_cycle(
         &self,
         call: usize,
@@ -338,6 +356,7 @@ impl<'a> WaitGraph<'a> {
     ) -> Option<Vec<usize>> {
         let mut reached_from: BTreeMap<usize, usize> = BTreeMap::new();
         let mut queue = VecDeque::from([call]);
+
         while let Some(index) = queue.pop_front() {
             for &next in &self.awaited[index] {
                 *steps = steps.checked_sub(1)?;
@@ -350,6 +369,7 @@ impl<'a> WaitGraph<'a> {
                     path.rotate_left(1);
                     return Some(path);
                 }
+
                 if is_added[next]
                     && let Entry::Vacant(entry) = reached_from.entry(next)
                 {
@@ -358,11 +378,12 @@ impl<'a> WaitGraph<'a> {
                 }
             }
         }
+
         None
     }
 }
 
-/// A context that two turns have is no proof.
+/// Returns the turn if there is exactly one. A context that two turns share proves nothing.
 fn single_turn(turns: &[usize]) -> Option<usize> {
     if let [turn] = turns {
         Some(*turn)
@@ -371,7 +392,9 @@ fn single_turn(turns: &[usize]) -> Option<usize> {
     }
 }
 
-/// How likely it is that the turn has sent the call. `None`: it has not.
+/// Ranks how likely it is that `turn` has sent `call`, or returns `None` if it has not.
+///
+/// Ranks compare by common chain or trace, then by being another actor, then by the latest start.
 ///
 /// Without a common chain or trace, a call to the turn's own actor looks like any other call to a
 /// busy actor. So it is not suspected.
@@ -379,16 +402,19 @@ fn likelihood(turn: &LiveCall, call: &LiveCall) -> Option<(bool, bool, i64)> {
     let caller = call.caller.as_ref()?;
     let chain = call.chain.as_ref().filter(|_| !call.begins_chain);
     let trace = |mark: Option<TurnMark>| mark.map(|mark| mark.trace);
+
     // Calls that came with the same context have the same sender.
     let are_siblings = call.cause.is_some() && call.cause == turn.cause;
     let is_related = match chain {
         Some(chain) => turn.chain.as_ref() == Some(chain),
         None => call.cause.is_some() && trace(call.cause) == trace(turn.mark),
     };
+
     let is_other_actor = turn.mailbox() != call.mailbox();
     let is_in_calling_app = turn.host_app.as_ref().is_none_or(|app| app == caller);
     let may_have_sent = is_related || (chain.is_none() && is_other_actor && is_in_calling_app);
     let was_running = turn.since <= call.id.arrived.saturating_add(CLOCK_SLACK_MICROS);
+
     (may_have_sent && was_running && !are_siblings).then_some((
         is_related,
         is_other_actor,

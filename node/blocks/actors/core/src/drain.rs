@@ -2,7 +2,7 @@
 //!
 //! | change | its running turns |
 //! |---|---|
-//! | the partition gets another owner | go on: the next owner takes them over |
+//! | the partition gets another owner | continue: the next owner takes them over |
 //! | the actor gets another host | have [`host_drain_time`], and are then cut off |
 //! | the owner has failed | may not write any more. Their actors wait for them for [`failover_drain_time`] |
 //! | the only owner or host stops | have its grace time ([`FinalDrain`](super::final_drain::FinalDrain)) |
@@ -18,7 +18,7 @@ use callboard_dapr::actor_config::{ActorTypeConfig, MAX_DRAIN};
 /// Dapr's default for `drainOngoingCallTimeout`.
 const SHORT_DRAIN: Duration = Duration::from_secs(2);
 
-/// How long a turn may go on in an app that does not host its type any more.
+/// Returns how long a turn may keep running in an app that does not host its type any more.
 pub fn host_drain_time(config: &ActorTypeConfig) -> Duration {
     if !config.drain_rebalanced {
         return Duration::ZERO;
@@ -26,8 +26,8 @@ pub fn host_drain_time(config: &ActorTypeConfig) -> Duration {
     config.drain_timeout.unwrap_or(MAX_DRAIN).min(MAX_DRAIN)
 }
 
-/// How long an actor waits for a turn whose owner has failed. That turn cannot succeed, so the
-/// default is short.
+/// Returns how long an actor waits for a turn whose owner has failed. That turn cannot succeed, so
+/// the default is short.
 pub fn failover_drain_time(config: &ActorTypeConfig) -> Duration {
     config.drain_timeout.unwrap_or(SHORT_DRAIN).min(MAX_DRAIN)
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 const MILLION: u32 = 1_000_000;
 
-/// How long to wait, on a clock that may be fast by `drift_ppm` parts per million, to be sure that
-/// the span is over on the other machine.
+/// Returns how long to wait, on a clock that may be fast by `drift_ppm` parts per million, to be
+/// sure that the span is over on the other machine.
 pub fn add_drift_margin(span: Duration, drift_ppm: u32) -> Duration {
     let nanos = span
         .as_nanos()

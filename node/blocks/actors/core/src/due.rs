@@ -5,14 +5,14 @@
 //! ordered by [`DueKey`]. The *cursor* is a position in this index: every reminder up to the cursor
 //! is in the table, except those that are left out for a reason given below. Later reminders are
 //! only in the index, until a scan from the cursor reads them. The effects of applied commands
-//! report changes ([`DueTable::put`], [`DueTable::remove`]). The table takes in a changed reminder
+//! report changes ([`DueTable::put`], [`DueTable::remove`]). The table loads a changed reminder
 //! only if it is not beyond the cursor.
 //!
 //! *Changes during a scan.* The rows of a scan show the index as it was when it was read, and
-//! effects may arrive before the rows. So the table notes every reminder that changes while a scan
-//! runs, and ignores its row unless the row is newer. The *version* (reminder version, occurrence)
-//! says which of two forms of a reminder is newer. If there are too many notes, or the table has to
-//! remove its latest reminders, it ignores all rows and asks for another scan.
+//! effects may arrive before the rows. So the table records every reminder that changes while a
+//! scan runs, and ignores its row unless the row is newer. The *version* (reminder version,
+//! occurrence) says which of two forms of a reminder is newer. If there are too many changes, or
+//! the table has to remove its latest reminders, it ignores all rows and asks for another scan.
 //!
 //! *One occurrence at a time.* A firing that was taken is *pending* until its outcome is known,
 //! also while it waits for another attempt. Until [`DueTable::resolve`] the next occurrence of the
@@ -41,7 +41,8 @@
 //!
 //! *Invariants.* No firing is handed out before it is due. No reminder of the index is forgotten.
 //! At most one firing per reminder is pending. Memory: at most 2 x `window` reminders queued or set
-//! aside, 11 x `pending` firings pending or held back, 2 x `window` notes, `parked_types` types.
+//! aside, 11 x `pending` firings pending or held back, 2 x `window` recorded changes,
+//! `parked_types` types.
 //!
 //! *Deliberately absent:* I/O, a clock, failure policies (`reminder`), anything that outlives the
 //! epoch: a node that regains a partition makes another table and scans.
@@ -61,7 +62,7 @@ use slow::SlowTypes;
 use types::ReminderVersion;
 pub use types::{DueEntry, DueKey, DueLimits, IndexScan, ReminderFiring, ReminderId};
 
-/// Up to where the table is complete.
+/// The position in the index up to which the table is complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ScanCursor {
     /// Nothing was scanned yet.
@@ -85,9 +86,9 @@ impl ScanCursor {
 #[derive(Debug)]
 struct PendingFiring {
     firing: ReminderFiring,
-    /// When its next attempt may be taken; `None` while one is under way.
+    /// When its next attempt may be taken; `None` while one is in flight.
     waits_until: Option<Timestamp>,
-    /// No effect has replaced or removed the reminder since the firing was taken.
+    /// Whether the reminder has been neither replaced nor removed since the firing was taken.
     is_current: bool,
     /// The next firing of the reminder, held back until this one is resolved.
     successor: Option<DueEntry>,
@@ -104,9 +105,11 @@ struct ChangeDuringScan {
     latest: Option<DueEntry>,
 }
 
+/// A scan of the index whose rows have not arrived yet.
 #[derive(Debug)]
 struct RunningScan {
     after: Option<DueKey>,
+    /// Whether the rows will be discarded when they arrive.
     is_invalidated: bool,
     changes: BTreeMap<ReminderId, ChangeDuringScan>,
 }
@@ -132,7 +135,8 @@ pub struct DueTable {
 }
 
 impl DueTable {
-    /// An empty table that has scanned nothing. Panics if a limit that must be at least 1 is 0.
+    /// Creates an empty table that has scanned nothing. Panics if a limit that must be at least 1
+    /// is 0.
     pub fn new(limits: DueLimits) -> Self {
         let smallest_limit = limits
             .window
@@ -140,6 +144,7 @@ impl DueTable {
             .min(limits.running_per_actor)
             .min(limits.pending_per_actor);
         assert!(smallest_limit > 0, "a table without room never fires");
+
         Self {
             limits,
             cursor: ScanCursor::Start,
@@ -154,21 +159,22 @@ impl DueTable {
         }
     }
 
-    /// An effect: the reminder exists in this form. A form older than the known one changes
-    /// nothing.
+    /// Records that a reminder was created or updated. An entry older than the known one is
+    /// ignored.
     pub fn put(&mut self, entry: DueEntry) {
         self.record_change(&entry.key.id, entry.version(), Some(&entry));
         self.upsert(entry);
         self.evict();
     }
 
-    /// An effect: the reminder of this version is gone.
+    /// Records that the reminder with this version was removed.
     pub fn remove(&mut self, id: &ReminderId, reminder_version: u64) {
         let up_to = (reminder_version, u64::MAX);
         self.record_change(id, up_to, None);
         if self.queue.version(id).is_some_and(|known| known <= up_to) {
             self.queue.remove(id);
         }
+
         let Some(pending) = self.pending.get_mut(id) else {
             return;
         };
@@ -179,6 +185,7 @@ impl DueTable {
         {
             pending.successor = None;
         }
+
         if pending.firing.version() <= up_to {
             pending.is_current = false;
             if pending.waits_until.is_some() {
@@ -191,6 +198,7 @@ impl DueTable {
     /// [`resolved`](Self::resolve).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<ReminderFiring> {
         self.readmit_slow(now);
+
         let mut firings = Vec::new();
         while firings.len() < max {
             let waiting = self.waiting.first().map(|(at, _)| *at);
@@ -207,6 +215,7 @@ impl DueTable {
                 None => break,
             }
         }
+
         self.pace_rescans(now);
         firings
     }
@@ -219,8 +228,9 @@ impl DueTable {
             .is_some_and(|pending| pending.is_in_flight(firing) && pending.is_current)
     }
 
-    /// The log has the outcome of a firing, or its reminder was found changed or gone: the firing
-    /// is not repeated, and the next one may be taken.
+    /// Ends a pending firing, so that it is not repeated and the next one may be taken.
+    ///
+    /// Call this when the log has its outcome, or its reminder was found changed or gone.
     pub fn resolve(&mut self, firing: &ReminderFiring) {
         self.record_change(&firing.id, firing.version(), None);
         if self
@@ -232,26 +242,27 @@ impl DueTable {
         }
     }
 
-    /// The app failed an attempt: the next one is taken at `at`. If the reminder was replaced or
-    /// removed meanwhile, only its next firing may be taken.
+    /// Schedules the next attempt for `at`, after the app has failed one. If the reminder was
+    /// replaced or removed meanwhile, only its next firing may be taken.
     pub fn retry_at(&mut self, firing: &ReminderFiring, at: Timestamp) {
         self.reschedule(firing, at, 1);
     }
 
-    /// The attempt never reached the app (no host, fenced, busy): the same attempt is taken again
-    /// at `at`.
+    /// Reschedules the same attempt for `at`, because it never reached the app (no host, fenced,
+    /// busy).
     pub fn postpone(&mut self, firing: &ReminderFiring, at: Timestamp) {
         self.reschedule(firing, at, 0);
     }
 
-    /// No host has the type of this firing. The firing leaves the memory but stays due in the
-    /// index, and until [`unpark`](Self::unpark) no reminder of the type is queued, counted or
-    /// taken. Firings of the type that are under way stay pending until they have an outcome. Those
-    /// that wait for another attempt leave the memory, and begin with attempt 1 when they come
-    /// back.
+    /// Parks the actor type of this firing, because it has no host.
     ///
-    /// False: nothing was changed, and the caller has to use [`postpone`](Self::postpone). Too many
-    /// types are parked, or the hosts have changed since the firing was taken.
+    /// The firing is dropped from memory but stays due in the index, and until
+    /// [`unpark`](Self::unpark) no reminder of the type is queued, counted or taken. In-flight
+    /// firings of the type stay pending until they have an outcome. Those that wait for another
+    /// attempt are dropped, and begin with attempt 1 when they are loaded again.
+    ///
+    /// Returns `false` and changes nothing if too many types are parked, or the hosts have changed
+    /// since the firing was taken. The caller must then use [`postpone`](Self::postpone).
     #[must_use]
     pub fn park(&mut self, firing: &ReminderFiring) -> bool {
         let Some(pending) = self
@@ -264,6 +275,7 @@ impl DueTable {
         if pending.hosts_version != self.hosts_version {
             return false;
         }
+
         let actor = &firing.id.actor;
         if !self.is_parked(actor) {
             if self.parked.len() >= self.limits.parked_types {
@@ -275,6 +287,7 @@ impl DueTable {
                 (&other.namespace, &other.actor_type) == (&actor.namespace, &actor.actor_type)
             };
             self.queue.retain(|other| !is_of_type(other));
+
             let waiting = self
                 .waiting
                 .iter()
@@ -284,12 +297,13 @@ impl DueTable {
                 self.release(&id);
             }
         }
+
         self.release(&firing.id);
         true
     }
 
-    /// The hosts may have changed: `has_host` returns whether a (namespace, type) has a host. Types
-    /// that have one again fire again. To be called after each change.
+    /// Unparks each (namespace, type) that `has_host` accepts. Call this after every change of
+    /// hosts.
     pub fn unpark(&mut self, has_host: impl Fn(&str, &str) -> bool) {
         self.hosts_version += 1;
         let before = self.parked.len();
@@ -300,11 +314,12 @@ impl DueTable {
         }
     }
 
-    /// The shell holds the work of this firing in its own memory. The table forgets the firing,
-    /// which stays due in the index, so it comes again whenever the table starts over.
+    /// Forgets a firing whose work the shell holds in its own memory.
     ///
-    /// False: nothing was changed, and the caller has to use [`postpone`](Self::postpone). The
-    /// shell may have dropped the work since the firing was taken.
+    /// The firing stays due in the index, so it is handed out again whenever the table starts over.
+    ///
+    /// Returns `false` and changes nothing if the shell may have dropped the work since the firing
+    /// was taken. The caller must then use [`postpone`](Self::postpone).
     #[must_use]
     pub fn hold(&mut self, firing: &ReminderFiring) -> bool {
         let is_held = self
@@ -317,9 +332,11 @@ impl DueTable {
         is_held
     }
 
-    /// The firings that the shell has [held](Self::hold) come again, and so do those of the parked
-    /// types that `has_host` accepts. The shell may call this often: [`take_due`](Self::take_due)
-    /// starts over only after a pass and a rest.
+    /// Requests a rescan, which hands out the [held](Self::hold) firings again, and those of the
+    /// parked types that `has_host` accepts.
+    ///
+    /// The shell may call this often: [`take_due`](Self::take_due) starts over only after a full
+    /// pass and a cooldown.
     pub fn refire(&mut self, has_host: impl Fn(&str, &str) -> bool) {
         self.hosts_version += 1;
         self.parked
@@ -327,12 +344,13 @@ impl DueTable {
         self.rescan.is_requested = true;
     }
 
-    /// The scan that is needed, if any. It counts as running until [`refill`](Self::refill) or
-    /// [`refill_failed`](Self::refill_failed); it must read the index after this call.
+    /// Returns the scan that is needed, if any. It counts as running until [`refill`](Self::refill)
+    /// or [`refill_failed`](Self::refill_failed); it must read the index after this call.
     pub fn begin_refill(&mut self) -> Option<IndexScan> {
         if self.scan.is_some() {
             return None;
         }
+
         // Only when no scan from the cursor is needed: then starting over once serves all actors
         // that wait for it.
         if self.queue.is_starved() && !self.should_scan_ahead() {
@@ -341,6 +359,7 @@ impl DueTable {
         if !self.should_scan_ahead() {
             return None;
         }
+
         let after = match &self.cursor {
             ScanCursor::End | ScanCursor::Start => None,
             ScanCursor::At(key) => Some(key.clone()),
@@ -356,12 +375,13 @@ impl DueTable {
         })
     }
 
-    /// The rows of the running scan; `exhausted`: the index has none after them.
+    /// Loads the rows of the running scan. `exhausted` means that the index has no rows after them.
     pub fn refill(&mut self, rows: Vec<DueEntry>, exhausted: bool) {
         let Some(scan) = self.scan.take() else { return };
         if scan.is_invalidated {
             return;
         }
+
         self.rescan.count_rows(rows.len());
         let first = scan.after.iter();
         assert!(
@@ -370,10 +390,12 @@ impl DueTable {
                 .is_sorted_by(|a, b| a < b),
             "the index scans in key order"
         );
+
         self.cursor = match rows.last() {
             Some(last) if !exhausted => ScanCursor::At(last.key.clone()),
             Some(_) | None => ScanCursor::End,
         };
+
         for row in rows {
             if scan
                 .changes
@@ -390,16 +412,18 @@ impl DueTable {
         {
             self.upsert(entry);
         }
+
         self.evict();
     }
 
-    /// The running scan failed; [`begin_refill`](Self::begin_refill) asks for it again.
+    /// Abandons the running scan after a failure. [`begin_refill`](Self::begin_refill) requests it
+    /// again.
     pub fn refill_failed(&mut self) {
         self.scan = None;
     }
 
-    /// When the next firing may be taken, as far as the reminders are in memory, or when the table
-    /// starts over.
+    /// Returns when the next firing may be taken, as far as the reminders are in memory, or when
+    /// the table starts over.
     pub fn next_due(&self) -> Option<Timestamp> {
         let waiting = self.waiting.first().map(|(at, _)| *at);
         self.next_queued()
@@ -409,12 +433,12 @@ impl DueTable {
             .min()
     }
 
-    /// Firings taken and not resolved.
+    /// The number of firings that are taken and not resolved.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// Reminders queued in memory, including those set aside.
+    /// The number of reminders queued in memory, including those set aside.
     pub fn loaded(&self) -> usize {
         self.queue.len()
     }
@@ -436,6 +460,7 @@ impl DueTable {
             due,
             attempt: 1,
         };
+
         let pending = PendingFiring {
             firing: firing.clone(),
             waits_until: None,
@@ -445,6 +470,7 @@ impl DueTable {
         };
         let before = self.pending.insert(id, pending);
         assert!(before.is_none(), "a pending reminder is not queued");
+
         Some(firing)
     }
 
@@ -452,6 +478,7 @@ impl DueTable {
         if self.waiting.first().is_none_or(|(at, _)| *at > now) {
             return None;
         }
+
         let (_, id) = self.waiting.pop_first()?;
         self.queue.resume(&id.actor);
         let pending = self
@@ -463,6 +490,8 @@ impl DueTable {
         Some(pending.firing.clone())
     }
 
+    /// Makes an in-flight firing wait until `at`, or releases it if it is stale or its type is
+    /// parked.
     fn reschedule(&mut self, firing: &ReminderFiring, at: Timestamp, attempts_used: u32) {
         let parked = self.is_parked(&firing.id.actor);
         let Some(pending) = self
@@ -476,6 +505,7 @@ impl DueTable {
             self.release(&firing.id);
             return;
         }
+
         pending.firing.attempt = pending.firing.attempt.saturating_add(attempts_used);
         pending.waits_until = Some(at);
         self.waiting.insert((at, firing.id.clone()));
@@ -487,6 +517,7 @@ impl DueTable {
         let Some(pending) = self.pending.remove(id) else {
             return;
         };
+
         match pending.waits_until {
             Some(at) => {
                 self.waiting.remove(&(at, id.clone()));
@@ -494,6 +525,7 @@ impl DueTable {
             }
             None => self.queue.end(&id.actor),
         }
+
         if let Some(next) = pending.successor {
             self.upsert(next);
             self.evict();
@@ -506,6 +538,7 @@ impl DueTable {
     fn upsert(&mut self, entry: DueEntry) {
         let version = entry.version();
         let covered = self.covers(&entry.key);
+
         if let Some(pending) = self.pending.get_mut(&entry.key.id) {
             if pending.firing.version() >= version {
                 return;
@@ -521,6 +554,7 @@ impl DueTable {
             pending.successor = None;
             self.release(&entry.key.id);
         }
+
         match self.queue.version(&entry.key.id) {
             Some(known) if known >= version => return,
             Some(_older) => self.queue.remove(&entry.key.id),
@@ -553,6 +587,7 @@ impl DueTable {
         if self.queue.len() <= 2 * self.limits.window {
             return;
         }
+
         if let Some(last) = self.queue.evict(self.limits.window) {
             self.cursor = ScanCursor::At(last);
         }
@@ -572,8 +607,8 @@ impl DueTable {
         }
     }
 
-    /// Notes for the rows of a running scan that versions up to `floor` of the reminder are out of
-    /// date.
+    /// Records for the rows of a running scan that versions up to `floor` of the reminder are out
+    /// of date.
     fn record_change(
         &mut self,
         id: &ReminderId,
@@ -584,6 +619,7 @@ impl DueTable {
         let Some(scan) = self.scan.as_mut().filter(|scan| !scan.is_invalidated) else {
             return;
         };
+
         match scan.changes.get(id) {
             Some(change) if change.floor > floor || (change.floor == floor && latest.is_some()) => {
             }

@@ -41,7 +41,7 @@
 //! - Write numbers rise and are never used twice.
 //! - An instance has one removal at a time.
 //!
-//! The fence also says when the state that came with a turn may answer a read (`carried`).
+//! The fence also decides when the state that came with a turn may serve a read (`carried`).
 //!
 //! The fence does not remember the tokens of instances that their owner has closed. No dispatch
 //! with such a token comes later: the owner closes after its turns have ended, and the host refuses
@@ -84,12 +84,13 @@ use crate::table::ActorTable;
 /// The lowest recovery generation and epoch whose tokens are valid in a partition.
 type TokenFloor = (u64, Epoch);
 
-/// The instances of one app.
+/// Tracks the actor instances in one app, and checks each dispatch and write against their fencing
+/// tokens.
 #[derive(Debug)]
 pub struct ActivationFence {
     limits: FenceLimits,
     instances: ActorTable<HostedInstance>,
-    /// Sealed instances without a removal under way.
+    /// The slots of sealed instances whose removal has not begun.
     doubtful: BTreeSet<usize>,
     floors: BTreeMap<PartitionId, TokenFloor>,
     /// The partitions whose latest change of the owner was planned.
@@ -98,18 +99,18 @@ pub struct ActivationFence {
     closed: BTreeMap<PartitionId, FencingToken>,
     /// The highest recovery generation seen anywhere.
     recovery_generation: u64,
-    /// Turns in flight, without those that were cut off.
+    /// The number of turns in flight, without those that were cut off.
     running: usize,
     /// The last serial number of a pass or a removal.
     serial: u64,
     /// The last write number. All instances share the count, so that a token that is opened twice
-    /// has no number twice.
+    /// never reuses a number.
     last_write: u64,
 }
 
 impl ActivationFence {
-    /// A fence that knows no instance and no epoch. After a restart, [`list`](Self::add_leftover)
-    /// adds the instances that the app may still have.
+    /// Creates a fence that knows no instance and no epoch. After a restart,
+    /// [`list`](Self::add_leftover) adds the instances that the app may still have.
     pub fn new(limits: FenceLimits) -> Self {
         Self {
             limits,
@@ -133,7 +134,7 @@ impl ActivationFence {
         }
     }
 
-    /// Removes a listed actor: the earlier process knew that its instance had ended.
+    /// Removes a leftover actor whose instance the earlier process knew to have ended.
     pub fn remove_leftover(&mut self, actor: &ActorKey) {
         if let Some(slot) = self
             .instances
@@ -144,13 +145,14 @@ impl ActivationFence {
         }
     }
 
-    /// Whether a dispatch may reach the app.
+    /// Decides whether a dispatch may reach the app, following the table in the module docs.
     pub fn open(&mut self, actor: &ActorKey, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
         let token = dispatch.token;
         if self.is_below_floor(&token) {
             return DispatchVerdict::Fenced;
         }
         self.raise_floor(token.partition, (token.recovery_generation, token.epoch));
+
         let Some(slot) = self.instances.find(actor) else {
             return self.open_new_instance(actor, dispatch);
         };
@@ -161,6 +163,7 @@ impl ActivationFence {
         {
             return DispatchVerdict::Fenced;
         }
+
         let is_same_token = instance.token == Some(token);
         instance.observe_token(token);
         match instance.state {
@@ -187,9 +190,9 @@ impl ActivationFence {
         }
     }
 
-    /// Whether a turn that has its pass may still be sent to the app. The host asks immediately
-    /// before it writes the first byte: since the pass was given, the instance may have been
-    /// sealed, or the app restarted.
+    /// Whether a turn that has its pass may still be sent to the app. The host checks this
+    /// immediately before it writes the first byte: since the pass was given, the instance may have
+    /// been sealed, or the app restarted.
     pub fn may_send(&mut self, actor: &ActorKey, pass: TurnPass) -> bool {
         let Some(slot) = self.instances.find(actor) else {
             return false;
@@ -202,6 +205,7 @@ impl ActivationFence {
         else {
             return false;
         };
+
         let chain = instance.in_flight[index].chain.as_ref();
         let is_allowed = instance.state == InstanceState::Live
             || (instance.may_finish_turns() && instance.runs_chain(chain));
@@ -209,7 +213,8 @@ impl ActivationFence {
         is_allowed
     }
 
-    /// A dispatched turn has ended: the app's response is complete, or its process is gone.
+    /// Records the end of a dispatched turn: the app's response is complete, or its process is
+    /// gone.
     pub fn end_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> RemovalProgress {
         let Some(slot) = self.remove_turn(actor, pass) else {
             return RemovalProgress::Gone;
@@ -218,8 +223,9 @@ impl ActivationFence {
         self.settle_after_turn(slot)
     }
 
-    /// A turn that had its pass certainly did not reach the app. If no other turn has reached it,
-    /// there is no instance: the fence forgets it, and a removal that waits has nothing to do.
+    /// Cancels a turn that had its pass but certainly did not reach the app. If no other turn has
+    /// reached it, there is no instance: the fence forgets it, and a removal that waits has nothing
+    /// to do.
     pub fn cancel_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> RemovalProgress {
         let Some(slot) = self.remove_turn(actor, pass) else {
             return RemovalProgress::Gone;
@@ -227,9 +233,10 @@ impl ActivationFence {
         self.settle_after_turn(slot)
     }
 
-    /// The drain time of the instance's turns is over. The host stops waiting for them, and refuses
-    /// their writes. But the app gets no other instance of the actor before the last of them has
-    /// ended and `DELETE` is answered.
+    /// Cuts off the instance's turns, because their drain time is over.
+    ///
+    /// The host stops waiting for them and refuses their writes. But the app gets no other instance
+    /// of the actor before the last of them has ended and the app has responded to `DELETE`.
     pub fn cut_off(&mut self, actor: &ActorKey) {
         let Some(slot) = self.instances.find(actor) else {
             return;
@@ -240,6 +247,7 @@ impl ActivationFence {
         if is_still_valid || instance.in_flight.is_empty() {
             return;
         }
+
         self.running -= instance.running().count();
         // A turn that has not reached the app is not sent any more.
         instance.in_flight.retain(|turn| turn.sent);
@@ -247,6 +255,7 @@ impl ActivationFence {
             .in_flight
             .iter_mut()
             .for_each(|turn| turn.is_cut_off = true);
+
         if !instance.in_flight.is_empty() {
             instance.state = InstanceState::CutOff;
             self.doubtful.remove(&slot);
@@ -261,8 +270,8 @@ impl ActivationFence {
             .is_some_and(|slot| self.instances[slot].state.removal() == Some(removal))
     }
 
-    /// A removal is over. Without a response the instance stays sealed, and the next dispatch tries
-    /// to remove it again.
+    /// Records the result of a removal. Without a response the instance stays sealed, and the next
+    /// dispatch tries to remove it again.
     pub fn finish_removal(
         &mut self,
         actor: &ActorKey,
@@ -275,18 +284,20 @@ impl ActivationFence {
         if self.instances[slot].state.removal() != Some(removal) {
             return;
         }
+
         match response {
             DeleteResponse::Received => self.drop_instance(slot),
             DeleteResponse::Missing => self.leave_sealed(slot),
         }
     }
 
-    /// The owner ends an activation.
+    /// Handles the owner's request to end the activation with this token.
     pub fn close(&mut self, actor: &ActorKey, token: FencingToken) -> CloseVerdict {
         if self.is_below_floor(&token) {
             return CloseVerdict::Fenced;
         }
         self.record_closed(token);
+
         let Some(slot) = self.instances.find(actor) else {
             return CloseVerdict::NotActive;
         };
@@ -297,6 +308,7 @@ impl ActivationFence {
         {
             return CloseVerdict::Fenced;
         }
+
         let is_same_token = instance.token == Some(token);
         match instance.state {
             InstanceState::Live if is_same_token => {
@@ -317,13 +329,14 @@ impl ActivationFence {
         }
     }
 
-    /// Token and number for the next write of the actor's instance. The writes of one actor must be
-    /// proposed one after the other in the order of their numbers: the partition refuses an older
-    /// number after a newer one.
+    /// Issues the token and number for the next write of the actor's instance. The writes of one
+    /// actor must be proposed one after the other in the order of their numbers: the partition
+    /// refuses an older number after a newer one.
     pub fn token_for_write(&mut self, actor: &ActorKey) -> WriteToken {
         let Some(slot) = self.instances.find(actor) else {
             return WriteToken::Missing;
         };
+
         let instance = &self.instances[slot];
         let in_turn = instance.may_finish_turns() && instance.running().any(|turn| turn.sent);
         let may_write = in_turn
@@ -331,6 +344,7 @@ impl ActivationFence {
                 instance.state,
                 InstanceState::Live | InstanceState::Closing(_)
             );
+
         match instance
             .token
             .filter(|token| may_write && !self.is_superseded(token))
@@ -352,7 +366,7 @@ impl ActivationFence {
         self.report(|token| token.partition == partition && self.is_below_floor(token))
     }
 
-    /// The instances with such a token that the app still has, and their turns.
+    /// Lists the app's instances whose token `is_older` accepts, and their turns.
     fn report(&self, is_older: impl Fn(&FencingToken) -> bool) -> SealReport {
         let mut report = SealReport::default();
         for (_, instance) in self.instances.iter() {
@@ -365,6 +379,7 @@ impl ActivationFence {
             ) {
                 continue;
             }
+
             let actor = &instance.actor;
             report.activations.push(SealedActivation {
                 actor: actor.clone(),
@@ -378,11 +393,14 @@ impl ActivationFence {
                     chain: turn.chain.clone(),
                 }));
         }
+
         report
     }
 
-    /// [`seal`](Self::seal) by a new owner. After an unplanned change, instances of older epochs
-    /// are in doubt; after a planned one, the new owner says which of them live on.
+    /// [Seals](Self::seal) the partition for a new owner.
+    ///
+    /// After an unplanned change, instances of older epochs are in doubt. After a planned one, the
+    /// new owner decides which of them survive.
     pub fn succeed(
         &mut self,
         partition: PartitionId,
@@ -392,11 +410,12 @@ impl ActivationFence {
     ) -> SealReport {
         self.record_ownership_change(partition, (generation, epoch), change);
         if !self.floors.contains_key(&partition) {
-            // No token of this partition was ever seen, so there is no need to look at a million
+            // No token of this partition was ever seen, so there is no need to scan a million
             // instances.
             self.raise_floor(partition, (generation, epoch));
             return SealReport::default();
         }
+
         let mut report = self.seal(partition, generation, epoch);
         if change == OwnershipChange::Unplanned {
             self.supersede(partition);
@@ -405,7 +424,7 @@ impl ActivationFence {
         report
     }
 
-    /// [`succeed`](Self::succeed) for the partitions from which the owner's has split off: its
+    /// Applies [`succeed`](Self::succeed) to the ancestors of a split partition, because its
     /// actors may still have their tokens. The report also has actors of the other halves, which
     /// the owner leaves out.
     pub fn succeed_ancestors(
@@ -421,9 +440,11 @@ impl ActivationFence {
             self.record_ownership_change(ancestor.partition, floor, change);
             self.raise_floor(ancestor.partition, floor);
         }
+
         if !has_seen_any {
             return SealReport::default();
         }
+
         let is_inherited =
             |token: &FencingToken| ancestors.iter().any(|ancestor| ancestor.has_issued(token));
         let mut report = self.report(is_inherited);
@@ -449,6 +470,7 @@ impl ActivationFence {
         {
             return;
         }
+
         match change {
             OwnershipChange::Planned => self.handed_over.insert(partition),
             OwnershipChange::Unplanned => self.handed_over.remove(&partition),
@@ -508,11 +530,12 @@ impl ActivationFence {
         })
     }
 
-    /// After a planned change of owner, gives an instance a token of the next epoch. Returns false
-    /// if it cannot live on: the owner must then open another activation.
+    /// Gives an instance a token of the next epoch after a planned change of owner.
     ///
-    /// An instance in a turn may be in doubt, and stays so. Only that turn gains by the token: it
-    /// may go on writing.
+    /// Returns `false` if the instance cannot be kept: the owner must then open another activation.
+    ///
+    /// An instance in a turn may be in doubt, and stays so. The token only lets that turn keep
+    /// writing.
     pub fn renew_token(
         &mut self,
         actor: &ActorKey,
@@ -527,6 +550,7 @@ impl ActivationFence {
         if self.is_below_floor(&to) || to.rank() <= from.rank() {
             return false;
         }
+
         let Some(slot) = self.instances.find(actor) else {
             return false;
         };
@@ -542,13 +566,14 @@ impl ActivationFence {
         } else {
             return false;
         }
+
         instance.session = session;
         self.raise_floor(to.partition, (to.recovery_generation, to.epoch));
         true
     }
 
-    /// Begins to remove a sealed instance although no dispatch waits for it. `None`: there is none,
-    /// or its removal is under way.
+    /// Begins to remove a sealed instance although no dispatch waits for it. Returns `None` if
+    /// there is none, or its removal has begun.
     pub fn begin_removal(&mut self, actor: &ActorKey) -> Option<InstanceRemoval> {
         let slot = self.instances.find(actor)?;
         if self.instances[slot].state != InstanceState::Sealed {
@@ -557,8 +582,10 @@ impl ActivationFence {
         Some(self.remove_sealed(slot))
     }
 
-    /// The app's process is provably gone, and its instances with it: the fence forgets them all
-    /// without `DELETE`. Returns how many. A failed health check or a reset connection is no proof.
+    /// Forgets all instances without `DELETE`, because the app's process is provably gone. Returns
+    /// how many.
+    ///
+    /// A failed health check or a reset connection is no proof.
     pub fn on_app_gone(&mut self) -> usize {
         let gone = self.instances.len();
         self.running = 0;
@@ -567,9 +594,10 @@ impl ActivationFence {
         gone
     }
 
-    /// The app takes no further requests, and ends when it has answered the running ones. The fence
-    /// forgets instances without a turn. It seals the others: their turns may still write. Returns
-    /// how many it has forgotten.
+    /// Handles an app that accepts no further requests and exits after the running ones.
+    ///
+    /// Forgets the instances without a turn and returns their number. The others are sealed: their
+    /// turns may still write.
     pub fn on_app_closing(&mut self) -> usize {
         let is_idle = |state, turns: usize| state != InstanceState::Vacant && turns == 0;
         let idle = self
@@ -578,6 +606,7 @@ impl ActivationFence {
             .filter(|(_, instance)| is_idle(instance.state, instance.in_flight.len()));
         let idle: Vec<usize> = idle.map(|(slot, _)| slot).collect();
         idle.iter().for_each(|slot| self.drop_instance(*slot));
+
         self.seal_all();
         idle.len()
     }
@@ -589,8 +618,9 @@ impl ActivationFence {
             .and_then(|slot| self.valid_token(slot))
     }
 
-    /// At most `max` actors whose instance is sealed and whose removal has not begun. `can_end`:
-    /// whether the app can be asked to delete the actor.
+    /// Returns up to `max` actors whose instance is sealed and whose removal has not begun.
+    ///
+    /// `can_end` says whether the app can be sent a `DELETE` for the actor.
     pub fn pending_removals(
         &self,
         max: usize,
@@ -607,8 +637,8 @@ impl ActivationFence {
             .collect()
     }
 
-    /// The number of the actor's instance. Each instance gets another number, even under the same
-    /// token. `None`: there is no instance.
+    /// Returns the number of the actor's instance, if it has one. Each instance gets another
+    /// number, even under the same token.
     pub fn instance_number(&self, actor: &ActorKey) -> Option<u64> {
         let instance = &self.instances[self.instances.find(actor)?];
         (instance.state != InstanceState::Vacant).then_some(instance.number)
@@ -662,7 +692,7 @@ impl ActivationFence {
         self.running == 0
     }
 
-    /// How many valid instances of each type the app has.
+    /// Counts the app's valid instances by actor type.
     pub fn live_counts(&self) -> BTreeMap<Arc<str>, usize> {
         let mut counts = BTreeMap::new();
         let live = self
@@ -685,8 +715,8 @@ impl ActivationFence {
         self.opened_in(0..self.slots())
     }
 
-    /// Those of [`opened`](Self::opened) in some slots. An instance keeps its slot until the fence
-    /// forgets it.
+    /// Returns the [`opened`](Self::opened) actors in a range of slots. An instance keeps its slot
+    /// until the fence forgets it.
     pub fn opened_in(&self, slots: Range<usize>) -> impl Iterator<Item = &ActorKey> {
         let instances = slots.filter_map(|slot| self.instances.get(slot));
         instances
@@ -694,7 +724,7 @@ impl ActivationFence {
             .map(|instance| &instance.actor)
     }
 
-    /// All slot numbers are below this one.
+    /// The exclusive upper bound of the slot numbers.
     pub fn slots(&self) -> usize {
         self.instances.end()
     }
@@ -749,6 +779,7 @@ impl ActivationFence {
         if self.instances.len() >= self.limits.activations {
             return DispatchVerdict::Full;
         }
+
         let slot = self
             .instances
             .insert(HostedInstance::live(actor.clone(), dispatch.token));
@@ -771,9 +802,11 @@ impl ActivationFence {
         }
     }
 
+    /// Registers a turn as in flight and returns its pass.
     fn issue_pass(&mut self, slot: usize, dispatch: DispatchHeader<'_>) -> TurnPass {
         self.serial += 1;
         self.running += 1;
+
         let instance = &mut self.instances[slot];
         instance.session = dispatch.session;
         instance.idle_deadline = dispatch.idle_deadline;
@@ -785,12 +818,14 @@ impl ActivationFence {
             rows: instance.writes.begin_turn(),
             has_read: false,
         });
+
         TurnPass {
             serial: self.serial,
         }
     }
 
-    /// What still runs after a turn has ended.
+    /// Returns what still runs after a turn has ended. After the last turn, drops an instance that
+    /// never reached the app, and seals one that was cut off.
     fn settle_after_turn(&mut self, slot: usize) -> RemovalProgress {
         let instance = &self.instances[slot];
         match (instance.running().count(), instance.in_flight.is_empty()) {
@@ -807,14 +842,15 @@ impl ActivationFence {
         }
     }
 
-    /// Takes a turn out of its instance's list.
+    /// Removes a turn from its instance, and returns the instance's slot.
     fn remove_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> Option<usize> {
         let slot = self.instances.find(actor)?;
         let turns = &mut self.instances[slot].in_flight;
         let turn = turns.iter().position(|turn| turn.serial == pass.serial)?;
+
         self.running -= usize::from(!turns.remove(turn).is_cut_off);
         if turns.is_empty() {
-            // An instance at rest needs no memory for turns.
+            // An idle instance needs no memory for turns.
             *turns = Vec::new();
         }
         Some(slot)
@@ -846,8 +882,8 @@ impl ActivationFence {
         self.doubtful.insert(slot);
     }
 
-    /// The instance is not in the app. If a dispatch with a higher token waits, the fence keeps the
-    /// entry, so that it can refuse lower tokens.
+    /// Drops an instance that is not in the app. If a dispatch with a higher token waits, the fence
+    /// keeps the entry, so that it can refuse lower tokens.
     fn drop_instance(&mut self, slot: usize) {
         if self.instances[slot].has_higher_token() {
             self.running -= self.instances[slot].running().count();
@@ -870,6 +906,7 @@ impl ActivationFence {
             .filter(|(_, instance)| selects(instance))
             .map(|(slot, _)| slot)
             .collect();
+
         let mut sealed = 0;
         for slot in selected {
             match self.instances[slot].state {

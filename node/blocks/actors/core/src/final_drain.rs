@@ -29,7 +29,7 @@ use callboard_util::Instant;
 
 use super::deadlock::{LiveCall, LiveCallId, TurnMark};
 
-/// A younger turn is expected to end without a nested call.
+/// The age below which a turn is expected to end without a nested call.
 const SHORT_TURN: Duration = Duration::from_millis(100);
 /// The bounds of the first stall timeout. Within them, it is a third of the available time.
 const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -81,10 +81,10 @@ impl NeededCalls {
     }
 }
 
-/// The state of one such stop.
+/// The drain of a node that stops without a successor.
 #[derive(Debug)]
 pub struct FinalDrain {
-    /// Each observation adds one at most.
+    /// The methods whose calls are held back. Each observation adds at most one.
     entry_points: Vec<ActorMethod>,
     oldest: Option<LiveCallId>,
     /// When the drain began, or the oldest turn last ended.
@@ -121,7 +121,7 @@ impl FinalDrain {
     /// Takes the turns that run at `now`, and returns the calls to serve until the next
     /// observation.
     ///
-    /// If the drain goes on without a running turn, it waits for other work, such as a job. That
+    /// If the drain continues without a running turn, it waits for other work, such as a job. That
     /// can stall, too.
     pub fn observe(&mut self, now: Instant, running: &[LiveCall]) -> NeededCalls {
         let oldest = running.iter().min_by_key(|turn| (turn.since, turn.id));
@@ -138,7 +138,7 @@ impl FinalDrain {
         }
     }
 
-    /// Returns `None` to hold all methods back.
+    /// Returns the methods to hold back, or `None` to hold back all of them.
     fn held_methods(
         &mut self,
         now: Instant,
@@ -193,6 +193,8 @@ impl FinalDrain {
         }
     }
 
+    /// Records progress when the oldest turn changes, and triples the stall timeout if that turn
+    /// began during a stall.
     fn track_oldest(&mut self, now: Instant, oldest: Option<&LiveCall>) {
         let previous = std::mem::replace(&mut self.oldest, oldest.map(|turn| turn.id));
         if previous.is_some() && previous != self.oldest {

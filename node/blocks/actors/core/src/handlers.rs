@@ -40,11 +40,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::deadlock::TurnMark;
 
-/// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not
-/// count. Failed turns have the same limits of their own: they are frequent, and must not push the
-/// others out.
+/// The number of cut-off turns that the table remembers before it forgets the oldest ones.
+///
+/// Orphans do not count. Failed turns have a separate quota of the same size: they are frequent,
+/// and must not push the others out.
 const MAX_CUT_OFF: usize = 16_384;
-/// The same for one actor. Each turn and each write of the actor looks at all of them.
+/// The number of cut-off turns remembered per actor. Each turn and each write of the actor scans
+/// all of them.
 const MAX_CUT_OFF_PER_ACTOR: usize = 64;
 
 /// A hash of an actor's key, the same in all builds. Two actors with one digest only share their
@@ -56,7 +58,7 @@ impl ActorDigest {
     /// Stands for all actors, when it is not known which of them had a handler.
     pub const ALL: Self = Self(0);
 
-    /// Never [`Self::ALL`].
+    /// Hashes an actor's key. The result is never [`Self::ALL`].
     pub fn new(actor: &ActorKey) -> Self {
         Self(key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id).max(1))
     }
@@ -65,14 +67,14 @@ impl ActorDigest {
 /// What the headers of a request say about its turn. Most SDKs send nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TurnContext {
-    /// From `traceparent`. A tracing library replaces the mark, and keeps the trace.
+    /// The turn mark from `traceparent`. A tracing library replaces the mark, and keeps the trace.
     pub turn: Option<TurnMark>,
     /// A hash of `Dapr-Reentrancy-Id`. Never 0.
     pub chain: Option<u64>,
 }
 
 impl TurnContext {
-    /// `chain` is the reentrancy id.
+    /// Creates a context from a turn mark and a reentrancy id.
     pub fn new(turn: Option<TurnMark>, chain: Option<&[u8]>) -> Self {
         Self {
             turn,
@@ -98,7 +100,7 @@ impl TurnContext {
 /// before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppMoment {
-    /// On the monotonic clock.
+    /// The time on the monotonic clock.
     pub time: Instant,
     /// The number of the process.
     pub process: u64,
@@ -115,28 +117,28 @@ impl AppMoment {
 pub enum HandlerState {
     /// The host waits for its response.
     Running,
-    /// It may run until this time, in this process.
+    /// The handler may still run until this time, in this process.
     Orphan(AppMoment),
-    /// The app's server has given it up. It has crashed, or may run until this time, in this
-    /// process.
+    /// The app's server has abandoned the handler. It has crashed, or may run until this time, in
+    /// this process.
     Disconnected(AppMoment),
-    /// It has ended, or is assumed to have ended. Its context is not valid any more.
+    /// The handler has ended, or is assumed to have ended. Its context is not valid any more.
     CutOff,
-    /// The same, but the app has ended the turn and not the node.
+    /// The handler has ended as in `CutOff`, but the app ended the turn, not the node.
     Failed,
 }
 
 /// One request to the app: a turn or a deactivation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppHandler {
-    /// Whose request it handles.
+    /// The actor that the request is for.
     pub actor: ActorDigest,
-    /// What the app has got with the request.
+    /// The context that was sent to the app with the request.
     pub context: TurnContext,
-    /// The owner holds the writes and the events of the turn until its end.
+    /// Whether the owner holds the writes and the events of the turn until its end.
     pub is_gated: bool,
-    /// A later handler of the actor has the same trace or chain, as after a retry. So only the mark
-    /// names this one.
+    /// Whether a later handler of the actor has the same trace or chain, as after a retry. So only
+    /// the mark names this one.
     pub is_repeated: bool,
     /// Whether it runs.
     pub state: HandlerState,
@@ -159,20 +161,20 @@ impl AppHandler {
 /// What a write changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteTarget {
-    /// Only the actor's instance is expected to write it.
+    /// Actor state, which only the actor's instance is expected to write.
     State,
-    /// Other clients change reminders, too.
+    /// A reminder, which other clients may change, too.
     Reminder,
 }
 
 /// Where a write comes from, as far as its context shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOrigin {
-    /// From the actor's running turn.
+    /// The actor's running turn.
     Turn,
-    /// From that turn or from another client.
+    /// Either the running turn or another client.
     Unknown,
-    /// From a trace that no running turn of the actor has: another client, or a tracing library in
+    /// A trace that no running turn of the actor has: another client, or a tracing library in
     /// the turn.
     OtherTrace,
 }
@@ -180,7 +182,7 @@ pub enum WriteOrigin {
 /// A write is refused, because it may come from a handler whose turn was cut off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OrphanWrite {
-    /// The context proves it.
+    /// The write's context belongs to a turn that was cut off.
     #[error("the request belongs to a turn that was cut off")]
     CutOff,
     /// The actor is quarantined.
@@ -202,12 +204,12 @@ pub struct HandlerTable {
     /// The turns whose publishes do not commit by themselves: gated turns with their actors, and as
     /// `None` those that may not publish at all.
     by_mark: BTreeMap<TurnMark, Option<ActorKey>>,
-    /// Those that are orphans or disconnected.
+    /// The slots of orphaned and disconnected handlers.
     orphans: BTreeSet<usize>,
-    /// The oldest first.
+    /// The slots of cut-off handlers, oldest first.
     cut_off: VecDeque<usize>,
     failed: VecDeque<usize>,
-    /// See [`Self::take_changed`].
+    /// The slots that [`Self::take_changed`] returns next.
     changed: Vec<usize>,
 }
 
@@ -223,6 +225,7 @@ impl HandlerTable {
                 self.changed.push(slot);
             }
         }
+
         match handler.context.turn {
             Some(mark) if handler.is_gated => self.by_mark.insert(mark, Some(actor.clone())),
             // A retry may have the mark of its failed attempt.
@@ -238,7 +241,7 @@ impl HandlerTable {
         self.set_state(slot, handler.state);
     }
 
-    /// Forgets a handler: the app has answered, or has never got the request.
+    /// Forgets a handler: the app has responded, or never received the request.
     pub fn forget(&mut self, slot: usize) {
         let handler = self.handlers.remove(slot);
         self.by_actor.remove(&(handler.actor, slot));
@@ -247,7 +250,7 @@ impl HandlerTable {
         }
     }
 
-    /// The running turns of the actor are cut off. Their handlers go on, but may not publish any
+    /// Cuts off the actor's running turns. Their handlers keep running, but may not publish any
     /// more.
     pub fn cut_off(&mut self, actor: &ActorKey) {
         let running = self
@@ -258,7 +261,7 @@ impl HandlerTable {
             .extend(marks.into_iter().map(|mark| (mark, None)));
     }
 
-    /// The host does not wait for the handler any more, and keeps it in this state.
+    /// Moves a handler that the host has stopped waiting for to `state`.
     pub fn set_state(&mut self, slot: usize, state: HandlerState) {
         debug_assert_ne!(state, HandlerState::Running, "a handler never runs again");
         if let HandlerState::Disconnected(_) = state {
@@ -272,8 +275,10 @@ impl HandlerTable {
                 self.set_state(earlier, HandlerState::Failed);
             }
         }
+
         let handler = &mut self.handlers[slot];
         handler.state = state;
+
         // A turn without a gate that the app itself has ended keeps what it has written, and may
         // still publish.
         let is_void =
@@ -285,6 +290,7 @@ impl HandlerTable {
                 .filter(|_| is_void)
                 .map(|mark| (mark, None)),
         );
+
         self.changed.push(slot);
         if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
             self.orphans.remove(&slot);
@@ -315,6 +321,7 @@ impl HandlerTable {
                 },
             );
         }
+
         let handlers = self.orphans.iter().map(|slot| &self.handlers[*slot]);
         handlers
             .filter(|handler| handler.is_orphan(now))
@@ -331,7 +338,7 @@ impl HandlerTable {
                 .any(|actor| self.has_orphan(actor, now()))
     }
 
-    /// Where a write of the app to this actor comes from.
+    /// Determines where a write of the app to this actor comes from.
     ///
     /// # Errors
     ///
@@ -344,6 +351,7 @@ impl HandlerTable {
         now: impl Fn() -> AppMoment,
     ) -> Result<WriteOrigin, OrphanWrite> {
         let origin = self.origin_by_context(actor, context, target)?;
+
         // A trace is foreign only if the traces of all orphans are known.
         let is_from_other_client = || {
             (target, origin) == (WriteTarget::Reminder, WriteOrigin::OtherTrace)
@@ -355,6 +363,7 @@ impl HandlerTable {
         if self.is_quarantined(actor, &now) && !is_from_other_client() {
             return Err(OrphanWrite::Quarantined);
         }
+
         let has_turn = || {
             self.handlers_for(ActorDigest::new(actor))
                 .any(AppHandler::is_running)
@@ -380,7 +389,8 @@ impl HandlerTable {
                 .any(|handler| handler.is_running() && handler.context.is_related(context))
     }
 
-    /// The actor whose running, gated turn has this mark. A request to publish names no actor.
+    /// Returns the actor whose running, gated turn has this mark. A request to publish names no
+    /// actor.
     ///
     /// # Errors
     ///
@@ -392,12 +402,12 @@ impl HandlerTable {
             .transpose()
     }
 
-    /// The slots of orphans and of cut-off handlers that have changed since the last call.
+    /// Takes the slots of orphans and of cut-off handlers that have changed since the last call.
     pub fn take_changed(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.changed)
     }
 
-    /// `None`: the slot is free.
+    /// Returns the handler in `slot`, or `None` if the slot is free.
     pub fn get(&self, slot: usize) -> Option<&AppHandler> {
         self.handlers.get(slot)
     }
@@ -411,12 +421,14 @@ impl HandlerTable {
         if context == TurnContext::default() {
             return Ok(WriteOrigin::Unknown);
         }
+
         let actor = ActorDigest::new(actor);
         let related = || {
             self.handlers_for(actor)
                 .filter(|handler| handler.context.is_related(context))
         };
         let is_running = AppHandler::is_running;
+
         // A retry may have the mark of its failed attempt.
         let same_turn = related().filter(|handler| handler.context.is_same_turn(context));
         if let Some(same_turn) = same_turn.max_by_key(|handler| handler.is_running()) {
@@ -426,6 +438,7 @@ impl HandlerTable {
                 Err(OrphanWrite::CutOff)
             };
         }
+
         if related().any(is_running) {
             return Ok(WriteOrigin::Unknown);
         }
@@ -460,6 +473,7 @@ impl HandlerTable {
             &mut self.cut_off
         };
         queue.push_back(slot);
+
         let oldest = if actor_count > MAX_CUT_OFF_PER_ACTOR {
             queue
                 .iter()

@@ -78,6 +78,7 @@ impl HostArrivals {
         {
             self.changed_at = now;
         }
+
         let arrival = if has_stable_host {
             now.saturating_add(HOST_WARMUP)
         } else {
@@ -149,12 +150,15 @@ pub struct HostSelector {
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct HostCandidate {
     node: NodeId,
+    /// The fraction of the actors that it owns which stay in its own app.
     keep: f64,
+    /// Its rendezvous weight for the actors that other owners give away.
     weight: f64,
 }
 
 impl HostSelector {
-    /// The hosts, each once, and how many of the `partitions` each one leads by the table.
+    /// Creates a selector from the distinct hosts and the number of `partitions` that each leads in
+    /// the placement table.
     pub fn new(leads: impl IntoIterator<Item = (NodeId, u32)>, partitions: u32) -> Self {
         let leads: BTreeMap<_, _> = leads.into_iter().collect();
         let max_share = MAX_LOAD_FACTOR * f64::from(partitions) / leads.len().max(1) as f64;
@@ -181,7 +185,7 @@ impl HostSelector {
         self.hosts.is_empty()
     }
 
-    /// The host of an actor whose owner is `owner`. `None`: no host has the type.
+    /// Chooses the host of an actor owned by `owner`. Returns `None` if no host has the type.
     pub fn choose(&self, owner: NodeId, actor: &ActorKey) -> Option<NodeId> {
         let actor = key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id);
         let owner_host = self.hosts.iter().find(|host| host.node == owner);
@@ -190,12 +194,13 @@ impl HostSelector {
         }) {
             return Some(owner);
         }
+
         self.rendezvous(owner, actor)
             .or(owner_host.map(|host| host.node))
     }
 
-    /// The host with the smallest random number, which is exponential with rate `weight`, so that
-    /// each host is chosen in proportion to its weight.
+    /// Picks the host with the smallest random number, which is exponential with rate `weight`, so
+    /// that each host is chosen in proportion to its weight.
     fn rendezvous(&self, owner: NodeId, actor: u64) -> Option<NodeId> {
         let others = || self.hosts.iter().filter(|host| host.node != owner);
         let all_full = others().all(|host| host.weight == 0.0);
@@ -206,6 +211,7 @@ impl HostSelector {
             let weight = if all_full { 1.0 } else { host.weight };
             -to_unit_interval(xxh3_64_with_seed(&bytes, PICK_SEED)).ln() / weight
         };
+
         others()
             .map(|host| (draw(host), host.node))
             .min_by(|a, b| a.0.total_cmp(&b.0))
@@ -213,7 +219,7 @@ impl HostSelector {
     }
 }
 
-/// A number greater than 0 and less than 1.
+/// Maps a hash to a number greater than 0 and less than 1.
 fn to_unit_interval(hash: u64) -> f64 {
     ((hash >> 12) as f64 + 0.5) / (1_u64 << 52) as f64
 }

@@ -24,7 +24,7 @@ pub struct IdleQueue {
 }
 
 impl IdleQueue {
-    /// The actor of `slot` is at rest, and becomes idle at `deadline`.
+    /// Schedules an idle check of `slot` for `deadline`, unless an earlier one is scheduled.
     pub fn schedule(&mut self, slot: usize, deadline: Instant) {
         if self.by_slot.len() <= slot {
             self.by_slot.resize(slot + 1, Instant::MAX);
@@ -36,7 +36,7 @@ impl IdleQueue {
         }
     }
 
-    /// The activation of `slot` is over.
+    /// Removes the entry of `slot`, if it has one.
     pub fn remove(&mut self, slot: usize) {
         let entry = self
             .by_slot
@@ -50,8 +50,8 @@ impl IdleQueue {
         }
     }
 
-    /// Takes a slot whose entry is due. The caller checks the true deadline, and calls `rest` if
-    /// that is later.
+    /// Takes a slot whose entry is due. The caller checks the true deadline, and calls `schedule`
+    /// if that is later.
     pub fn pop(&mut self, now: Instant) -> Option<usize> {
         let &(entry, slot) = self.order.first()?;
         if entry > now {
@@ -61,7 +61,7 @@ impl IdleQueue {
         Some(slot)
     }
 
-    /// When to look next: never later than the earliest deadline, sometimes earlier.
+    /// Returns when to check next: never later than the earliest deadline, sometimes earlier.
     pub fn next(&self) -> Option<Instant> {
         self.order.first().map(|&(entry, _)| entry)
     }

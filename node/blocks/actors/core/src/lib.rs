@@ -32,21 +32,21 @@
 //!
 //! # Guarantees
 //!
-//! - The owner of a half fences the tokens from before the split (`fence.rs`,
+//! - After a split, the owner of each half fences the tokens from before the split (`fence.rs`,
 //!   `succeed_ancestors`).
-//! - An actor whose handler has outlived its node stays away from that app process; a write that
-//!   names a cut-off turn is refused (`handlers.rs`, asked in
+//! - An actor whose handler has outlived its node is not dispatched to that app process, and a
+//!   write that names a cut-off turn is refused (`handlers.rs`, checked in
 //!   `node/blocks/actors/server/src/host/dispatch.rs` and
 //!   `node/blocks/actors/server/src/app_writes.rs`).
 //! - A host acts for an owner on another node only under that owner's lease (`fence/session.rs`,
-//!   asked in `node/blocks/actors/server/src/host/service.rs`).
-//! - A host answers a read from the rows of a turn only under the lease that they name, and only if
-//!   no write or expiry can have changed them (`carried_state.rs`, `fence/carried.rs`).
-//! - A reminder is never early, and ends only by the response of its app, by its policy, or by its
-//!   choice for missed firings (`{due,missed}.rs`,
+//!   checked in `node/blocks/actors/server/src/host/service.rs`).
+//! - A host serves a read from the rows carried with a turn only under the lease that they name,
+//!   and only if no write or expiry can have changed them (`carried_state.rs`, `fence/carried.rs`).
+//! - A reminder never fires early, and ends only by the response of its app, by its policy, or by
+//!   its setting for missed firings (`{due,missed}.rs`,
 //!   `node/blocks/actors/server/src/owner/reminder_firing.rs`).
-//! - A call fails as a deadlock only if contexts that the node has made prove the cycle, the cycle
-//!   has lasted, and the call has not run (`deadlock.rs`, asked in
+//! - A call fails as a deadlock only if contexts created by the node prove the cycle, the cycle has
+//!   persisted, and the call has not run (`deadlock.rs`, checked in
 //!   `node/blocks/actors/server/src/call_watch.rs`).
 
 pub mod activation;

@@ -8,14 +8,15 @@
 //!
 //! The table is plain data behind a mutex that the shell holds only briefly. The caller's own task
 //! runs its turn: [`Mailboxes::admit`] says whether it may, [`Mailboxes::finish`] says which calls
-//! start next. There is no task per actor, no channel and no clock. An actor at rest costs only its
-//! slot; a turn without waiting costs one hash look-up and one allocation.
+//! start next. There is no task per actor, no channel and no clock. An actor *at rest*, which has
+//! no turn, waiting call or unresolved write, costs only its slot; a turn without waiting costs one
+//! hash look-up and one allocation.
 //!
 //! Invariants:
 //!
 //! - Turns of one actor never overlap, except the entries of one call chain, which are one turn.
 //! - Calls, reminders and timers of an actor start in the order in which they came. The exceptions:
-//!   a nested entry joins the running turn; a call of a chain that already waits joins that place;
+//!   a nested entry joins the running turn; a call of a chain that already waits joins its group;
 //!   [`Mailboxes::reopen`] puts a call that had started back to the front; a deactivation goes
 //!   before all waiting calls, which then open the next activation.
 //! - Every queued call is started, cancelled, or handed back by `take_parked` or `end_all`, exactly
@@ -87,7 +88,7 @@ pub struct Mailboxes {
     /// The last serial number of an entry or a waiter.
     serial: u64,
     phase: EpochPhase,
-    /// Where to look next for an activation that can make room.
+    /// The slot at which the next search for an activation to evict starts.
     clock_hand: usize,
 }
 
@@ -106,19 +107,19 @@ enum EpochPhase {
 
 /// What happens to a request that is not refused.
 enum AdmissionPath {
-    /// Its own turn begins.
+    /// The request begins its own turn.
     Start,
-    /// It is an entry of the running turn.
+    /// The request becomes an entry of the running turn.
     Enter,
-    /// It waits at this place of the queue, with the other calls of its chain.
+    /// The request waits at this index of the queue, with the other calls of its chain.
     Join(usize),
-    /// It waits at the end.
+    /// The request waits at the end of the queue.
     Wait,
 }
 
 impl Mailboxes {
-    /// An empty table that starts turns. Its activations are numbered from 1, under the epoch of
-    /// `base`.
+    /// Creates an empty table that starts turns. Its activations are numbered from 1, under the
+    /// epoch of `base`.
     pub fn new(base: EpochToken, limits: MailboxLimits) -> Self {
         Self {
             base,
@@ -139,8 +140,10 @@ impl Mailboxes {
         self.base.token(activation)
     }
 
-    /// Asks for a turn. `new_chain` makes the id of another chain. It is called only if the call
-    /// has no id, its type has reentrancy on, and the call is not refused.
+    /// Starts, queues or refuses a request for a turn.
+    ///
+    /// `new_chain` creates a reentrancy id. It is called only if the call has no id, its type has
+    /// reentrancy on, and the call is not refused.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -150,6 +153,7 @@ impl Mailboxes {
         let reentrancy = request.config.reentrancy;
         let kind = TurnKind::from(request.kind);
         let request_chain = reentrancy.effective_chain(kind, request.chain);
+
         let found = self.slots.find(request.actor);
         let path = match found {
             Some(slot) => self.admission_path(slot, &request, request_chain),
@@ -159,6 +163,7 @@ impl Mailboxes {
             Ok(path) => path,
             Err(refusal) => return TurnAdmission::Refused(refusal),
         };
+
         let slot = found.unwrap_or_else(|| self.insert(request.actor, request.config));
         self.slots[slot].config = request.config;
         let chain = || {
@@ -166,6 +171,7 @@ impl Mailboxes {
                 .cloned()
                 .or_else(|| reentrancy.applies_to(kind).then(new_chain))
         };
+
         match path {
             AdmissionPath::Start => {
                 self.begin(now, slot, kind, chain());
@@ -188,7 +194,7 @@ impl Mailboxes {
         }
     }
 
-    /// An entry of a turn has ended. If it was the last one, the turn has ended, and the next call
+    /// Ends an entry of a turn. If it was the last one, the turn has ended, and the next call
     /// in the queue starts.
     ///
     /// Does nothing if the entry is not running: it has ended already, or its epoch has.
@@ -197,6 +203,7 @@ impl Mailboxes {
         let Some(entry) = self.find_entry(turn) else {
             return effects;
         };
+
         self.leave(turn.slot, entry);
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
@@ -204,14 +211,16 @@ impl Mailboxes {
         if let Some(life) = &mut slot.life {
             apply_entry_end(life, kind, end);
         }
+
         if is_turn_over {
             slot.work.holder = None;
-            // No app has the instance: no request reached one, or its `DELETE` has been answered.
+            // No app has the instance: no request reached one, or its `DELETE` got a response.
             if kind == TurnKind::Deactivate || slot.life.is_some_and(|life| !life.opened) {
                 self.remove_activation(turn.slot);
             }
             self.settle(now, turn.slot, &mut effects);
         }
+
         self.report_drained(&mut effects);
         effects
     }
@@ -224,6 +233,7 @@ impl Mailboxes {
         let Some(slot) = self.slots.find(actor) else {
             return effects;
         };
+
         if self.slots[slot]
             .work
             .allocated()
@@ -233,6 +243,7 @@ impl Mailboxes {
             self.settle(now, slot, &mut effects);
             return effects;
         }
+
         let holder = self.slots[slot].work.holder.as_ref();
         match holder.and_then(|holder| holder.entries.iter().find(|entry| entry.call == Some(call)))
         {
@@ -248,7 +259,7 @@ impl Mailboxes {
         }
     }
 
-    /// The request of an entry goes to its host. Returns the fencing token for it, or `None` if the
+    /// Marks an entry as sent to its host. Returns the fencing token for it, or `None` if the
     /// epoch is over.
     pub fn dispatch(&mut self, turn: TurnId) -> Option<FencingToken> {
         self.find_entry(turn)?;
@@ -264,8 +275,8 @@ impl Mailboxes {
     /// Starts a call again whose activation the host has refused: before all others, under another
     /// activation. Nothing has reached the app.
     ///
-    /// It may start at once, or wait for an unresolved write. It had its turn before, so it gets
-    /// its place even in a full mailbox. If other entries of its turn still run, it is refused
+    /// It may start at once, or wait for an unresolved write. It had its turn before, so it is
+    /// queued even in a full mailbox. If other entries of its turn still run, it is refused
     /// instead: that turn is not valid any more.
     pub fn reopen(&mut self, now: Instant, turn: TurnId) -> (TurnAdmission, MailboxEffects) {
         let mut effects = MailboxEffects::new();
@@ -277,6 +288,7 @@ impl Mailboxes {
             };
             return (TurnAdmission::Refused(refusal), effects);
         };
+
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
         let (kind, chain, is_only_entry) =
@@ -288,6 +300,7 @@ impl Mailboxes {
                 self.finish(now, turn, TurnEnd::Done),
             );
         };
+
         let life = slot.life.as_mut().expect("a turn has an activation");
         life.opened &= !is_only_entry;
         life.mark_ending(EndReason::Superseded);
@@ -300,12 +313,14 @@ impl Mailboxes {
                 .queue
                 .push_front(CallGroup::new(kind, chain, member));
         }
+
         self.leave(turn.slot, entry);
         if is_only_entry {
             self.slots[turn.slot].work.holder = None;
             self.settle(now, turn.slot, &mut effects);
         }
         self.report_drained(&mut effects);
+
         if !is_only_entry {
             return (TurnAdmission::Refused(TurnRefusal::Superseded), effects);
         }
@@ -334,7 +349,7 @@ impl Mailboxes {
             .map(|life| &mut life.carry)
     }
 
-    /// What happens to a request to a known actor.
+    /// Decides what happens to a request to a known actor.
     fn admission_path(
         &self,
         slot: usize,
@@ -352,6 +367,7 @@ impl Mailboxes {
             {
                 return Err(TurnRefusal::Superseded);
             }
+
             if let Some(holder) = slot
                 .work
                 .holder
@@ -366,6 +382,7 @@ impl Mailboxes {
                     Some(_) | None => Ok(AdmissionPath::Enter),
                 };
             }
+
             if let Some((index, members)) = slot.work.queue.find_chain(chain) {
                 if !reentrancy.allows_another(members) {
                     return Err(TurnRefusal::StackDepth);
@@ -375,6 +392,7 @@ impl Mailboxes {
                     .map(|()| AdmissionPath::Join(index));
             }
         }
+
         if slot.is_at_rest() && self.phase == EpochPhase::Open {
             return Ok(AdmissionPath::Start);
         }
@@ -390,7 +408,7 @@ impl Mailboxes {
         }
     }
 
-    /// What happens to a request to an actor without a slot.
+    /// Decides what happens to a request to an actor without a slot.
     fn admission_path_for_new_actor(&self) -> Result<AdmissionPath, TurnRefusal> {
         match self.phase {
             EpochPhase::Ended => Err(TurnRefusal::EpochOver),
@@ -429,7 +447,7 @@ impl Mailboxes {
         self.serial
     }
 
-    /// A call that is about to wait.
+    /// Counts a call as waiting and gives it its serial number.
     fn register_waiter(&mut self, call: CallId) -> QueuedCall {
         self.counts.waiting += 1;
         QueuedCall {
@@ -438,13 +456,14 @@ impl Mailboxes {
         }
     }
 
-    /// A turn takes the lock, and opens an activation if there is none.
+    /// Takes the actor's lock for a turn, and opens an activation if there is none.
     fn begin(&mut self, now: Instant, slot: usize, kind: TurnKind, chain: Option<ReentrancyId>) {
         let state = &mut self.slots[slot];
         assert!(
             state.is_open(),
             "a turn begins only when none runs and no write is unresolved"
         );
+
         state.work.holder = Some(LockHolder::new(kind, chain));
         if state.life.is_none() {
             self.last_activation += 1;
@@ -453,7 +472,7 @@ impl Mailboxes {
         }
     }
 
-    /// One call becomes an entry of the turn that holds the lock.
+    /// Adds a call as an entry of the turn that holds the lock.
     fn enter(&mut self, now: Instant, slot: usize, call: Option<CallId>) -> TurnStart {
         let serial = self.next_serial();
         self.counts.running += 1;
@@ -466,6 +485,7 @@ impl Mailboxes {
             is_dispatched: false,
         });
         life.last_start = now;
+
         TurnStart {
             turn: TurnId { slot, serial },
             activation: life.number,
@@ -487,7 +507,7 @@ impl Mailboxes {
             .copied()
     }
 
-    /// An entry leaves its turn; the turn stays, even if empty.
+    /// Removes an entry from its turn. The turn keeps the lock, even if it is empty.
     fn leave(&mut self, slot: usize, entry: TurnEntry) {
         let holder = self.slots[slot]
             .work
@@ -505,6 +525,7 @@ impl Mailboxes {
         if !self.slots[slot].is_open() {
             return;
         }
+
         if let Some(life) = self.slots[slot].life
             && let Some(reason) = life.ending
         {
@@ -516,6 +537,7 @@ impl Mailboxes {
             }
             self.remove_activation(slot);
         }
+
         let state = &mut self.slots[slot];
         if self.phase == EpochPhase::Open
             && let Some(group) = state
@@ -534,7 +556,7 @@ impl Mailboxes {
         }
     }
 
-    /// The calls of a place that has left the queue get their turn.
+    /// Starts the turn of a group of calls that has left the queue.
     fn start_group(
         &mut self,
         now: Instant,
@@ -571,7 +593,7 @@ impl Mailboxes {
         }
     }
 
-    /// The activation is over: no app has its instance.
+    /// Removes an activation whose instance no app has.
     fn remove_activation(&mut self, slot: usize) {
         let state = &mut self.slots[slot];
         assert!(state.life.take().is_some(), "an activation ends once");
@@ -579,7 +601,7 @@ impl Mailboxes {
         self.counts.activations -= 1;
     }
 
-    /// Reports once per `quiesce` that nothing runs and no write is under way.
+    /// Reports once per `quiesce` that nothing runs and no write is in flight.
     fn report_drained(&mut self, effects: &mut MailboxEffects) {
         if self.phase == (EpochPhase::Quiesced { reported: false }) && self.counts.is_drained() {
             self.phase = EpochPhase::Quiesced { reported: true };
@@ -588,7 +610,7 @@ impl Mailboxes {
     }
 }
 
-/// What the end of an entry means for the activation.
+/// Updates the activation for the end of one entry.
 fn apply_entry_end(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
     match (kind, end) {
         // A deactivation ends the activation whatever the response. An entry that was not
@@ -609,7 +631,7 @@ fn apply_entry_end(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
             life.mark_ending(EndReason::HostLost);
         }
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Cut) => life.cut_off(),
-        // Its `DELETE` has been answered, or none was needed.
+        // Its `DELETE` got a response, or none was needed.
         (TurnKind::Exclusive, TurnEnd::Done) => life.opened = false,
         (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => {
             life.mark_ending(EndReason::HostLost)

@@ -11,7 +11,7 @@
 //! schedule itself does not change: it ends at the same time with each choice, and no firing is due
 //! after its ttl.
 //!
-//! Published SDKs cannot send a member that Dapr does not know. So a reminder or job chooses by the
+//! Published SDKs cannot send a field that Dapr does not know. So a reminder or job chooses by the
 //! end of its name. An app chooses by rules that its node announces. The decision needs only the
 //! stored reminder and the time. So the next owner decides in the same way, and nothing is lost if
 //! an owner fails before it has committed.
@@ -23,27 +23,27 @@ use std::time::Duration;
 use callboard_dapr::reminder::{StoredSchedule, job};
 use callboard_types::Timestamp;
 
-/// The longest text of rules, in bytes. Gossip carries it.
+/// The maximum length of a list of rules, in bytes. Gossip carries it.
 pub const MAX_RULES_BYTES: usize = 512;
-/// In a name, this text comes before the choice: `tick.missed-latest`.
+/// The text before the choice in a reminder's name: `tick.missed-latest`.
 const NAME_MARKER: &str = ".missed-";
-/// In a rule, this stands for the type of the app's jobs.
+/// The rule target that stands for the app's jobs.
 const JOBS_TARGET: &str = "@jobs";
-/// A firing is on time for one period, but at least for the first of these times and at most for
-/// the second. The second is longer than a fail-over or a restart, so that these drop no daily
-/// reminder.
+/// The lower bound of the time for which a firing counts as on time, which is normally one period.
 const MIN_TOLERANCE: Duration = Duration::from_secs(1);
+/// The upper bound of the tolerance. It is longer than a fail-over or a restart, so that these drop
+/// no daily reminder.
 const MAX_TOLERANCE: Duration = Duration::from_secs(20);
 
 /// Which of its missed firings a reminder or job gets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum MissedFirings {
-    /// Each one.
+    /// Every missed firing is delivered.
     #[default]
     All,
-    /// Only the last one.
+    /// The last missed firing is delivered, and no other.
     Latest,
-    /// Not one.
+    /// No missed firing is delivered.
     None,
 }
 
@@ -56,7 +56,7 @@ pub struct OverdueFiring {
     pub number: u64,
     /// When the reminder was registered. A due time before that is not late by itself.
     pub registered: Timestamp,
-    /// From 1.
+    /// The number of the attempt, from 1.
     pub attempt: u32,
 }
 
@@ -83,8 +83,8 @@ impl MissedFirings {
         }
     }
 
-    /// The choice for one reminder or job: that in its name, else that of the most exact one of the
-    /// `rules`. Of two rules that are equally exact, the later one counts.
+    /// Returns the choice for one reminder or job: the one in its name, else that of the most
+    /// specific of the `rules`. Among equally specific rules, the last wins.
     pub fn resolve(rules: &str, actor_type: &str, name: &str) -> Self {
         if let Some(choice) = name
             .rsplit_once(NAME_MARKER)
@@ -92,6 +92,7 @@ impl MissedFirings {
         {
             return choice;
         }
+
         let kind = if job::parse_app_id(actor_type).is_some() {
             JOBS_TARGET
         } else {
@@ -109,12 +110,13 @@ impl MissedFirings {
                 };
                 Some((specificity, choice))
             });
+
         matching
             .max_by_key(|(specificity, _)| *specificity)
             .map_or(Self::All, |(_, choice)| choice)
     }
 
-    /// The next step of a reminder whose firing is due at `now`.
+    /// Computes the next step of a reminder whose firing is due at `now`.
     pub fn step(
         self,
         schedule: &StoredSchedule,
@@ -134,6 +136,7 @@ impl MissedFirings {
                 };
             }
         };
+
         let (last, later) = schedule.last_due(due, number, now);
         let missed = later.saturating_add(u64::from(!is_delivered));
         FiringStep {
@@ -158,13 +161,13 @@ pub fn is_valid_rule_list(text: &str) -> bool {
     text.is_empty() || (is_plain && text.split(',').all(|rule| parse_rule(rule).is_some()))
 }
 
-/// What a rule is for, and its choice. An empty text means everything.
+/// Parses a rule into its target and its choice. An empty target matches everything.
 fn parse_rule(rule: &str) -> Option<(&str, MissedFirings)> {
     let (target, word) = rule.rsplit_once('=').unwrap_or(("", rule));
     Some((target.trim(), MissedFirings::from_name(word.trim())?))
 }
 
-/// Whether a firing is too late. One that the app has already got belongs to its failure policy.
+/// Whether a firing is too late. A retry is left to its failure policy.
 /// Firings that follow each other without a period have no times of their own to miss.
 fn is_missed(schedule: &StoredSchedule, firing: OverdueFiring, now: Timestamp) -> bool {
     let is_back_to_back =
@@ -175,6 +178,7 @@ fn is_missed(schedule: &StoredSchedule, firing: OverdueFiring, now: Timestamp) -
     let tolerance = period
         .unwrap_or(MAX_TOLERANCE)
         .clamp(MIN_TOLERANCE, MAX_TOLERANCE);
+
     firing.attempt <= 1
         && !is_back_to_back
         && now.saturating_since(firing.due.max(firing.registered)) > tolerance

@@ -37,9 +37,9 @@ pub const MAX_BATCHES: usize = 3;
 /// The largest commit. It is also the most that one turn may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GateLimits {
-    /// Different keys.
+    /// The maximum number of distinct keys.
     pub keys: usize,
-    /// The sum of the sizes of their values.
+    /// The maximum total size of the values.
     pub bytes: usize,
 }
 
@@ -47,19 +47,19 @@ pub struct GateLimits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitNumber(u64);
 
-/// What has become of a commit.
+/// The outcome of a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitFate {
-    /// It and all earlier ones are on disk.
+    /// The commit and all earlier ones are on disk.
     Durable,
-    /// It or an earlier one has failed, or has no known outcome.
+    /// The commit or an earlier one has failed, or has no known outcome.
     Failed,
 }
 
 /// When a write that the gate has taken gets its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeldWrite {
-    /// At once: it belongs to the running turn.
+    /// Immediately, because the write belongs to the running turn.
     InTurn,
     /// When this commit is durable: no turn runs.
     Until(CommitNumber),
@@ -74,7 +74,7 @@ pub enum GateRefusal {
     Retired,
     /// The turn's writes would not fit into one commit.
     TooLarge,
-    /// The gate has no room before the commit in flight has ended.
+    /// The gate has no capacity until the commit in flight has ended.
     Full,
     /// The gate has taken a later write, which has this number.
     Stale(WriteNumber),
@@ -146,7 +146,7 @@ pub struct OutputGate<K, V> {
 }
 
 impl<K: Ord, V> OutputGate<K, V> {
-    /// A gate that holds nothing.
+    /// Creates an empty gate.
     pub fn new(limits: GateLimits) -> Self {
         Self {
             limits,
@@ -164,7 +164,7 @@ impl<K: Ord, V> OutputGate<K, V> {
     ///
     /// # Errors
     ///
-    /// [`GateRefusal::Full`]: ask again after the next commit. After any other refusal the
+    /// [`GateRefusal::Full`]: retry after the next commit. After any other refusal the
     /// activation must end. That includes a second turn beside the running one: the gate could not
     /// tell their writes apart.
     pub fn begin_turn(&mut self) -> Result<(), GateRefusal> {
@@ -175,12 +175,13 @@ impl<K: Ord, V> OutputGate<K, V> {
         if self.ended.len() >= MAX_BATCHES {
             return Err(GateRefusal::Full);
         }
+
         self.turn = Some(GateBatch::default());
         Ok(())
     }
 
-    /// The response to a write that needs no look at its content: a repeated one, or one that comes
-    /// too late.
+    /// Returns the result of a write that does not depend on its content: a duplicate, or one that
+    /// comes too late.
     pub fn known_result(
         &self,
         number: Option<WriteNumber>,
@@ -188,6 +189,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         if let Some(refusal) = self.refusal {
             return Some(Err(refusal));
         }
+
         let (last, held) = self.last_write?;
         match number?.cmp(&last) {
             Ordering::Less => Some(Err(GateRefusal::Stale(last))),
@@ -218,6 +220,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         {
             return Err(GateRefusal::TooLarge);
         }
+
         let held = if let Some(turn) = &mut self.turn {
             turn.merge(write);
             HeldWrite::InTurn
@@ -265,6 +268,8 @@ impl<K: Ord, V> OutputGate<K, V> {
         self.latest()
     }
 
+    /// Queues a batch for commit, merged into the last waiting one if it fits. Returns the commit
+    /// to wait for.
     fn enqueue(&mut self, batch: GateBatch<K, V>) -> CommitNumber {
         if !batch.values.is_empty() {
             let (is_waiting, limits) =
@@ -286,8 +291,8 @@ impl<K: Ord, V> OutputGate<K, V> {
         CommitNumber(self.durable + self.ended.len() as u64 + u64::from(self.has_failed))
     }
 
-    /// The batch to commit, unless a commit is in flight. [`Self::finish_commit`] or [`Self::fail`]
-    /// must follow.
+    /// Returns the batch to commit, unless a commit is in flight. [`Self::finish_commit`] or
+    /// [`Self::fail`] must follow.
     pub fn begin_commit(&mut self) -> Option<&GateBatch<K, V>> {
         if self.in_flight {
             return None;
@@ -296,7 +301,7 @@ impl<K: Ord, V> OutputGate<K, V> {
         self.ended.front()
     }
 
-    /// The commit in flight is durable.
+    /// Records that the commit in flight is durable.
     pub fn finish_commit(&mut self) {
         if std::mem::take(&mut self.in_flight) {
             self.ended.pop_front();
@@ -304,15 +309,16 @@ impl<K: Ord, V> OutputGate<K, V> {
         }
     }
 
-    /// The commit in flight has failed or has no known outcome, or the epoch is over. All that is
-    /// held is dropped, and all turns that built on it fail, also the running one.
+    /// Fails the gate, because the commit in flight has failed or has no known outcome, or the
+    /// epoch is over. All that is held is dropped, and all turns that built on it fail, also the
+    /// running one.
     pub fn fail(&mut self) {
         self.discard_turn();
         self.ended.clear();
         (self.in_flight, self.has_failed) = (false, true);
     }
 
-    /// `None` while the commit waits or is in flight.
+    /// Returns the outcome of a commit, or `None` while it waits or is in flight.
     pub fn outcome(&self, commit: CommitNumber) -> Option<CommitFate> {
         if commit.0 <= self.durable {
             Some(CommitFate::Durable)

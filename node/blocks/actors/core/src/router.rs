@@ -36,14 +36,14 @@ use std::time::Duration;
 
 use callboard_util::Instant;
 
-/// How long calls are tried again.
+/// The time limits for retrying a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RouteLimits {
     /// How long to try to reach the owner when the caller gave no deadline.
     pub retry_for: Duration,
     /// How long to wait for a host of the type.
     pub host_wait: Duration,
-    /// No call is tried again when it is older.
+    /// The age after which a call is never retried.
     pub max_age: Duration,
 }
 
@@ -81,7 +81,7 @@ pub enum RetryDecision {
     Final,
 }
 
-/// One call on the node where it came in.
+/// The retry state of one call, on the node that received it.
 #[derive(Debug, Clone)]
 pub struct RoutedCall {
     limits: RouteLimits,
@@ -98,7 +98,8 @@ struct FailureStreak {
 }
 
 impl RoutedCall {
-    /// `deadline` is the caller's own, not a limit of this node.
+    /// Starts tracking a call that arrives at `now`. `deadline` is the caller's own, not a limit of
+    /// this node.
     pub const fn new(limits: RouteLimits, deadline: Option<Instant>, now: Instant) -> Self {
         Self {
             limits,
@@ -108,12 +109,12 @@ impl RoutedCall {
         }
     }
 
-    /// How long to wait for a host of the type from its first failure on, by what is known now.
+    /// Sets how long to wait for a host of the type, counted from the first failure to find one.
     pub const fn set_host_wait(&mut self, host_wait: Duration) {
         self.limits.host_wait = host_wait;
     }
 
-    /// The attempt that began at `began` has failed.
+    /// Records the failure of the attempt that began at `began`, and decides whether to retry.
     pub fn on_failure(
         &mut self,
         failure: RouteFailure,
@@ -123,6 +124,7 @@ impl RoutedCall {
         if failure == RouteFailure::Final {
             return RetryDecision::Final;
         }
+
         let streak = self.streak_after(failure, began, now);
         self.streak = Some(streak);
         if now < self.retry_deadline(&streak) {
@@ -132,6 +134,7 @@ impl RoutedCall {
         }
     }
 
+    /// Returns the streak after this failure. It restarts if an owner had accepted the call.
     fn streak_after(&self, failure: RouteFailure, began: Instant, now: Instant) -> FailureStreak {
         let took_long = now.saturating_since(began) >= ACCEPTED_AFTER;
         let is_away_again = self
@@ -141,11 +144,12 @@ impl RoutedCall {
             RouteFailure::Cut | RouteFailure::Quarantined => true,
             RouteFailure::NotOwner => took_long,
             // Only the first of several: otherwise an app that takes long to fail each attempt
-            // would have no limit but `longest`.
+            // would have no limit but `max_age`.
             RouteFailure::NoHost | RouteFailure::AppAway => took_long && !is_away_again,
-            // A node that does not answer takes time, too, but has not accepted the call.
+            // A node that does not respond takes time, too, but has not accepted the call.
             RouteFailure::Unreachable | RouteFailure::Final => false,
         };
+
         let before = self.streak.filter(|_| !was_accepted);
         let mut streak = before.unwrap_or(FailureStreak {
             since: now,
@@ -171,6 +175,7 @@ impl RoutedCall {
         let host_deadline = streak
             .no_host_since
             .map_or(Instant::MAX, |since| since.saturating_add(limits.host_wait));
+
         owner_deadline
             .min(host_deadline)
             .min(self.arrived.saturating_add(limits.max_age))

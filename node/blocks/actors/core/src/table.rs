@@ -11,8 +11,8 @@ use callboard_types::ActorKey;
 use hashbrown::HashTable;
 use slab::Slab;
 
-/// A table counts as crowded when one place in so many is free, so that some actors end before it
-/// is full.
+/// A table counts as crowded when only one slot in this many is free, so that some actors end
+/// before it is full.
 const HEADROOM_DIVISOR: usize = 16;
 
 /// The value of a slot. It contains the name of its actor.
@@ -20,6 +20,7 @@ pub trait HasActorKey {
     fn actor(&self) -> &ActorKey;
 }
 
+/// A slab of per-actor values, with an index by actor key.
 #[derive(Debug)]
 pub struct ActorTable<T> {
     slots: Slab<T>,
@@ -84,7 +85,7 @@ impl<T: HasActorKey> ActorTable<T> {
         self.len() >= limit - limit / HEADROOM_DIVISOR
     }
 
-    /// All slot numbers are below this one.
+    /// The exclusive upper bound of the slot numbers.
     pub fn end(&self) -> usize {
         self.slots.capacity()
     }

@@ -11,7 +11,7 @@
 //! The node checks this right before it dispatches the tick ([`TimerTable::is_current`]), so a
 //! deletion takes effect at once.
 //!
-//! *Invariants.* At most one tick of an instance is under way; no tick is taken before it is due;
+//! *Invariants.* At most one tick of an instance is in flight; no tick is taken before it is due;
 //! `Rn` counts ticks whether or not the callback succeeded; there are at most `limit` timers.
 //!
 //! *Deliberately absent:* retries (a failed tick is only logged), persistence, a clock.
@@ -28,7 +28,7 @@ use callboard_util::parse::json::{self, JsonFields, quoted};
 /// Why a timer was not created. The text follows Dapr's "error creating actor timer: ".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The texts of the request give no schedule.
+    /// The request's `dueTime`, `period` and `ttl` do not form a valid schedule.
     #[error(transparent)]
     Schedule(#[from] schedule::Error),
     /// The table is full, and has no timer of this name to replace.
@@ -40,7 +40,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// `Busy` if the table is full, since other timers may end; else `Rejected`.
+    /// Returns `Busy` if the table is full, since other timers may end; else `Rejected`.
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::Schedule(error) => error.class(),
@@ -52,9 +52,9 @@ impl Error {
 /// The body of a timer registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimerRequest {
-    /// Compact JSON text; `None`: no `data` was given.
+    /// The `data` field as compact JSON, if there was one.
     pub data: Option<Bytes>,
-    /// Only the app gives it a meaning. It gets the text back with each tick.
+    /// An opaque text that the app gets back with each tick.
     pub callback: String,
     /// The first tick: an instant or a duration, as given. Empty: at once.
     pub due_time: String,
@@ -81,7 +81,7 @@ impl TimerRequest {
         })
     }
 
-    /// The body of a tick's callback: it always has the texts as registered.
+    /// Builds the body of a tick's callback: it always has the texts as registered.
     pub fn callback_body(&self) -> Vec<u8> {
         let mut body = vec![b'{'];
         if let Some(data) = &self.data {
@@ -89,6 +89,7 @@ impl TimerRequest {
             body.extend_from_slice(data);
             body.push(b',');
         }
+
         let rest = format!(
             "\"callback\":{},\"dueTime\":{},\"period\":{}}}",
             quoted(&self.callback),
@@ -109,7 +110,7 @@ pub struct TimerTick {
     pub name: Arc<str>,
     /// Which creation of the name this tick belongs to.
     pub instance: u64,
-    /// Counts from 1.
+    /// The number of the tick, from 1.
     pub occurrence: u64,
     /// The scheduled instant, by the clock that [`TimerTable::take_due`] gets.
     pub due: Timestamp,
@@ -122,7 +123,7 @@ struct TimerEntry {
     instance: u64,
     schedule: Schedule,
     request: Arc<TimerRequest>,
-    /// The tick that is queued or under way.
+    /// The tick that is queued or in flight.
     occurrence: u64,
     due: Timestamp,
     is_in_flight: bool,
@@ -133,16 +134,17 @@ struct TimerEntry {
 pub struct TimerTable {
     limit: usize,
     len: usize,
-    /// Rises with every creation; never reused. At least the wall-clock time in microseconds, so
-    /// that nodes can tell which timer of an actor that has moved is the later one.
+    /// The latest instance number. It rises with every creation, and is at least the wall-clock
+    /// time in microseconds, so that nodes can tell which timer of an actor that has moved is the
+    /// later one.
     last_instance: u64,
     timers: BTreeMap<ActorKey, BTreeMap<Arc<str>, TimerEntry>>,
-    /// Exactly the entries whose tick is not under way.
+    /// Exactly the entries whose tick is not in flight.
     queue: BTreeSet<(Timestamp, u64, ActorKey, Arc<str>)>,
 }
 
 impl TimerTable {
-    /// `limit`: how many timers the table holds at most.
+    /// Creates a table for at most `limit` timers.
     pub fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -158,7 +160,7 @@ impl TimerTable {
     ///
     /// # Errors
     ///
-    /// The texts give no schedule, or the table is full. An existing timer of the name then stays.
+    /// The schedule is invalid, or the table is full. An existing timer of the name then stays.
     pub fn put(
         &mut self,
         actor: &ActorKey,
@@ -174,6 +176,7 @@ impl TimerTable {
         if self.entry(actor, name).is_none() && self.len >= self.limit {
             return Err(Error::Full { limit: self.limit });
         }
+
         self.remove(actor, name);
         self.last_instance =
             (self.last_instance + 1).max(u64::try_from(wall.as_micros()).unwrap_or_default());
@@ -181,6 +184,7 @@ impl TimerTable {
         let name: Arc<str> = name.into();
         self.queue
             .insert((due, instance, actor.clone(), Arc::clone(&name)));
+
         let entry = TimerEntry {
             instance,
             schedule,
@@ -208,6 +212,7 @@ impl TimerTable {
         if timers.is_empty() {
             self.timers.remove(actor);
         }
+
         self.queue
             .remove(&(entry.due, entry.instance, actor.clone(), name));
         self.len -= 1;
@@ -219,6 +224,7 @@ impl TimerTable {
         let Some(timers) = self.timers.remove(actor) else {
             return 0;
         };
+
         let count = timers.len();
         for (name, entry) in timers {
             self.queue
@@ -228,7 +234,7 @@ impl TimerTable {
         count
     }
 
-    /// Takes up to `max` ticks that are due, earliest first. Each is under way until
+    /// Takes up to `max` ticks that are due, earliest first. Each is in flight until
     /// [`finished`](Self::finish_tick).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<TimerTick> {
         let mut ticks = Vec::new();
@@ -253,8 +259,8 @@ impl TimerTable {
         ticks
     }
 
-    /// Another node has a timer of the same actor and name. Only the one that was created last
-    /// stays. Returns whether that is the other node's.
+    /// Resolves a conflict with another node's timer of the same actor and name: the one created
+    /// last stays. Returns whether that is the other node's.
     pub fn yield_to_newer(&mut self, actor: &ActorKey, name: &str, other_instance: u64) -> bool {
         let is_later = self
             .entry(actor, name)
@@ -272,8 +278,7 @@ impl TimerTable {
             .is_some_and(|entry| entry.has_tick_in_flight(instance, occurrence))
     }
 
-    /// The callback of a tick has returned, with or without success: queues the next tick or ends
-    /// the timer.
+    /// Queues the next tick or ends the timer, after a tick's callback has succeeded or failed.
     pub fn finish_tick(&mut self, tick: &TimerTick) {
         let Some(entry) = self.entry_mut(&tick.actor, &tick.name) else {
             return;
@@ -281,10 +286,12 @@ impl TimerTable {
         if !entry.has_tick_in_flight(tick.instance, tick.occurrence) {
             return;
         }
+
         let Some(next) = entry.schedule.next(entry.due, entry.occurrence) else {
             self.remove(&tick.actor, &tick.name);
             return;
         };
+
         entry.due = next;
         entry.occurrence += 1;
         entry.is_in_flight = false;
@@ -301,8 +308,8 @@ impl TimerTable {
         self.queue.first().map(|(due, ..)| *due)
     }
 
-    /// The timers of an actor: name, registration, and when the next tick is due unless one is
-    /// under way.
+    /// Lists the timers of an actor: name, registration, and when the next tick is due unless one
+    /// is in flight.
     pub fn for_actor(
         &self,
         actor: &ActorKey,
@@ -326,7 +333,7 @@ impl TimerTable {
         counts
     }
 
-    /// How many timers there are, including those whose tick is under way.
+    /// How many timers there are, including those whose tick is in flight.
     pub fn len(&self) -> usize {
         self.len
     }

@@ -2,7 +2,7 @@
 //!
 //! The node publishes the health and the actor types of its app, and the partitions that it owns.
 //! From the others it learns owners for the router, hosts for its own partitions, and the owners to
-//! which its host sends pings. Gossip is a hint: each of these uses allows that it is old or wrong.
+//! which its host sends pings. Gossip is a hint: each of these uses tolerates stale or wrong data.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -29,22 +29,22 @@ use crate::owner::host_client::{HostClient, HostDirectory, ReportingNodes, TypeH
 use crate::protocol::convert;
 use crate::runtime::Actors;
 
-/// How often the node looks which partitions it owns.
+/// How often the node checks which partitions it owns.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
-/// A node answers within this time which actor types its app hosts.
+/// The timeout of a query for the actor types that a node's app hosts.
 const HOSTED_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Within this time after its start, a node has received gossip from all others.
+/// The time after its start by which a node has received gossip from all others.
 const GOSSIP_WARMUP: Duration = Duration::from_secs(5);
-/// A host that this node has not reached for this long gets no actors from it. A link may be lost
+/// How long a host may be unreachable before this node stops giving it actors. A link may be lost
 /// for a moment.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(3);
 
-/// What the loops of both directions need.
+/// The two loops that publish this node's actor state and apply that of the other nodes.
 #[derive(Clone)]
 pub struct ActorGossip {
     /// This node.
     pub node: NodeId,
-    /// Its router learns the owners.
+    /// The actor runtime, whose router learns the owners.
     pub actors: Actors,
     /// The apps that host this node's actors, its own app among them.
     pub hosts: HostClient,
@@ -80,12 +80,14 @@ impl ActorGossip {
                 .iter()
                 .map(|state| (state.id(), state.epoch()))
                 .collect();
+
             gossip.publish(|announcement| {
                 if announcement.owned != owned {
                     announcement.owned = owned;
                 }
                 announce_app(announcement, &view);
             });
+
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
@@ -95,6 +97,7 @@ impl ActorGossip {
         }
     }
 
+    /// Applies the latest cluster state whenever it or the hosted types of a node change.
     async fn follow(self, mut updates: ClusterUpdates) {
         let mut known_hosts = KnownHosts::default();
         let started_at = clock::monotonic();
@@ -103,6 +106,7 @@ impl ActorGossip {
             if let Some(cluster) = latest {
                 self.apply_update(&cluster, &mut known_hosts, started_at);
             }
+
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
@@ -112,6 +116,7 @@ impl ActorGossip {
         }
     }
 
+    /// Updates the known owners, the session peers and the host directory from the cluster state.
     fn apply_update(
         &self,
         cluster: &KnownCluster,
@@ -130,6 +135,7 @@ impl ActorGossip {
                     .update(*partition, *epoch, report.node);
             }
         }
+
         self.update_owner_nodes(view, &cluster.state);
         known_hosts.fetch_hosted_types(self, view);
         let heard = if clock::monotonic().saturating_since(started_at) < GOSSIP_WARMUP {
@@ -139,6 +145,7 @@ impl ActorGossip {
         };
         let restarting = known_hosts.restarting_types(self, view);
         self.hosts.set_view(view.clone());
+
         self.hosts.set_directory(HostDirectory {
             types: known_hosts.type_hosts(self, cluster),
             reported: heard,
@@ -164,6 +171,7 @@ impl ActorGossip {
             .filter(may_own)
             .map(|report| report.node)
             .collect();
+
         self.owner_nodes.send_if_modified(|current| {
             let changed = **current != owners;
             if changed {
@@ -179,6 +187,7 @@ fn announce_app(announcement: &mut gossip::NodeAnnouncement, view: &AppView) {
     if let Some(app) = &mut announcement.app {
         app.healthy = view.healthy;
     }
+
     let types: BTreeMap<Arc<str>, u64> = match &view.hosted {
         Some(hosted) => hosted
             .types
@@ -192,11 +201,11 @@ fn announce_app(announcement: &mut gossip::NodeAnnouncement, view: &AppView) {
     }
 }
 
-/// What the other nodes have answered, and since when they count as hosts.
+/// The types that the other nodes host, and since when they count as hosts.
 #[derive(Default)]
 struct KnownHosts {
     hosted: DigestCache<HostedTypes>,
-    /// Nodes that have answered what their app hosts, or have published that they leave, since this
+    /// Nodes that have reported what their app hosts, or have published that they leave, since this
     /// node started.
     reported: BTreeSet<NodeId>,
     restarting: RestartingSet<TypeKey>,
@@ -206,7 +215,7 @@ struct KnownHosts {
 }
 
 impl KnownHosts {
-    /// Asks for the types of each digest that is new.
+    /// Fetches the types of each digest that is new.
     fn fetch_hosted_types(&mut self, gossip: &ActorGossip, view: &ClusterView) {
         self.hosted.retain(|node| view.is_up(node));
         let digests = view
@@ -226,8 +235,9 @@ impl KnownHosts {
         });
     }
 
-    /// The nodes that have told this one which actor types their apps host, and those that leave. A
-    /// node stays in this set, because at first gossip may report it as down although it is up.
+    /// Returns the nodes that have reported which actor types their apps host, and those that
+    /// leave. A node stays in this set, because at first gossip may report it as down although it
+    /// is up.
     fn reporting_nodes(&mut self, view: &ClusterView) -> BTreeSet<NodeId> {
         let leaving = view
             .nodes()
@@ -238,7 +248,7 @@ impl KnownHosts {
         self.reported.clone()
     }
 
-    /// The types of nodes that stop in order, or have done so a moment ago.
+    /// Returns the types of nodes that are stopping gracefully, or have just done so.
     fn restarting_types(&mut self, gossip: &ActorGossip, view: &ClusterView) -> HashSet<TypeKey> {
         let leaving = view
             .running_except(gossip.node)
@@ -253,10 +263,12 @@ impl KnownHosts {
                 .flat_map(|hosted| hosted.types.keys());
             hosted.map(move |name| (report.namespace.clone(), name.clone()))
         });
+
         self.restarting.observe(clock::monotonic(), types);
         self.restarting.iter().cloned().collect()
     }
 
+    /// Builds the host list and the selector for each type that another node offers.
     fn type_hosts(
         &mut self,
         gossip: &ActorGossip,
@@ -289,6 +301,7 @@ impl KnownHosts {
                     .as_ref()
                     .is_some_and(|hosted| hosted.types.contains_key(&key.1))
         };
+
         self.unreachable.observe(now, cut_off.iter().copied());
         let unreachable = &self.unreachable;
         self.arrivals.retain(|key, _| offers.contains_key(key));
@@ -299,11 +312,13 @@ impl KnownHosts {
                 .keys()
                 .map(|&node| (node, table.leader_count(node))),
         );
+
         let partitions = u32::try_from(table.rows.len()).unwrap_or(u32::MAX);
         let types = offers.into_iter().filter_map(|(key, mut hosts)| {
             let config = hosts
                 .iter()
                 .find_map(|host| self.hosted.get(*host)?.types.get(&key.1).copied())?;
+
             let arrivals = self.arrivals.entry(key.clone()).or_default();
             let local_host = hosted_here(&key).then_some(gossip.node);
             unreachable.retain_reachable(now, &mut hosts, local_host.is_some());
@@ -313,6 +328,7 @@ impl KnownHosts {
                 .map(|node| (node, table.leader_count(node)));
             let selector = HostSelector::new(leads, partitions);
             let steady_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
+
             let commits = |host: &NodeId| {
                 let config = self
                     .hosted
@@ -351,7 +367,7 @@ impl UnreachableNodes {
             .collect();
     }
 
-    /// Removes hosts that are not reached, if another one is left. Otherwise callers learn from the
+    /// Removes unreachable hosts, if another one is left. Otherwise callers learn from the
     /// failed request why there is no response.
     fn retain_reachable(&self, now: Instant, hosts: &mut Vec<NodeId>, hosted_here: bool) {
         let is_reachable = |host: &NodeId| {

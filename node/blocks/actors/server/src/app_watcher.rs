@@ -30,12 +30,14 @@ impl AppWatcher {
                 app_process = process;
                 self.end_activations(EndReason::AppGone, |_| true).await;
             }
+
             // Read the types again for each actor: the app may have reported other types since the
             // view changed.
             let is_withdrawn =
                 |actor: &ActorKey| self.host.type_config(&actor.actor_type).is_none();
             self.end_activations(EndReason::Withdrawn, is_withdrawn)
                 .await;
+
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,

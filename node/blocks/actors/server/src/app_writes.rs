@@ -2,7 +2,7 @@
 //!
 //! Each such write carries the fencing token of the actor's activation. The owner refuses the token
 //! of an activation that has been replaced. A write whose response may get lost also has a number:
-//! the log answers a repeated number as it did the first time. A write that a hand-over has
+//! the log returns the first result for a repeated number. A write that a hand-over has
 //! overtaken is sent again under the activation's new token.
 //!
 //! A write gets that token only if it cannot come from a handler whose turn was cut off
@@ -28,7 +28,7 @@ use crate::protocol::{ActorRequest, WriteAuthor};
 use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
 
-/// Who asks for a write.
+/// The sender of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteSource {
     /// A caller of the Dapr API: a handler of the app, or another client.
@@ -38,7 +38,8 @@ pub enum WriteSource {
 }
 
 impl WriteSource {
-    /// A request of the Dapr API. `span` is `None` if it came without a `traceparent`.
+    /// Creates the source for a request of the Dapr API. `span` is `None` if it came without a
+    /// `traceparent`.
     pub fn from_request(span: Option<SpanContext>, headers: &HeaderMap) -> Self {
         Self::App(turn_context(span, headers))
     }
@@ -59,7 +60,7 @@ struct WriteTicket {
     author: WriteAuthor,
     /// Which instance in the app writes; see [`ActorHost::instance`].
     instance: Option<u64>,
-    /// Held until the owner has answered the write.
+    /// The lock, held until the owner has responded to the write.
     write_guard: WriteLockGuard,
 }
 
@@ -96,8 +97,8 @@ impl AppWrites {
         result
     }
 
-    /// Where the write comes from. The error means that it may come from a handler whose turn was
-    /// cut off.
+    /// Determines where the write comes from. The error means that it may come from a handler whose
+    /// turn was cut off.
     pub fn origin(
         &self,
         actor: &ActorKey,
@@ -126,14 +127,17 @@ impl AppWrites {
         {
             self.tasks.problems().record(writes_in_doubt(actor), 1);
         }
+
         if self.stop.is_closed() {
             return Box::pin(self.save_during_shutdown(actor, origin, ops, now)).await;
         }
+
         let ticket = self
             .acquire_ticket(actor, origin)
             .await?
             .filter(|ticket| ticket.instance == instance);
         let mut ticket = ticket.ok_or(Error::NotActive)?;
+
         // An epoch has one owner. So if it is here, this write can succeed only without a message.
         let token = ticket.author.token;
         if self
@@ -160,6 +164,7 @@ impl AppWrites {
         // state.
         let may_be_stale =
             self.host.is_inherited(actor) || self.router.catalog.was_hosted_elsewhere(actor);
+
         let mut unknown_outcome = None;
         if let Ok(Some(ticket)) = self.acquire_ticket(actor, origin).await {
             match self.write_as(ticket, actor, ops.clone(), now).await {
@@ -170,6 +175,7 @@ impl AppWrites {
                 result => return result,
             }
         }
+
         if may_be_stale || self.host.is_in_turn(actor) {
             return Err(unknown_outcome.unwrap_or(Error::NotActive));
         }
@@ -205,6 +211,7 @@ impl AppWrites {
             }
         );
         let (mut ended_token, mut unknown_outcome) = (None, None);
+
         while let Some(ticket) = self
             .acquire_reminder_ticket(actor, source)
             .await
@@ -212,6 +219,7 @@ impl AppWrites {
         {
             let token = ticket.author.token;
             let result = self.write_as(ticket, actor, vec![op.clone()], now).await;
+
             // The activation may simply have ended in the meantime, maybe because its owner has
             // crashed. That must not fail a request that comes from outside the actor, so try again
             // with the next activation, or without one.
@@ -225,6 +233,7 @@ impl AppWrites {
                 unknown_outcome = Some(error);
             }
         }
+
         self.write(actor, vec![op], now)
             .await
             .map_err(|error| unknown_outcome.unwrap_or(error))
@@ -250,7 +259,7 @@ impl AppWrites {
             .await
     }
 
-    /// Commits a write of an activation. The write goes on if the caller leaves, so that the
+    /// Commits a write of an activation. The write continues if the caller leaves, so that the
     /// activation's next write gets its number only after this one has a response.
     fn write_as(
         &self,
@@ -267,6 +276,7 @@ impl AppWrites {
         let router = self.router.clone();
         let host = self.host.clone();
         let actor = actor.clone();
+
         self.tasks.run_to_completion("write", async move {
             let _write_guard = write_guard;
             let mut request = ActorRequest::Commit {
@@ -294,6 +304,7 @@ impl AppWrites {
                 else {
                     return result;
                 };
+
                 author = WriteAuthor {
                     token,
                     number: Some(number),
@@ -330,8 +341,10 @@ impl AppWrites {
         }
     }
 
-    /// Like [`Self::acquire_ticket`]. `None` also if the request comes from outside the instance:
-    /// it has another trace, or the instance is in doubt and has no turn.
+    /// Acquires the ticket for a change of a reminder.
+    ///
+    /// Also returns `None` if the request comes from outside the instance: it has another trace, or
+    /// the instance is in doubt and has no turn.
     async fn acquire_reminder_ticket(
         &self,
         actor: &ActorKey,
@@ -348,7 +361,8 @@ impl AppWrites {
     }
 }
 
-/// Only success and the refusal of its content prove that a write will not take effect later.
+/// Classifies the result of a write. Only success and the refusal of its content prove that a write
+/// will not take effect later.
 fn classify_write(result: &Result<(), Error>) -> WriteResponse {
     if matches!(result, Ok(()) | Err(Error::Owner(OwnerError::Rejected(_)))) {
         WriteResponse::Final

@@ -1,6 +1,6 @@
 //! Logs slow turns and long waits, and breaks deadlocks.
 //!
-//! Each owner looks at its own calls once a second. It asks the other nodes only while one of its
+//! Each owner checks its own calls once a second. It asks the other nodes only while one of its
 //! calls is stuck behind a turn. All nodes choose the same victim of a cycle, and only the owner of
 //! the victim logs the cycle and fails the call. The rules are pure code in
 //! `node/blocks/actors/core/src/deadlock.rs`.
@@ -20,16 +20,16 @@ use crate::owner::SlowCalls;
 use crate::partition_owners::PartitionOwners;
 use crate::protocol::TURN_WAIT;
 
-/// The longest and the shortest pause between two looks.
+/// The bounds of the interval between two checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Younger calls are not searched for cycles.
+/// The age from which a call is included in the search for cycles.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
-/// After a survey, the watch rests for this time for each call in it, up to the second time. Under
+/// The delay after a survey, per call in it, up to `MAX_COOLDOWN`. Under
 /// overload many calls are stuck, and the surveys of all owners would add to the load.
 const COOLDOWN_PER_CALL: Duration = Duration::from_millis(1);
 const MAX_COOLDOWN: Duration = Duration::from_secs(5);
-/// How many slow calls, and how many cycles, one look names in the log.
+/// The maximum number of slow calls, and of cycles, that one check logs.
 const MAX_LOG_LINES: usize = 16;
 
 /// The task that watches the calls in this node's partitions.
@@ -48,6 +48,7 @@ impl DeadlockWatch {
             let check = async {
                 self.report_stuck_turns();
                 let (cycle_in, slow_in) = (self.break_cycles().await, self.log_slow_calls());
+
                 // A call that begins now must be seen before its time is up.
                 let limits = [self.limits.slow_call, self.limits.deadlock]
                     .into_iter()
@@ -58,6 +59,7 @@ impl DeadlockWatch {
                     .fold(MAX_CHECK_INTERVAL, Duration::min);
                 tokio::time::sleep(interval.max(MIN_CHECK_INTERVAL)).await;
             };
+
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
@@ -66,7 +68,7 @@ impl DeadlockWatch {
         }
     }
 
-    /// Lists the types with a turn that has run for longer than a call waits.
+    /// Reports a problem for each type with a turn that has run for longer than a call waits.
     fn report_stuck_turns(&self) {
         let owned = self.owners.serving();
         let turns = owned
@@ -88,7 +90,7 @@ impl DeadlockWatch {
         self.tasks.problems().set(ProblemKind::TurnStuck, problems);
     }
 
-    /// Returns when the next call becomes slow.
+    /// Logs the slow calls, and returns the time until the next call becomes slow.
     fn log_slow_calls(&self) -> Option<Duration> {
         let after = Some(self.limits.slow_call).filter(|after| !after.is_zero())?;
         let mut slow = SlowCalls::default();
@@ -98,6 +100,7 @@ impl DeadlockWatch {
                 .calls
                 .find_slow(after, MAX_LOG_LINES, &mut slow);
         }
+
         for line in &slow.lines {
             tracing::warn!("{line}");
         }
@@ -110,7 +113,8 @@ impl DeadlockWatch {
         slow.next_in
     }
 
-    /// Returns when the next victim on this node may fail.
+    /// Reports or breaks the cycles whose victim is on this node. Returns the time until the next
+    /// victim may be failed.
     async fn break_cycles(&self) -> Option<Duration> {
         let after = self.limits.deadlock;
         let min_age = if after.is_zero() {
@@ -127,6 +131,7 @@ impl DeadlockWatch {
             self.report_cycles(&[]);
             return None;
         }
+
         let survey = CallSurvey::take(&self.queries, min_age).await;
         let (mut next_in, mut lines) = (None::<Duration>, 0);
         let mut problems = Vec::new();
@@ -140,6 +145,7 @@ impl DeadlockWatch {
             let Some(state) = owner.and_then(|owner| owner.serving_state().ok()) else {
                 continue;
             };
+
             let line = match cycle.breaks_in(after, survey.duration) {
                 Some(remaining) if remaining.is_zero() => {
                     state.scheduler.calls.refuse(victim, &text);
@@ -158,6 +164,7 @@ impl DeadlockWatch {
                      failed"
                 ),
             };
+
             let kind = if cycle.is_certain {
                 ProblemKind::Deadlock
             } else {
@@ -170,6 +177,7 @@ impl DeadlockWatch {
             }
         }
         self.report_cycles(&problems);
+
         let surveyed = u32::try_from(survey.calls.len()).unwrap_or(u32::MAX);
         let cooldown = COOLDOWN_PER_CALL.saturating_mul(surveyed).min(MAX_COOLDOWN);
         tokio::time::sleep(cooldown).await;

@@ -63,7 +63,7 @@ impl Default for ActorCounters {
 }
 
 impl ActorCounters {
-    /// Adds the metrics to the page.
+    /// Registers the counters with the node's metrics.
     pub fn register(&self, metrics: &Metrics) {
         for counter in [&self.forwarded, &self.received]
             .into_iter()
@@ -81,7 +81,7 @@ impl ActorCounters {
         }
     }
 
-    /// Repeated requests count each time.
+    /// Counts a request to an owner on another node. Each retry counts again.
     pub(super) fn record_forwarded(&self) {
         self.forwarded.inc();
     }
@@ -132,6 +132,7 @@ impl Default for HostCounters {
             "callboard_hosted_turn_seconds",
             "Time that turns took in this node's app.",
         );
+
         Self {
             turns: HistogramVec::new(turns, &labels[..1]).expect("the names are valid"),
             deactivated: counter(
@@ -180,7 +181,7 @@ impl Default for HostCounters {
 }
 
 impl HostCounters {
-    /// Adds the metrics to the page.
+    /// Registers the counters with the node's metrics.
     pub fn register(&self, metrics: &Metrics) {
         let fired = [&self.reminders, &self.timers, &self.dropped];
         for counter in [&self.deactivated, &self.not_deactivated, &self.moved]
@@ -189,6 +190,7 @@ impl HostCounters {
         {
             metrics.register(Ok(counter.clone()));
         }
+
         metrics.register(Ok(self.turns.clone()));
         metrics.register(Ok(self.carried_reads.clone()));
         metrics.register(Ok(self.pings.clone()));
@@ -208,12 +210,12 @@ impl HostCounters {
         self.carried_reads.inc();
     }
 
-    /// An actor moves to another host.
+    /// Counts an actor that moves to another host.
     pub(super) fn record_move(&self, actor_type: &str) {
         self.moved.with_label_values(&[actor_type]).inc();
     }
 
-    /// A tick had its turn, but its timer does not exist any more.
+    /// Counts a tick whose timer was gone by the time of its turn.
     pub(super) fn record_dropped_tick(&self, actor_type: &str) {
         self.dropped.with_label_values(&[actor_type]).inc();
     }

@@ -24,12 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a node that stops waits for the next owners of its partitions. After that they wait for
 /// its leases to expire.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
-/// The pause between two requests for the turns that run in this node's app.
+/// The interval between two requests for the turns that run in this node's app.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When the running turns of this node's partitions must have ended, if it is told to stop now. The
-/// rest of its grace time is for the moves of the partitions, and for the `DELETE` of the actors in
-/// its app.
+/// Returns the deadline for the running turns of this node's partitions, if its stop begins now.
+/// The rest of its grace time is for the moves of the partitions, and for the `DELETE` of the
+/// actors in its app.
 pub fn turn_deadline(grace: Duration) -> Instant {
     clock::monotonic().saturating_add(grace / 10 * 9)
 }
@@ -63,6 +63,7 @@ impl ActorDrain<'_> {
             self.finish_hosted_turns(turn_deadline).await;
         }
         let has_cut_none = self.finish_handed_turns(turn_deadline).await;
+
         let now = clock::monotonic();
         self.wait_for_successors(
             now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2)),
@@ -90,11 +91,13 @@ impl ActorDrain<'_> {
         for state in self.owners.serving() {
             state.drain.close();
         }
+
         // Owners on other nodes also run turns in this node's app, so the host must be quiet, too.
         let quiet = |host: &ActorHost, counts: MailboxCounts| {
             host.is_quiet() && counts.activations == 0 && counts.running == 0
         };
         let finished = self.wait_until(end, quiet).await;
+
         let actors = self
             .host
             .remover()
@@ -106,6 +109,7 @@ impl ActorDrain<'_> {
                 "the app has not been told in time that these actors end"
             );
         }
+
         // Actors whose `DELETE` takes long are no reason to report a failure.
         has_cut_none && !is_blocked && (finished || (self.host.is_quiet() && !self.runs_calls()))
     }
@@ -184,6 +188,7 @@ impl ActorDrain<'_> {
                 .handed_over_epoch()
                 .is_none_or(|epoch| self.owner_cache.has_later_epoch(owner.id(), epoch))
         };
+
         loop {
             let owned_activations: usize = owners
                 .iter()
@@ -192,6 +197,7 @@ impl ActorDrain<'_> {
                 .sum();
             let activations: usize = self.host.active_counts().values().sum();
             let untaken = owners.iter().filter(|owner| !is_taken(owner)).count();
+
             if activations <= owned_activations && untaken == 0 {
                 return;
             }
@@ -231,6 +237,7 @@ impl ActorDrain<'_> {
             {
                 return true;
             }
+
             if clock::monotonic() >= deadline {
                 return false;
             }

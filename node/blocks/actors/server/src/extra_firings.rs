@@ -2,7 +2,7 @@
 //! firing again.
 //!
 //! Such a firing changes nothing that is stored, and gets one attempt: the operator sees its
-//! answer. A reminder runs in an ordinary turn of its actor. A job has no turn, so it may run at
+//! response. A reminder runs in an ordinary turn of its actor. A job has no turn, so it may run at
 //! the same time as a scheduled run.
 
 use std::sync::Arc;
@@ -28,14 +28,14 @@ pub struct ExtraFiring {
     pub actor: ActorKey,
     /// The name of the reminder or job.
     pub name: String,
-    /// Its data, as it is stored.
+    /// The stored data of the reminder or job.
     pub data: Option<Bytes>,
     /// The firing of the schedule that this one repeats. `None`: it repeats none.
     pub step: Option<FiringStep>,
 }
 
 impl ExtraFiring {
-    /// Returns the app's response, with any status.
+    /// Fires the reminder or job, and returns the app's response with any status.
     pub(crate) async fn run(
         self,
         router: &ActorRouter,
@@ -53,6 +53,7 @@ impl ExtraFiring {
                 .turn(&Arc::new(ActorTurn::call(actor, call, None)))
                 .await;
         };
+
         let host = hosts
             .catalog()
             .choose_instance(&actor.namespace, app_id)

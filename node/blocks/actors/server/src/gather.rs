@@ -2,8 +2,8 @@
 //! into one ordered list. It is limited in rows and in bytes, because values may be large.
 //!
 //! Owners are found as the router finds them. Reads are idempotent, so a partition is asked again
-//! until its owner answers or the time is up. If one owner does not answer in time, the whole list
-//! fails with that partition's number, because an incomplete list would look complete.
+//! until its owner responds or the time is up. If one owner does not respond in time, the whole
+//! list fails with that partition's number, because an incomplete list would look complete.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -33,19 +33,19 @@ pub(crate) const MAX_DROPPED_FIRINGS: usize = callboard_machine::limits::MAX_DRO
 pub struct GatheredRows<R> {
     /// The rows without a gap between them. Large rows may end the list before its limit.
     pub rows: Vec<R>,
-    /// There may be more rows behind these.
+    /// Whether more rows may follow.
     pub more: bool,
 }
 
-/// Reads lists from the owners of partitions, and answers other nodes that do so.
+/// Reads lists from the owners of partitions, and serves such reads for other nodes.
 #[derive(Clone)]
 pub(crate) struct RowGatherer {
     pub router: Arc<ActorRouter>,
 }
 
 impl RowGatherer {
-    /// The first rows by `order` among the `filter` rows of all partitions: `limit` rows, or as
-    /// many as reach [`PAGE_BYTES`].
+    /// Returns the first rows by `order` that pass `filter`, from all partitions: `limit` rows, or
+    /// as many as reach [`PAGE_BYTES`].
     pub async fn gather<R: ListedRow>(
         &self,
         scan: PartitionScan,
@@ -58,6 +58,7 @@ impl RowGatherer {
             rows: Vec::new(),
             more: false,
         };
+
         // One after the other, so that few rows are in memory.
         let mut pending = VecDeque::from_iter(self.router.partitions.map().ranges());
         while let Some(range) = pending.pop_front() {
@@ -75,7 +76,7 @@ impl RowGatherer {
         Ok(gathered)
     }
 
-    /// One page of a bucket: the rows behind the key `after`, in order. The second value says
+    /// Reads one page of a bucket: the rows after the key `after`, in order. The second value says
     /// whether there may be more.
     pub async fn state_page(
         &self,
@@ -94,6 +95,7 @@ impl RowGatherer {
             &scan,
             clock::monotonic().saturating_add(self.router.limits.retry_for),
         );
+
         let fetch = |range| async move {
             // Boxed, because the compiler cannot handle a future that is nested so deeply.
             Ok(Box::pin(self.router.query_owner(range, deadline, |target| {
@@ -105,13 +107,14 @@ impl RowGatherer {
             .router
             .query_ranges(|range| range.contains(bucket), fetch)
             .await?;
+
         let ScanPage { rows, more } = pages.pop().ok_or_else(wrong_row_kind)?;
         let rows = StateRow::take(rows).ok_or_else(wrong_row_kind)?;
         let more = more || rows.len() >= STATE_PAGE_ROWS;
         Ok((rows, more))
     }
 
-    /// The rows of one partition, read page by page until there are no more, or `scan.limit` rows,
+    /// Reads the rows of one partition page by page until there are no more, or `scan.limit` rows,
     /// or [`PAGE_BYTES`]. The second value says whether there may be more.
     async fn list<R: ListedRow>(
         &self,
@@ -132,6 +135,7 @@ impl RowGatherer {
             let more = page.more;
             let found = R::take(page.rows);
             rows.extend(found.ok_or_else(wrong_row_kind)?);
+
             let at_limit = rows.len() >= limit;
             let has_capacity = !at_limit && rows.iter().map(R::size).sum::<usize>() < PAGE_BYTES;
             match rows.last() {
@@ -168,7 +172,7 @@ impl RowGatherer {
         }
     }
 
-    /// Answers another node that asks for rows of a partition.
+    /// Handles another node's request for rows of a partition.
     pub async fn handle_scan(self, message: wire::Scan) -> Result<wire::Scanned, wire::ActorError> {
         let (range, scan) = scan::decode_scan(message).map_err(wire::ActorError::malformed)?;
         let page = match self.router.serving_state_for_range(range) {
@@ -202,6 +206,7 @@ impl<R: ListedRow> GatheredRows<R> {
     ) {
         self.rows.extend(rows);
         self.rows.sort_by(order);
+
         let mut bytes = 0;
         let fits = |row: &&R| {
             let fits = bytes < PAGE_BYTES;

@@ -18,7 +18,7 @@ use crate::unhosted::{UnhostedTypes, WaitingWork};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The task that keeps them in the node's list of problems.
+/// The task that keeps the problems with hosts up to date in the node's list of problems.
 pub(crate) struct HostProblems {
     pub catalog: Arc<HostCatalog>,
     /// The namespace of the app.
@@ -54,6 +54,7 @@ impl HostProblems {
             problems.set(ProblemKind::NoHost, unhosted);
             problems.set(ProblemKind::ActorsQuarantined, quarantine);
             problems.set(ProblemKind::CommitModesDiffer, commit_modes);
+
             tokio::select! {
                 biased;
                 Ok(()) = app.changed() => {}
@@ -74,15 +75,18 @@ impl HostProblems {
         {
             unhosted.report(now, actor_type, WaitingWork::Reminders);
         }
+
         unhosted.problems(now, |namespace, actor_type| {
             self.catalog.hosts_type(namespace, actor_type)
         })
     }
 
+    /// Expires old quarantines, and returns a problem if any remains.
     fn check_quarantine(&self) -> Option<Problem> {
         let host = self.catalog.local();
         let actors = host.handlers().expire();
         host.hosted().filter(|hosted| !hosted.types.is_empty())?;
+
         let affected = match actors.len() {
             0 => return None,
             _ if actors.contains(&ActorDigest::ALL) => "any actor".to_owned(),
@@ -99,10 +103,13 @@ impl HostProblems {
         ))
     }
 
+    /// Returns the problems where `--commit-at-turn-end` disagrees with the app's types or with
+    /// other hosts.
     fn check_commit_modes(&self) -> Vec<Problem> {
         let Some(hosted) = self.catalog.local().hosted() else {
             return Vec::new();
         };
+
         let not_hosted = self
             .committing
             .iter()
@@ -119,6 +126,7 @@ impl HostProblems {
                 )
                 .with_subject(name)
             });
+
         let per_write_types = hosted
             .types
             .iter()
@@ -136,6 +144,7 @@ impl HostProblems {
                     format!("give --commit-at-turn-end {name} to all instances of the app");
                 Problem::new(ProblemKind::CommitModesDiffer, summary, advice).with_subject(&**name)
             });
+
         not_hosted.chain(differing).collect()
     }
 }

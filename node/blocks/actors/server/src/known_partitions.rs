@@ -30,8 +30,8 @@ impl KnownPartitions {
         self.at_start.with_count(self.count.load(Ordering::Acquire))
     }
 
-    /// The partition exists. So do all with a lower number, because partitions split in their
-    /// order.
+    /// Records that the partition exists. So do all with a lower number, because partitions split
+    /// in their order.
     pub(crate) fn learn(&self, partition: PartitionId) {
         if partition.0 < self.at_start.max_count() {
             self.count.fetch_max(partition.0 + 1, Ordering::AcqRel);

@@ -40,8 +40,8 @@
 //! The caller's task runs its turn, under one short mutex per partition. A task per owner would
 //! cost two context switches for each call.
 //!
-//! A reminder whose first due time has passed fires once at once, and then at its regular times.
-//! Timers outlive an idle activation, as in Dapr: the next tick activates the actor again.
+//! A reminder whose first due time has passed fires once immediately, and then at its regular
+//! times. Timers outlive an idle activation, as in Dapr: the next tick activates the actor again.
 //!
 //! A turn that outlives its drain time is not cancelled in the app: the node could not tell its
 //! writes from those of the next turn.
@@ -67,7 +67,7 @@
 //! # Variants of a call
 //!
 //! The rows of a small actor travel with a turn at another node (`owner/state_carrier.rs`), and the
-//! host answers the app's reads from them until the turn's first write.
+//! host serves the app's reads from them until the turn's first write.
 //!
 //! With `--commit-at-turn-end`, the owner holds a turn's writes in an **output gate**
 //! (`node/blocks/actors/core/src/output_gate.rs`). The next turn starts at once; turns that end
@@ -76,9 +76,9 @@
 //! A call with an **idempotency key** has a gate, too. The key and the response join the turn's
 //! commit, as hidden state rows that expire (`owner/turn_keys.rs`).
 //!
-//! **General state** (`/v1.0/state`) takes the way of a write: keys with the same store and prefix
-//! form a bucket, which is stored like an actor but has no turns. With `partitionBy: key`, each key
-//! is a bucket.
+//! **General state** (`/v1.0/state`) follows the path of a write: keys with the same store and
+//! prefix form a bucket, which is stored like an actor but has no turns. With `partitionBy: key`,
+//! each key is a bucket.
 //!
 //! **Jobs** of an app are reminders of a reserved type (`node/platform/dapr/src/reminder/job.rs`).
 //! The owner fires them without a turn, at any healthy instance of the app.
@@ -89,7 +89,7 @@
 //! owner B takes over the lock and the held writes of each running turn. The old owner A stays the
 //! turn's *origin*, which has the request and the caller.
 //!
-//! 1. A waits for jobs and for the work of services, while turns go on (`owner/drain.rs`).
+//! 1. A waits for jobs and for the work of services, while turns continue (`owner/drain.rs`).
 //! 2. A sends a `HandoverOffer`. If B is slow, no turn has stopped, and A backs off
 //!    (`node/cluster/server/src/placement/leadership.rs`).
 //! 3. A ends its epoch in one step, at a moment without a commit. From here, calls wait. Its

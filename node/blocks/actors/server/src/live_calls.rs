@@ -1,7 +1,7 @@
-//! What the actors of the cluster do at this moment. Each node answers for the partitions that it
-//! owns.
+//! Queries for what the actors of the cluster are doing. Each node reports on the partitions that
+//! it owns.
 //!
-//! The cluster API and the watch for deadlocks ask the same questions.
+//! The cluster API and the deadlock watch use the same queries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const MAX_REPORTED_CALLS: usize = 4_096;
 const MAX_NAME_BYTES: usize = 1 << 20;
 /// How many actors or timers one response lists.
 const MAX_LISTED: usize = 1_000;
-/// How many slots of the mailboxes one response looks at, and how many under one lock.
+/// How many slots of the mailboxes one response scans, and how many under one lock.
 const MAX_SLOTS_SCANNED: usize = 1 << 18;
 const SLOTS_PER_LOCK: usize = 512;
 
@@ -36,24 +36,25 @@ const SLOTS_PER_LOCK: usize = 512;
 pub struct CallSurvey {
     /// Turns and waiting calls, the oldest first.
     pub calls: Vec<LiveCall>,
-    /// Their members are positions in `calls`.
+    /// The wait cycles, whose members are positions in `calls`.
     pub cycles: Vec<WaitCycle>,
     /// How many turns run, including those that were not reported.
     pub running: usize,
     /// How many calls wait.
     pub waiting: usize,
-    /// The nodes that have not answered.
+    /// The nodes that have not responded.
     pub unresponsive: BTreeSet<NodeId>,
-    /// The time from the first question to the last response.
+    /// The time from the first request to the last response.
     pub duration: Duration,
 }
 
 impl CallSurvey {
-    /// Asks all nodes for the calls that have run or waited for `min_age`.
+    /// Asks all nodes for the calls that have run or waited for at least `min_age`.
     pub async fn take(queries: &NodeQueryClient, min_age: Duration) -> Self {
         let began = clock::monotonic();
         let gathered = queries.query_all(&LiveCallsQuery { least: min_age }).await;
         let duration = clock::monotonic().saturating_since(began);
+
         let mut survey = Self {
             unresponsive: gathered.unresponsive,
             duration,
@@ -64,6 +65,7 @@ impl CallSurvey {
             survey.running += response.running;
             survey.waiting += response.waiting;
         }
+
         survey
             .calls
             .sort_by_key(|call| (std::cmp::Reverse(call.age_ms), call.id));
@@ -107,16 +109,16 @@ impl NodeQuery for LiveCallsQuery {
     type Response = CallsResponse;
 }
 
-/// Asks for active actors, in the order of their positions: partition, then slot.
+/// A query for active actors, in the order of their positions: partition, then slot.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LiveActivationsQuery {
-    /// `None`: all namespaces.
+    /// The namespace to list, or `None` for all.
     pub namespace: Option<String>,
-    /// `None`: all types.
+    /// The type to list, or `None` for all.
     pub actor_type: Option<String>,
-    /// Only ids that begin with this text.
+    /// The prefix that listed ids must have.
     pub prefix: String,
-    /// The first position to look at.
+    /// The first position to scan.
     pub from: (u32, usize),
     /// How many actors a node lists at most.
     pub limit: usize,
@@ -127,7 +129,7 @@ pub struct LiveActivationsQuery {
 pub struct ActivationsResponse {
     /// The actors with their positions.
     pub actors: Vec<((u32, usize), LiveActivation)>,
-    /// The first position that the node has not looked at. `None`: it has looked at all.
+    /// The first position that the node has not scanned, or `None` if it has scanned all.
     pub stopped_at: Option<(u32, usize)>,
     /// How many actors are active in its partitions.
     pub active: usize,
@@ -153,7 +155,7 @@ pub struct LiveActivation {
     pub waiting: usize,
 }
 
-/// Asks what a node knows of one actor: namespace, type and id.
+/// A query for the live state of one actor, given as namespace, type and id.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LiveActorQuery(pub [String; 3]);
 
@@ -165,12 +167,12 @@ pub struct LiveActorResponse {
     pub partition: u32,
     /// Whether this node owns it.
     pub owns: bool,
-    /// `None`: the actor is not active.
+    /// The activation, if the actor is active.
     pub activation: Option<LiveActivation>,
     /// Its turns and waiting calls, in the order of their arrival.
     pub calls: Vec<LiveCall>,
-    /// The name and the period of each timer, and the time until its next tick unless one is under
-    /// way.
+    /// The name and the period of each timer, and the time until its next tick unless one is in
+    /// flight.
     pub timers: Vec<(String, String, Option<Duration>)>,
 }
 
@@ -179,7 +181,7 @@ impl NodeQuery for LiveActorQuery {
     type Response = LiveActorResponse;
 }
 
-/// Answers the questions for this node.
+/// Handles the queries on this node.
 #[derive(Clone)]
 pub(crate) struct LiveCallReporter {
     pub owners: PartitionOwners,
@@ -229,6 +231,7 @@ impl LiveCallReporter {
                 },
             )
         });
+
         let mut calls = Vec::new();
         for state in &owned {
             let is_reported = |waits: bool, since: Instant| {
@@ -236,6 +239,7 @@ impl LiveCallReporter {
             };
             state.scheduler.calls.report(is_reported, &mut calls);
         }
+
         calls.sort_by_key(|call| (call.waits, call.since));
         CallsResponse {
             calls: within_budget(calls),
@@ -254,6 +258,7 @@ impl LiveCallReporter {
                 && is_match(&query.actor_type, &key.actor_type)
                 && key.actor_id.starts_with(&query.prefix)
         };
+
         let active = owned.iter().map(|state| state.active_count()).sum();
         let mut response = ActivationsResponse {
             active,
@@ -274,6 +279,7 @@ impl LiveCallReporter {
                         ..response
                     };
                 }
+
                 visited += SLOTS_PER_LOCK;
                 let found;
                 (found, next_slot) = state.activations_from((from, SLOTS_PER_LOCK), filter);
@@ -307,6 +313,7 @@ impl LiveCallReporter {
             timers,
             ..LiveActorResponse::default()
         };
+
         let Some(state) = self
             .owned()
             .into_iter()
@@ -314,6 +321,7 @@ impl LiveCallReporter {
         else {
             return response;
         };
+
         let activation = state
             .activation(&actor)
             .map(|summary| live_activation(&state, &summary));
@@ -327,7 +335,7 @@ impl LiveCallReporter {
     }
 }
 
-/// The first calls, as far as their names fit into one response.
+/// Keeps the first calls, as far as their names fit into one response.
 fn within_budget(calls: Vec<LiveCall>) -> Vec<LiveCall> {
     let mut bytes = 0;
     let fits = |call: &LiveCall| {

@@ -1,7 +1,7 @@
 //! Brings the rows of many actors to their owners, for a restore or an import: one entry of the log
 //! for some hundred actors, and all partitions at the same time.
 //!
-//! This is only the fast way. An actor that it does not write, for any reason, is named in the
+//! This is only the fast path. An actor that it does not write, for any reason, is named in the
 //! outcome. The caller sends it alone ([`Actors::import`](crate::Actors::import)), and then gets
 //! the error.
 
@@ -21,13 +21,13 @@ use crate::protocol::load::{self, BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::{ActorRouter, RouteTarget};
 
-/// The most actors in one entry. Each holds one of the partition's turns meanwhile.
+/// The maximum number of actors in one entry. Each holds one of the partition's turns meanwhile.
 const MAX_BATCH_ACTORS: usize = 512;
-/// The most bytes of rows in one entry, unless one actor has more. A large entry delays the writes
-/// behind it.
+/// The maximum bytes of rows in one entry, unless one actor has more. A large entry delays the
+/// writes behind it.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Sends batches to the owners of partitions, and answers other nodes that do so.
+/// Sends batches to the owners of partitions, and handles the batches of other nodes.
 #[derive(Clone)]
 pub(crate) struct BatchLoader {
     pub router: Arc<ActorRouter>,
@@ -43,6 +43,7 @@ struct PlannedBatch {
 }
 
 impl BatchLoader {
+    /// Writes the actors in batches, to all partitions concurrently.
     pub async fn load(&self, actors: Vec<LoadedActor>, terms: LoadTerms) -> BatchOutcome {
         let map = self.router.partitions.map();
         let mut partitions: BTreeMap<PartitionId, Vec<PlannedBatch>> = BTreeMap::new();
@@ -55,10 +56,12 @@ impl BatchLoader {
                 loaded,
             );
         }
+
         let mut loads = Vec::new();
         for (partition, batches) in partitions {
             loads.push(self.load_partition(map.range(partition), batches, terms));
         }
+
         let mut total = BatchOutcome::default();
         for outcome in join_all(loads).await {
             total.of_actors += outcome.of_actors;
@@ -81,7 +84,8 @@ impl BatchLoader {
             .map(drop)
     }
 
-    /// After an error, the later batches are left, too.
+    /// Sends the batches of one partition in order. After an error, the later batches are left
+    /// unwritten, too.
     async fn load_partition(
         &self,
         range: HashRange,
@@ -122,7 +126,7 @@ impl BatchLoader {
         total
     }
 
-    /// A batch may be repeated: it writes the same rows.
+    /// Sends a batch to its owner, with retries. A repeated batch writes the same rows.
     async fn send(
         &self,
         range: HashRange,
@@ -162,7 +166,7 @@ impl BatchLoader {
         }
     }
 
-    /// Answers another node that sends a batch.
+    /// Handles a batch from another node.
     pub async fn handle_load(self, message: wire::Load) -> Result<wire::Loaded, wire::ActorError> {
         let (range, load) = load::decode_load(message).map_err(wire::ActorError::malformed)?;
         if load
@@ -174,6 +178,7 @@ impl BatchLoader {
                 "an actor belongs to another partition",
             ));
         }
+
         let outcome = match self.router.serving_state_for_range(range) {
             Ok(state) => state.requests.load(&load).await,
             Err(error) => Err(error),
@@ -184,7 +189,7 @@ impl BatchLoader {
     }
 }
 
-/// Adds the actor to the last batch if that has room, else to another one.
+/// Adds the actor to the last batch if it fits, else to a new one.
 fn add_to_batches(batches: &mut Vec<PlannedBatch>, index: usize, loaded: LoadedActor) {
     let bytes: usize = loaded
         .ops
@@ -194,6 +199,7 @@ fn add_to_batches(batches: &mut Vec<PlannedBatch>, index: usize, loaded: LoadedA
     let has_capacity = |last: &mut PlannedBatch| {
         last.actors.len() < MAX_BATCH_ACTORS && last.bytes + bytes <= MAX_BATCH_BYTES
     };
+
     let mut batch = batches.pop_if(has_capacity).unwrap_or_default();
     batch.actors.push(loaded);
     batch.positions.push(index);

@@ -8,7 +8,7 @@
 //!   partition_owner   PartitionOwner     claims an epoch, serves it, hands the partition over
 //!   takeover          EpochTakeover      seals the partition at every host before the first turn of an epoch
 //!   state             OwnerState         one epoch: builds the types below, and ends them
-//!   requests          OwnerRequests      answers a request about one actor        <- an actor call comes in here
+//!   requests          OwnerRequests      handles a request about one actor        <- an actor call comes in here
 //!   services          EpochServices      runs the work of other crates in the epoch
 //!   inherited         InheritedTurns     continues the turns that the former owner has handed over
 //!   handover          EpochHandover      ends the epoch in order, and describes its running turns

@@ -1,5 +1,5 @@
-//! Where the router looks up owners. Gossip, seals and refusals fill it, so an entry is only a
-//! hint.
+//! The cache in which the router looks up owners. Gossip, seals and refusals fill it, so an entry
+//! is only a hint.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Proves for the readiness check that this node can serve actors: an owner, on this node or on one
 //! that it reaches, holds its lease and gets a command through its log.
 //!
-//! The state of the app does not matter here. Each try checks one partition, chosen at random. A
-//! partition without an owner is left out while others have one: the node serves the rest.
+//! The state of the app does not matter here. Each attempt checks one partition, chosen at random.
+//! A partition without an owner is left out while others have one: the node serves the rest.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use callboard_util::Instant;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::{ActorRouter, RouteTarget};
 
-/// The pause between two tries.
+/// The delay between two attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long one partition is tried before another one is chosen.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -30,7 +30,7 @@ pub enum OwnershipProof {
     Reached(PartitionId),
 }
 
-/// Asks owners for proofs, and answers other nodes that do so.
+/// Requests proofs from owners, and handles such requests from other nodes.
 #[derive(Clone)]
 pub(crate) struct OwnershipProver {
     pub router: Arc<ActorRouter>,
@@ -49,6 +49,7 @@ impl OwnershipProver {
                 Ok(proof) => return Ok(proof),
                 Err(error) => error,
             };
+
             if clock::monotonic() >= deadline {
                 return Err(error);
             }
@@ -56,6 +57,7 @@ impl OwnershipProver {
         }
     }
 
+    /// Checks one random partition, preferably one that this node owns.
     async fn prove_once(&self, deadline: Instant) -> Result<OwnershipProof, OwnerError> {
         let states = self.router.owners.serving();
         let random = rand::random::<u32>();
@@ -70,11 +72,13 @@ impl OwnershipProver {
                 .get(random as usize % owned.len().max(1))
                 .copied()
                 .unwrap_or(fallback);
+
             return self
                 .prove_at_owner(partition, deadline)
                 .await
                 .map(|()| OwnershipProof::Reached(partition));
         };
+
         let remaining = deadline.saturating_since(clock::monotonic());
         match tokio::time::timeout(remaining, state.reads.prove_ownership()).await {
             Ok(proof) => proof.map(|()| OwnershipProof::Owned(state.id())),
@@ -118,7 +122,7 @@ impl OwnershipProver {
             .await
     }
 
-    /// Answers another node that asks for a proof of ownership.
+    /// Handles another node's request for a proof of ownership.
     pub async fn handle_prove(
         self,
         message: wire::Prove,

@@ -1,4 +1,4 @@
-//! One [`PartitionOwner`] for each partition whose replica this node holds.
+//! Keeps one [`PartitionOwner`] for each partition whose replica this node holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::owner::{HandedTurns, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
 use crate::protocol::convert_handover;
 
-/// How long the next owner has to accept a hand-over. Calls go on meanwhile.
+/// How long the next owner has to accept a hand-over. Calls continue meanwhile.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long calls wait for the next owner to confirm the notice of a hand-over.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Default)]
 pub struct PartitionOwners {
     by_partition: Arc<RwLock<BTreeMap<PartitionId, Arc<PartitionOwner>>>>,
-    /// What other crates do in each epoch.
+    /// The services that other crates run in each epoch.
     pub(crate) services: OwnerServices,
     handed_turns: HandedTurns,
 }
@@ -64,8 +64,8 @@ impl PartitionOwners {
     /// Ends this node's epoch of the partition, sends the notice to the node `to`, and runs
     /// `transfer`, which makes that node the leader. Without an epoch, only `transfer` runs.
     ///
-    /// `None`: that node has not accepted the offer, or has not confirmed the notice. This node
-    /// goes on instead.
+    /// Returns `None` if that node has not accepted the offer, or has not confirmed the notice.
+    /// This node then keeps the partition.
     pub async fn hand_over<R>(
         &self,
         partition: PartitionId,
@@ -77,6 +77,7 @@ impl PartitionOwners {
         let Some(owner) = self.get(partition) else {
             return Some(transfer.await);
         };
+
         let _no_jobs = owner.finish_jobs(cause).await;
         if let Err(error) = links
             .request(
@@ -142,6 +143,7 @@ impl PartitionOwners {
             .into_iter()
             .map(|partition| (partition.id(), partition))
             .collect();
+
         let mut map = self.by_partition.write();
         map.retain(|id, owner| {
             // The node may have dropped its replica and received a new one, which needs an owner of
@@ -156,6 +158,7 @@ impl PartitionOwners {
             }
             stays
         });
+
         for (id, partition) in new_replicas {
             let owner = PartitionOwner::new(partition, context.clone(), self.services.clone());
             map.insert(id, owner.clone());

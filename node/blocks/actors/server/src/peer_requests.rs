@@ -1,5 +1,4 @@
-//! The requests of other nodes to the owners and to the host of this node, each kind with its
-//! handler.
+//! Handles the requests that other nodes send to this node's owners and to its host.
 
 use std::sync::Arc;
 
@@ -14,7 +13,8 @@ use crate::owner::{HandedTurns, PartitionOwner};
 use crate::protocol::{HostLeaseEnd, convert_handover, failure};
 use crate::runtime::Actors;
 
-/// Adds what actor calls need: the requests to owners, and the requests of owners to their hosts.
+/// Registers the handlers that actor calls need: for requests to owners, and for requests of owners
+/// to their hosts.
 pub fn serve(
     handlers: PeerHandlers,
     host: HostService,
@@ -52,6 +52,7 @@ async fn handle_handover_offer(
     if host.host.is_draining() {
         return Err(PeerFailure::rejected("this node stops"));
     }
+
     // The registry has a log, but no actors.
     let partition = PartitionId(offer.partition);
     if partition != PartitionId::REGISTRY {
@@ -76,6 +77,7 @@ fn find_owner(actors: &Actors, partition: PartitionId) -> Result<Arc<PartitionOw
         .ok_or_else(|| PeerFailure::rejected("the partition is not held here"))
 }
 
+/// Returns the outcome of a handed-over turn to the owner that has inherited it.
 async fn handle_await_turn(
     handed: HandedTurns,
     turn: wire::AwaitTurn,
@@ -111,7 +113,7 @@ async fn handle_seal(
     Ok(host.seal(from.node, seal))
 }
 
-/// Answers the ping of a host with the partitions that this node owns at this moment.
+/// Responds to the ping of a host with the partitions that this node owns at this moment.
 async fn handle_ping(
     (actors, hosts): (Actors, HostClient),
     from: Arc<PeerId>,
@@ -123,6 +125,7 @@ async fn handle_ping(
     if !hosts.is_registered(host) {
         return Ok(wire::Pong::default());
     }
+
     let lease_end = HostLeaseEnd {
         session: ping.session,
         at: Instant(ping.lease_end),
@@ -133,6 +136,7 @@ async fn handle_ping(
         .into_iter()
         .partition(|owner| owner.confirm(host, lease_end));
     let handing = others.iter().filter(|owner| owner.is_handing_over());
+
     Ok(wire::Pong {
         partitions: owned.iter().map(|owner| owner.id().0).collect(),
         handing: handing.map(|owner| owner.id().0).collect(),

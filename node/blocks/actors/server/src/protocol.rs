@@ -39,12 +39,12 @@ pub(crate) use self::actor_turn::{MAX_WAIT, TURN_WAIT, turn_mark};
 pub enum ActorRequest {
     /// Run a turn, and return the app's response.
     Turn(Arc<ActorTurn>),
-    /// Commit one command. It is on disk when the owner answers, unless the owner holds it until
+    /// Commit one command. It is on disk when the owner responds, unless the owner holds it until
     /// the end of its turn.
     Commit {
-        /// `None`: the write belongs to no activation.
+        /// The activation that makes the write, if any.
         author: Option<WriteAuthor>,
-        /// Applied in order: all, or none.
+        /// The operations, applied in order and atomically.
         ops: Vec<ActorOp>,
         /// The wall-clock time against which relative times in `ops` were resolved.
         now: Timestamp,
@@ -52,7 +52,7 @@ pub enum ActorRequest {
     /// Save state for an actor whose activation has already ended, because its app is shutting
     /// down. Refused if another app may host the actor.
     LastSave {
-        /// Applied in order: all, or none.
+        /// The operations, applied in order and atomically.
         ops: Vec<ActorOp>,
         /// The wall-clock time against which relative times in `ops` were resolved.
         now: Timestamp,
@@ -61,50 +61,50 @@ pub enum ActorRequest {
     State {
         /// The key as the app names it, without the actor's prefix.
         key: String,
-        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held
+        /// The node whose app reads. `None` for an operator or the node itself, which see no held
         /// writes.
         app: Option<NodeId>,
     },
     /// Read one reminder.
     Reminder {
-        /// Unique among the reminders of the actor.
+        /// The reminder's name, unique among the reminders of the actor.
         name: String,
-        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held
+        /// The node whose app reads. `None` for an operator or the node itself, which see no held
         /// writes.
         app: Option<NodeId>,
     },
     /// Read the actor's first `limit` reminders, ordered by name.
     Reminders {
-        /// A number of reminders.
+        /// The maximum number of reminders to return.
         limit: usize,
-        /// The node whose app asks. `None`: an operator or the node itself asks, and sees no held
+        /// The node whose app reads. `None` for an operator or the node itself, which see no held
         /// writes.
         app: Option<NodeId>,
     },
     /// End the actor's activation, then delete its state and reminders in one commit.
     Delete {
-        /// Until when the request may wait for its turn.
+        /// The deadline by which the request must get its turn.
         begins_by: Instant,
     },
     /// End the actor's activation, then commit an operator's change. SDKs keep state in memory, so
     /// an instance that stayed would not see the change, and would write over it.
     Edit {
-        /// Applied in order: all, or none.
+        /// The operations, applied in order and atomically.
         ops: Vec<ActorOp>,
-        /// Until when the request may wait for its turn.
+        /// The deadline by which the request must get its turn.
         begins_by: Instant,
     },
     /// End the actor's activation, then write state and reminders of another store in one commit.
     Import {
-        /// The rows, as `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they
+        /// The rows, as `Upsert` and `PutReminder`. After a leading `DeleteActor`, they
         /// replace all that the actor has. Other operations are ignored.
         ops: Vec<ActorOp>,
-        /// Who sends the rows, and what they replace.
+        /// The source of the rows, and whether they replace existing ones.
         terms: LoadTerms,
-        /// Until when the request may wait for its turn.
+        /// The deadline by which the request must get its turn.
         begins_by: Instant,
     },
-    /// Let a service of the owner answer.
+    /// Pass a request to a service of the owner.
     Service(Box<ServiceRequest>),
 }
 
@@ -113,9 +113,9 @@ pub enum ActorRequest {
 pub struct ServiceRequest {
     /// The name under which the service was added.
     pub service: Cow<'static, str>,
-    /// The owner of this partition answers, unless it has split.
+    /// The range of the partition whose owner handles the request, unless it has split.
     pub range: HashRange,
-    /// Only the service knows the format.
+    /// The request, in a format that only the service knows.
     pub body: Bytes,
     /// Whether the router may send the request again after its response was lost.
     pub is_idempotent: bool,
@@ -189,14 +189,15 @@ impl ActorRequest {
 /// The activation that makes a write.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteAuthor {
-    /// The owner refuses the write if this is not the actor's current token.
+    /// The activation's token. The owner refuses the write if this is not the actor's current
+    /// token.
     pub token: FencingToken,
-    /// By this number the log recognises a write that is sent again. `None`: the owner is on the
-    /// node of the app. No response can get lost then, so the write is never sent again, and the
-    /// log need not remember it.
+    /// The number by which the log recognises a write that is sent again. `None`: the owner is on
+    /// the node of the app. No response can get lost then, so the write is never sent again, and
+    /// the log need not remember it.
     pub number: Option<WriteNumber>,
-    /// If the write is discarded with a turn, the owner reports that, unless the write is that
-    /// turn's own.
+    /// Where in the app the write comes from. If the write is discarded with a turn, the owner
+    /// reports that, unless the write is that turn's own.
     pub origin: WriteOrigin,
 }
 
@@ -209,12 +210,12 @@ pub(crate) struct CrowdedHost;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StateWasRead;
 
-/// When the lease that a host has asked for in a ping ends. The owner only sends it back.
+/// When the lease that a host has requested in a ping ends. The owner only sends it back.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostLeaseEnd {
     /// The number of the ping's session.
     pub session: u64,
-    /// On the host's clock.
+    /// The end of the lease, on the host's clock.
     pub at: Instant,
 }
 
@@ -225,20 +226,20 @@ pub enum ActorResponse {
     Response(Response<Bytes>),
     /// The write or the deletion is on disk.
     Done,
-    /// `None` if the key has no value, or its value has expired.
+    /// The value, or `None` if the key has no value, or its value has expired.
     State(Option<StateValue>),
-    /// `None` if the actor has no reminder of that name.
+    /// The reminder, or `None` if the actor has no reminder of that name.
     Reminder(Option<StoredReminder>),
     /// The reminders with their names, ordered by name.
     Reminders(Vec<(String, StoredReminder)>),
-    /// What has become of the rows of an import.
+    /// How many rows of an import were written or skipped.
     Imported(ImportedRows),
     /// The response of a service.
     Service(Bytes),
 }
 
-/// Gives each response its type. The error is a response of another kind: only a node with a bug
-/// sends one.
+/// Implements the conversion of each response variant into its payload type. The error is a
+/// response of another kind: only a node with a bug sends one.
 macro_rules! typed_responses {
     ($($answer:ty: $pattern:pat => $value:expr,)*) => {$(
         impl TryFrom<ActorResponse> for $answer {
@@ -264,32 +265,32 @@ typed_responses! {
     Bytes: ActorResponse::Service(body) => body,
 }
 
-/// Who sends rows from outside, and what they replace.
+/// The source of imported or restored rows, and whether they replace existing ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LoadTerms {
     /// Whether the rows replace those of the same names.
     pub overwrite: bool,
-    /// The run of the restore that sends them. `None`: an import does.
+    /// The run of the restore that sends the rows, or `None` for an import.
     pub run: Option<u64>,
 }
 
 /// How many rows of an import were written or left out.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedRows {
-    /// Keys of state. Values that expired on their way are not counted.
+    /// The counts for state keys. Values that expired in transit are not counted.
     pub state: ImportCounts,
-    /// Reminders and jobs.
+    /// The counts for reminders and jobs.
     pub reminders: ImportCounts,
 }
 
 /// How many rows of one kind were written or left out.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportCounts {
-    /// The row was missing, or has replaced a different one.
+    /// The number of rows that were missing, or have replaced a different one.
     pub written: u64,
-    /// The actor has a different row and keeps it.
+    /// The number of rows for which the actor has a different one and keeps it.
     pub kept: u64,
-    /// The actor has the same row already.
+    /// The number of rows that the actor already has.
     pub same: u64,
 }
 

@@ -6,7 +6,7 @@
 //! an idempotency key. The rule itself is pure code in `node/blocks/actors/core/src/router.rs`.
 //!
 //! The router looks up owners in the [`OwnerCache`], which may be out of date. A wrong entry does
-//! no harm: the node that was asked refuses, and names the owner that it knows of.
+//! no harm: the called node refuses, and names the owner that it knows of.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,9 +44,9 @@ use crate::protocol::{
 };
 use crate::stop_flags::StopFlags;
 
-/// The pause before a retry, unless the ownership changes earlier.
+/// The delay before a retry, unless the ownership changes earlier.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// A quarantine lasts for many seconds, so its calls pause for this much longer.
+/// The additional retry delay for a quarantined actor, because a quarantine lasts for many seconds.
 const QUARANTINE_BACKOFF: Duration = Duration::from_millis(200);
 /// How many hosted types the error names if no app hosts the requested one.
 const MAX_TYPES_IN_ERROR: usize = 8;
@@ -90,7 +90,7 @@ impl ActorRouter {
     /// # Errors
     ///
     /// [`Error::NoHost`] if no app hosts the type in time, [`Error::Closed`] if this node stops.
-    /// [`Error::Owner`] if the call gets no turn, or the app does not answer.
+    /// [`Error::Owner`] if the call gets no turn, or the app does not respond.
     pub async fn turn(&self, turn: &Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
         let request = ActorRequest::Turn(turn.clone());
         if self.catalog.type_config(&turn.actor).is_none() {
@@ -119,6 +119,7 @@ impl ActorRouter {
         if !self.stop.is_closed() {
             return Ok(());
         }
+
         let owns = self
             .owners
             .get(self.partition_for_actor(actor))
@@ -166,6 +167,7 @@ impl ActorRouter {
             hosts.directory(),
             clock::monotonic(),
         );
+
         while hosts.type_config(actor).is_none() {
             self.catalog.local().report_missing_type();
             let until = began.saturating_add(self.host_wait(actor)).min(deadline);
@@ -173,6 +175,7 @@ impl ActorRouter {
             if remaining.is_zero() {
                 return Err(self.no_host_error(actor));
             }
+
             let changed = async {
                 tokio::select! {
                     changed = app.changed() => changed,
@@ -186,9 +189,9 @@ impl ActorRouter {
         Ok(())
     }
 
-    /// The error when no app hosts the type. If this node's own app might host it but cannot be
-    /// reached, the error says why. Otherwise it names types that apps host: the name may be
-    /// misspelt.
+    /// Builds the error for when no app hosts the type. If this node's own app might host it but
+    /// cannot be reached, the error says why. Otherwise it names types that apps host: the name may
+    /// be misspelt.
     fn no_host_error(&self, actor: &ActorKey) -> Error {
         let why = self
             .catalog
@@ -236,7 +239,8 @@ impl ActorRouter {
         self.route(actor, &mut request).await
     }
 
-    /// Like [`call_owner`](Self::call_owner), for a caller that needs the request again.
+    /// Sends the request like [`call_owner`](Self::call_owner), for a caller that needs the request
+    /// afterwards.
     pub(crate) async fn route<R>(
         &self,
         actor: &ActorKey,
@@ -286,6 +290,7 @@ impl ActorRouter {
             {
                 return Err(OwnerError::NotServing(partition).into());
             }
+
             let target = self.next_target(partition, attempts);
             attempts += 1;
             let response = match &target {
@@ -300,6 +305,7 @@ impl ActorRouter {
                 Ok(response) => return Ok(response.try_into()?),
                 Err(error) => error,
             };
+
             self.counters.record_failure(&error);
             // The turn had begun, so a call that may run again has its whole time to wait for the
             // next one.
@@ -307,6 +313,7 @@ impl ActorRouter {
                 *turn = Arc::new(turn.for_retry());
                 was_cut = true;
             }
+
             route.set_host_wait(self.host_wait(actor));
             let decision =
                 route.on_failure(classify_failure(&error, request), began, clock::monotonic());
@@ -318,6 +325,7 @@ impl ActorRouter {
                 error
             };
             let error = if was_cut { after_cut(error) } else { error };
+
             match decision {
                 RetryDecision::Final => return Err(error.into()),
                 RetryDecision::TimeUp => return Err(self.final_error(actor, error)),
@@ -326,6 +334,7 @@ impl ActorRouter {
                 }
                 RetryDecision::Retry => {}
             }
+
             if is_quarantined {
                 Box::pin(tokio::time::sleep(QUARANTINE_BACKOFF)).await;
             }
@@ -346,7 +355,7 @@ impl ActorRouter {
         self.partitions.map().partition_for(actor)
     }
 
-    /// The partition whose owner answers the request. A request for a service names it.
+    /// The partition whose owner handles the request. A request for a service names it.
     fn partition_for_request(&self, actor: &ActorKey, request: &ActorRequest) -> PartitionId {
         if let ActorRequest::Service(request) = request {
             request.range.partition
@@ -364,6 +373,7 @@ impl ActorRouter {
         {
             return RouteTarget::Local(owner.clone());
         }
+
         let local_node = self.node;
         if let Some(owner) = self
             .owner_cache
@@ -372,6 +382,7 @@ impl ActorRouter {
         {
             return RouteTarget::Remote(owner);
         }
+
         let meta = self.meta.watch().borrow().clone();
         let replicas: Vec<NodeId> = meta
             .partitions
@@ -381,8 +392,9 @@ impl ActorRouter {
             .map(|placed| placed.node)
             .filter(|node| *node != local_node)
             .collect();
+
         match (replicas.get(attempts % replicas.len().max(1)), local_owner) {
-            // Every second try goes to the replica on this node, which may be about to own the
+            // Every second attempt goes to the replica on this node, which may be about to own the
             // partition.
             (Some(node), None) => RouteTarget::Remote(*node),
             (Some(node), Some(_)) if attempts % 2 == 1 => RouteTarget::Remote(*node),
@@ -405,6 +417,7 @@ impl ActorRouter {
                 }
             }
         };
+
         if tokio::time::timeout(timeout, all).await.is_err() {
             while !self
                 .partitions
@@ -426,8 +439,8 @@ impl ActorRouter {
         is_local_owner || self.owner_cache.owner(partition).is_some()
     }
 
-    /// Waits before the next try. Ends early if the local owner begins to serve, or the owner cache
-    /// changes.
+    /// Waits before the next attempt. Ends early if the local owner begins to serve, or the owner
+    /// cache changes.
     async fn wait_before_retry(&self, target: &RouteTarget) {
         match target {
             RouteTarget::Local(owner) if !owner.is_serving() => {
@@ -465,6 +478,7 @@ impl ActorRouter {
             }
             self.node_client.request(to, &message, timeout)
         };
+
         self.counters.record_forwarded();
         match pending_response.await {
             Ok(response) => convert::decode_actor_response(response)
@@ -502,8 +516,8 @@ impl ActorRouter {
                 }
                 error
             }
-            // The other node has no room for the request, or does not know this kind of request. It
-            // did nothing.
+            // The other node has no capacity for the request, or does not know this kind of
+            // request. It did nothing.
             LinkError::Refused { text, error: None } => {
                 tracing::debug!(%to, text, "another node refused a forwarded request");
                 OwnerError::NotServing(partition)
@@ -511,8 +525,8 @@ impl ActorRouter {
         }
     }
 
-    /// Runs `query` for all wanted ranges at once. A range that has split meanwhile is asked again,
-    /// as its two halves.
+    /// Runs `query` concurrently for all ranges that `is_wanted` accepts. A range that has split
+    /// meanwhile is queried again, as its two halves.
     pub(crate) async fn query_ranges<R, F>(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
@@ -537,11 +551,14 @@ impl ActorRouter {
                 }
             }
         }
+
         responses.into_iter().collect()
     }
 
-    /// Runs a request about a whole partition that changes nothing: tries one target after the
-    /// other until the owner has answered, the partition has split, or `deadline` has passed.
+    /// Runs a read-only request about a whole partition at its owner.
+    ///
+    /// Tries one target after the other until the owner has responded, the partition has split, or
+    /// `deadline` has passed.
     pub(crate) async fn query_owner<R, F>(
         &self,
         range: HashRange,
@@ -563,6 +580,7 @@ impl ActorRouter {
                 Err(OwnerError::NotServing(_) | OwnerError::Unknown(_)) => {}
                 Err(error) => return Err(error),
             }
+
             if clock::monotonic() >= deadline
                 || self.tasks.is_stopping()
                 || self.partitions.has_split(range)
@@ -573,7 +591,7 @@ impl ActorRouter {
         }
     }
 
-    /// Sends such a request to another node, once.
+    /// Sends a request about a whole partition to another node, without retries.
     pub(crate) async fn send_to_owner<R: PeerRequest>(
         &self,
         node: NodeId,
@@ -595,7 +613,7 @@ impl ActorRouter {
         begins && self.stop.is_closed()
     }
 
-    /// Answers a request that another node has forwarded, or refuses it and names the owner, if
+    /// Handles a request that another node has forwarded, or refuses it and names the owner, if
     /// known. The request is never forwarded a second time: two nodes with outdated caches could
     /// forward it to each other without end.
     pub(crate) async fn handle_forwarded(
@@ -606,11 +624,13 @@ impl ActorRouter {
         let length = message.encoded_len() as u64;
         let (actor, request) = convert::decode_actor_request(self.cluster, message)
             .map_err(wire::ActorError::malformed)?;
+
         let is_turn = matches!(request, ActorRequest::Turn(_));
         let memory = is_turn.then(|| HeldMemory::for_body(length)).transpose();
         let _memory = memory.map_err(|_| {
             failure::encode(&OwnerError::Refused(TurnRefusal::TooManyWaiting), None)
         })?;
+
         let partition = self.partition_for_request(&actor, &request);
         let state = match self.owners.get(partition) {
             // The turn would never begin here. The node that forwarded it retries until another
@@ -619,6 +639,7 @@ impl ActorRouter {
             Some(owner) => owner.wait_until_serving().await,
             None => Err(OwnerError::NotServing(partition)),
         };
+
         let response = match state {
             Ok(state) => state.requests.handle(&actor, &request).await,
             Err(error) => Err(error),
@@ -639,7 +660,7 @@ impl ActorRouter {
             .serving_state()
     }
 
-    /// The same, if the partition has exactly these keys.
+    /// The state of the partition's epoch, if this node owns it and it has exactly this range.
     pub(crate) fn serving_state_for_range(
         &self,
         range: HashRange,
@@ -650,7 +671,7 @@ impl ActorRouter {
             .serving_state_for_range(range)
     }
 
-    /// The refusal for another node. It names the partition's owner, if known.
+    /// Encodes a refusal for another node. It names the partition's owner, if known.
     pub(crate) fn encode_refusal(
         &self,
         partition: PartitionId,
@@ -664,8 +685,8 @@ impl ActorRouter {
     }
 }
 
-/// Sorts an error for the retry rule. If the request is idempotent, a lost answer counts as "not
-/// reached".
+/// Classifies an error for the retry rule. If the request is idempotent, a lost response counts as
+/// "not reached".
 fn classify_failure(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
     match error {
         OwnerError::NotServing(_) => RouteFailure::NotOwner,
@@ -702,8 +723,8 @@ fn classify_failure(error: &OwnerError, request: &ActorRequest) -> RouteFailure 
     }
 }
 
-/// The error of a write of which an earlier attempt got no response. That attempt may have taken
-/// effect, even if the next owner refuses the write. Only the log's own answer is certain.
+/// Adjusts the error of a write of which an earlier attempt got no response. That attempt may have
+/// taken effect, even if the next owner refuses the write. Only the log's own response is certain.
 fn after_lost_response(error: OwnerError) -> OwnerError {
     // A restore refuses a write before the log looks for its first response.
     let is_held = matches!(
@@ -716,8 +737,8 @@ fn after_lost_response(error: OwnerError) -> OwnerError {
     OwnerError::Unknown(format!("the first attempt got no answer; the last one: {error}").into())
 }
 
-/// The error of a call that has run again after a cut. Most errors promise that the call had no
-/// effect, but the first turn may have had one.
+/// Adjusts the error of a call that has run again after a cut. Most errors promise that the call
+/// had no effect, but the first turn may have had one.
 fn after_cut(error: OwnerError) -> OwnerError {
     if matches!(
         error,
@@ -728,6 +749,8 @@ fn after_cut(error: OwnerError) -> OwnerError {
     OwnerError::Unknown(format!("the first attempt was cut off; the last one: {error}").into())
 }
 
+/// Whether a write names a shard that does not belong to the actor's partition.
+///
 /// The log would store such events, and a second owner would deliver other events with the same
 /// positions. The shard must stay with the actor through all splits, because this node may not know
 /// of the latest one.

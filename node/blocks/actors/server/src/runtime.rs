@@ -79,7 +79,7 @@ struct ActorsInner {
     prover: OwnershipProver,
     hosts: HostClient,
     services: OwnerServices,
-    /// The rules of this node's app.
+    /// The rules of this node's app for missed firings.
     missed_firings: Arc<str>,
 }
 
@@ -205,7 +205,7 @@ impl Actors {
         self.inner.router.wait_for_owners(timeout).await;
     }
 
-    /// Adds the questions of [`live_calls`](crate::live_calls) to those that this node answers.
+    /// Registers this node's handlers for the queries of [`live_calls`](crate::live_calls).
     pub fn register_live_call_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let (router, host) = (&self.inner.router, self.inner.host.clone());
         LiveCallReporter {
@@ -241,7 +241,7 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// The error of the last try, if no owner has proved that within `timeout`.
+    /// The error of the last attempt, if no owner has proved that within `timeout`.
     pub async fn prove(&self, timeout: Duration) -> Result<OwnershipProof, OwnerError> {
         self.inner.prover.prove(timeout).await
     }
@@ -264,6 +264,7 @@ impl Actors {
             ..
         } = &*self.inner.router;
         let partitions = partitions.map();
+
         ActorDrain {
             owners,
             owner_cache,
@@ -312,7 +313,7 @@ impl Actors {
         &self.inner.router.owners
     }
 
-    /// The router's hints. Gossip and seals tell it of new owners.
+    /// The router's cache of partition owners, which gossip and seals update.
     pub fn owner_cache(&self) -> &OwnerCache {
         &self.inner.router.owner_cache
     }
@@ -360,8 +361,8 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] with the error of a service, or if no owner with that service answers in
-    /// time. The other owners may have answered.
+    /// [`Error::Owner`] with the error of a service, or if no owner with that service responds in
+    /// time. The other owners may have responded.
     pub async fn call_services(
         &self,
         is_wanted: impl Fn(HashRange) -> bool,
@@ -378,7 +379,7 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] with the error of the service, or if no owner with that service answers in
+    /// [`Error::Owner`] with the error of the service, or if no owner with that service responds in
     /// time.
     pub async fn call_service_for_key(
         &self,
@@ -408,6 +409,7 @@ impl Actors {
             Arc::from(&*request.service),
             request.range.partition.0.to_string().into(),
         );
+
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
         Box::pin(
             self.inner
@@ -433,7 +435,7 @@ impl Actors {
 
 /// Calls and state.
 impl Actors {
-    /// Runs turns: see [`ActorRouter::turn`].
+    /// The router, which runs turns: see [`ActorRouter::turn`].
     pub fn router(&self) -> &ActorRouter {
         &self.inner.router
     }
@@ -461,9 +463,9 @@ impl Actors {
         self.inner.writes.transact(actor, source, ops, now)
     }
 
-    /// The actor whose turn has caused a request with this span, if that turn runs in this node's
-    /// app and commits at its end. Events that [`transact`](Self::transact) then gets for the actor
-    /// join that commit.
+    /// Finds the actor whose turn has caused a request with this span, if that turn runs in this
+    /// node's app and commits at its end. Events that [`transact`](Self::transact) then gets for
+    /// the actor join that commit.
     ///
     /// # Errors
     ///
@@ -502,11 +504,12 @@ impl Actors {
         self.inner.writes.write(key, ops, now)
     }
 
-    /// The value stored under a key. The actor need not be active, and no app need host its type.
+    /// Reads the value stored under a key. The actor need not be active, and no app need host its
+    /// type.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner does not answer in time, or cannot read its store.
+    /// [`Error::Owner`] if the owner does not respond in time, or cannot read its store.
     pub fn state(
         &self,
         actor: &ActorKey,
@@ -521,8 +524,8 @@ impl Actors {
         )
     }
 
-    /// Like [`state`](Self::state), for this node's app: a turn in it also sees the writes that are
-    /// held for it. The owner is not asked if the state has come with the turn.
+    /// Reads a value like [`state`](Self::state), for this node's app: a turn in it also sees the
+    /// writes that are held for it. The owner is not called if the state has come with the turn.
     ///
     /// # Errors
     ///
@@ -684,9 +687,11 @@ impl Actors {
             || (namespace == self.namespace() && self.inner.host.type_config(actor_type).is_some())
     }
 
-    /// Like [`hosts`](Self::hosts_type). An actor that is active in the app counts as hosted, even
-    /// if the app shuts down and takes no more calls. Its instance is then in doubt, but its last
-    /// turn may still set reminders and timers.
+    /// Whether this node's app hosts the actor's type, or has the actor itself.
+    ///
+    /// An actor that is active in the app counts as hosted, even if the app shuts down and takes no
+    /// more calls. Its instance is then in doubt, but its last turn may still set reminders and
+    /// timers.
     pub async fn hosts_actor(&self, actor: &ActorKey) -> bool {
         let host = &self.inner.host;
         host.is_active(actor) || host.has_turn(actor) || self.hosts_type(&actor.actor_type).await
@@ -724,6 +729,7 @@ impl Actors {
             due: plan.due,
             overwrite: request.overwrite,
         };
+
         self.inner
             .writes
             .change_reminder(actor, source, op, now)
@@ -751,17 +757,18 @@ impl Actors {
             .await
     }
 
-    /// One reminder of the actor, with the time of its next firing.
+    /// Reads one reminder of the actor, with the time of its next firing.
     ///
     /// # Errors
     ///
     /// [`Error::ReminderNotFound`] if the actor has none of this name. [`Error::Owner`] if the
-    /// owner does not answer in time, or cannot read its store.
+    /// owner does not respond in time, or cannot read its store.
     pub async fn reminder(&self, actor: &ActorKey, name: &str) -> Result<StoredReminder, Error> {
         self.reminder_for(actor, name, None).await
     }
 
-    /// Like [`reminder`](Self::reminder), for this node's app: see [`app_state`](Self::app_state).
+    /// Reads a reminder like [`reminder`](Self::reminder), for this node's app: see
+    /// [`app_state`](Self::app_state).
     ///
     /// # Errors
     ///
@@ -795,11 +802,11 @@ impl Actors {
         found.ok_or_else(|| Error::ReminderNotFound(name.to_owned()))
     }
 
-    /// The actor's first `limit` reminders, ordered by name.
+    /// Reads the actor's first `limit` reminders, ordered by name.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if they are too large for one response, or the owner does not answer in
+    /// [`Error::Owner`] if they are too large for one response, or the owner does not respond in
     /// time.
     pub async fn reminders(
         &self,
@@ -818,7 +825,7 @@ impl Actors {
             .await
     }
 
-    /// Like [`reminders`](Self::reminders), for this node's app: see
+    /// Reads reminders like [`reminders`](Self::reminders), for this node's app: see
     /// [`app_state`](Self::app_state).
     ///
     /// # Errors
@@ -841,8 +848,8 @@ impl Actors {
             .await
     }
 
-    /// The first `limit` reminders that `source` can delete. Another trace cannot delete what a
-    /// turn holds.
+    /// Reads the first `limit` reminders that `source` can delete. Another trace cannot delete what
+    /// a turn holds.
     ///
     /// # Errors
     ///
@@ -879,8 +886,8 @@ impl Actors {
         self.inner.router.catalog.namespaces_of_app(app_id)
     }
 
-    /// What a reminder or job does with missed firings. The rules of an app count only while it
-    /// runs.
+    /// Returns the policy of a reminder or job for missed firings. The rules of an app count only
+    /// while it runs.
     pub fn missed_firings(&self, actor: &ActorKey, name: &str) -> MissedFirings {
         self.inner
             .router
@@ -903,7 +910,7 @@ impl Actors {
         self.inner.host.timers().put(actor, name, request)
     }
 
-    /// Deletes a timer, even if another node has it. A tick that already runs goes on.
+    /// Deletes a timer, even if another node has it. A tick that already runs continues.
     pub fn delete_timer(&self, actor: &ActorKey, name: &str) {
         self.inner.host.timers().delete(actor, name);
     }
@@ -916,12 +923,12 @@ impl Actors {
 
 /// Lists. None of them activates an actor.
 impl Actors {
-    /// One page of a bucket: the rows behind the key `after`, in order. The second value says
+    /// Reads one page of a bucket: the rows after the key `after`, in order. The second value says
     /// whether there may be more.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner does not answer in time, or cannot read its store.
+    /// [`Error::Owner`] if the owner does not respond in time, or cannot read its store.
     pub fn state_page(
         &self,
         bucket: &ActorKey,
@@ -930,12 +937,12 @@ impl Actors {
         self.inner.gatherer.state_page(bucket, after)
     }
 
-    /// State rows of all partitions, ordered by actor and key: at most `limit` rows that follow
-    /// `after`.
+    /// Lists the state rows of all partitions, ordered by actor and key: at most `limit` rows that
+    /// follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
     pub async fn scan_state(
         &self,
@@ -960,12 +967,12 @@ impl Actors {
             .await
     }
 
-    /// Actors of all partitions that have state or reminders, in order: at most `limit` actors that
-    /// follow `after`.
+    /// Lists the actors of all partitions that have state or reminders, in order: at most `limit`
+    /// actors that follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
     pub async fn scan_actors(
         &self,
@@ -988,12 +995,12 @@ impl Actors {
             .await
     }
 
-    /// Reminders of all partitions, ordered by actor and name: at most `limit` reminders that
-    /// follow `after`.
+    /// Lists the reminders of all partitions, ordered by actor and name: at most `limit` reminders
+    /// that follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
     pub async fn scan_reminders(
         &self,
@@ -1015,12 +1022,12 @@ impl Actors {
             .await
     }
 
-    /// Reminders of all partitions without their data, the next firing first: at most `limit` that
-    /// follow `after`.
+    /// Lists the reminders of all partitions without their data, the next firing first: at most
+    /// `limit` that follow `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
     pub async fn scan_due(
         &self,
@@ -1043,11 +1050,12 @@ impl Actors {
             .await
     }
 
-    /// The latest `limit` dropped firings of all partitions that are `filter`, the latest first.
+    /// Lists the latest `limit` dropped firings of all partitions that match `filter`, the latest
+    /// first.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] if the owner of any partition does not answer in time, or cannot read its
+    /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
     pub async fn scan_dropped(
         &self,
@@ -1070,8 +1078,8 @@ impl Actors {
 
 /// Requests of other nodes.
 impl Actors {
-    /// Adds what other nodes ask of this node's owners: forwarded requests, rows, and proofs of
-    /// ownership.
+    /// Registers the handlers for other nodes' requests to this node's owners: forwarded requests,
+    /// rows, and proofs of ownership.
     pub fn register_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
             .serve(&self.inner.router, ActorRouter::handle_forwarded)

@@ -1,8 +1,8 @@
 //! Warns if an app with another id has an actor type of this node's app.
 //!
-//! A type is one type within a namespace. Two projects on a laptop that both have a `Cart` share
-//! its state, and each runs calls of the other. Apps may want that, so it is a warning and no
-//! listed problem. If names have owners, only an operator can share a type, and there is no
+//! Within a namespace, a type name denotes a single type. Two projects on a laptop that both have a
+//! `Cart` share its state, and each runs calls of the other. Apps may want that, so it is a warning
+//! and no listed problem. If names have owners, only an operator can share a type, and there is no
 //! warning.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +53,7 @@ impl SharedTypeWatcher {
         }
     }
 
+    /// Logs a warning for the shared types that are not in `reported` yet, and adds them to it.
     fn report(&self, types: impl Iterator<Item = String>, reported: &mut BTreeSet<String>) {
         let meta = self.meta.borrow().clone();
         if meta.has_name_owners() {

@@ -1,5 +1,5 @@
-//! How far the stop of the node has come. The drain sets these flags; the router, writes and timers
-//! read them.
+//! Tracks the progress of the node's shutdown. The drain sets these flags; the router, writes and
+//! timers read them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::protocol::ActorTurn;
 
-/// All flags are off until the node is told to stop.
+/// The stages of the shutdown. All flags are off until it begins.
 #[derive(Default)]
 pub(crate) struct StopFlags {
     draining: AtomicBool,
@@ -18,7 +18,7 @@ pub(crate) struct StopFlags {
 }
 
 impl StopFlags {
-    /// The node is about to stop: timers do not fire, calls are still served.
+    /// Whether the node is about to stop: timers do not fire, calls are still served.
     pub fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
@@ -41,7 +41,7 @@ impl StopFlags {
         is_served
     }
 
-    /// From here on, [`Self::serves_as_last_host`] accepts only these calls.
+    /// Restricts [`Self::serves_as_last_host`] to these calls from now on.
     pub fn serve_only(&self, needed: NeededCalls) {
         *self.needed_calls.lock() = Some(needed);
     }
@@ -51,7 +51,7 @@ impl StopFlags {
         self.has_held_call.load(Ordering::Acquire)
     }
 
-    /// No turn begins in this node's app or at its owners.
+    /// Whether new turns are refused in this node's app and at its owners.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }

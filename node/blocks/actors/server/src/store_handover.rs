@@ -34,12 +34,13 @@ const MAX_PING_DELAY: Duration = Duration::from_millis(100);
 pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Duration) {
     let notices = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
+
     let quiesced = async {
         OwnerState::quiesce(&actors.owners().serving(), NextOwner::StartsAtOnce, by).await;
         let retired = owners.iter().map(|owner| async {
             let ended = owner.hand_over(DrainCause::Shutdown { by }).await;
             owner.retire();
-            // No turn can go on: this node closes its links before the next one starts.
+            // No turn can continue: this node closes its links before the next one starts.
             let idle_notice = ended.notice.filter(|notice| notice.turns.is_empty());
             notices
                 .lock()
@@ -47,6 +48,7 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Durati
         });
         join_all(retired).await;
     };
+
     if tokio::time::timeout(timeout, quiesced).await.is_err() {
         tracing::info!(
             "some partitions of the shared store are not handed over: their active actors end"
@@ -61,10 +63,11 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Durati
     if let Err(error) = write_handover(dir, &handover) {
         tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
     }
+
     tokio::time::sleep(PING_INTERVAL + MAX_PING_DELAY).await;
 }
 
-/// Reads and removes what the last holder has written down: it is valid for the next epoch only.
+/// Reads and removes the record of the store's last holder. It is valid for the next epoch only.
 ///
 /// # Errors
 ///
@@ -79,6 +82,7 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
         Err(error) => return Err(error),
     };
     fs::remove_file(&file)?;
+
     // If this cannot be read, the active actors end, which is always safe.
     let handover =
         checksum::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());

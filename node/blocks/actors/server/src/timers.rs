@@ -23,7 +23,7 @@ use crate::stop_flags::StopFlags;
 
 /// How many ticks are started at a time.
 const TICK_BATCH_SIZE: usize = 256;
-/// The timer table is checked at least this often.
+/// The maximum interval between two checks of the timer table.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that runs the ticks of this node's timers.
@@ -51,6 +51,7 @@ impl TimerRunner {
             for tick in due {
                 tasks.spawn(TaskKind::Work, "timer", self.clone().tick(tick));
             }
+
             let sleep = self
                 .host
                 .timers()
@@ -99,6 +100,7 @@ impl TimerRunner {
                 tick: Some(tick_ref),
                 ..call
             });
+
             let timers = self.host.timers();
             let exists = || timers.is_current(&tick.actor, &tick.name, instance, occurrence);
             let response = loop {
@@ -115,12 +117,14 @@ impl TimerRunner {
                 }
                 turn = Arc::new(turn.for_retry());
             };
+
             span.set_outcome(&response);
             if matches!(response, Err(Error::Owner(OwnerError::Unwanted))) {
                 watch.discard();
             } else {
                 watch.end(response_status(&response));
             }
+
             match response {
                 Ok(response) if response.status().is_success() => {}
                 // It was deleted, or the actor has created it again on another node.

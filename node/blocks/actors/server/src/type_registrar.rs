@@ -12,7 +12,7 @@ use callboard_types::{ClusterId, NodeId};
 
 use crate::host::ActorHost;
 
-/// The pause between two attempts to register the app's types with the cluster.
+/// The delay between two attempts to register the app's types with the cluster.
 const REGISTER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The task that registers the app's types in the meta group.
@@ -37,6 +37,7 @@ impl TypeRegistrar {
         let mut app = self.host.app();
         let mut meta = self.meta.watch();
         let mut registered: Option<u64> = None;
+
         loop {
             let hosted = app
                 .borrow_and_update()
@@ -44,6 +45,7 @@ impl TypeRegistrar {
                 .clone()
                 .filter(|hosted| !hosted.types.is_empty());
             meta.mark_unchanged();
+
             let done = match hosted {
                 Some(hosted) if registered != Some(hosted.digest) => {
                     let done = self
@@ -57,6 +59,7 @@ impl TypeRegistrar {
                 Some(_) => self.become_storage().await,
                 None => true,
             };
+
             let retry_delay = if done {
                 Duration::MAX
             } else {
@@ -74,6 +77,8 @@ impl TypeRegistrar {
 
     /// Registers the types under this node's app id. The app id that registers a type first becomes
     /// part of its state keys.
+    ///
+    /// Returns false if the attempt must be repeated.
     async fn register(&self, types: Vec<String>) -> bool {
         let (namespace, app_id) = (self.namespace.to_string(), self.app_id.clone());
         match self
@@ -101,9 +106,12 @@ impl TypeRegistrar {
         }
     }
 
-    /// A gateway whose app hosts actors becomes a storage node. It stays a gateway if the user has
-    /// set its role, or if another node of the cluster shares its store on this machine: a second
-    /// copy on the same disk would protect nothing, and the cluster would then need both nodes.
+    /// Turns a gateway whose app hosts actors into a storage node. Returns false if the attempt
+    /// must be repeated.
+    ///
+    /// The node stays a gateway if the user has set its role, or if another node of the cluster
+    /// shares its store on this machine: a second replica on the same disk would protect nothing,
+    /// and the cluster would then need both nodes.
     async fn become_storage(&self) -> bool {
         let state = self.meta.state();
         let node = self.node;
@@ -114,6 +122,7 @@ impl TypeRegistrar {
         let (true, Some(record)) = (self.may_store, gateway) else {
             return true;
         };
+
         let local_peers = self
             .neighbours
             .as_ref()
@@ -125,6 +134,7 @@ impl TypeRegistrar {
         {
             return true;
         }
+
         let record = NodeRecord {
             role: StoredRole::Storage,
             ..record.clone()

@@ -10,12 +10,13 @@ use callboard_util::Instant;
 
 use crate::protocol::handover::TypeKey;
 
-/// An app that is back within this time has only restarted.
+/// How long work waits before it is listed as a problem. An app that is back within this time has
+/// only restarted.
 const PROBLEM_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// Further types are left out.
+/// The maximum number of entries. Further types are left out.
 const MAX_ENTRIES: usize = 256;
 
-/// What waits for a host.
+/// The kind of work that waits for a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaitingWork {
     /// Due reminders or jobs. They are reported before each listing.
@@ -25,7 +26,7 @@ pub(crate) enum WaitingWork {
 }
 
 impl WaitingWork {
-    /// Without another report within this time, the work is gone.
+    /// How long after its last report the work counts as gone.
     const fn expires_after(self) -> Duration {
         match self {
             Self::Reminders => Duration::from_secs(2),
@@ -70,6 +71,7 @@ impl UnhostedTypes {
             now.saturating_since(times.last) < work.expires_after()
                 && !has_host(namespace, actor_type)
         });
+
         let lasting = self
             .0
             .iter()

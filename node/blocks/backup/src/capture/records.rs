@@ -1,9 +1,9 @@
 //! Turns the rows of replicas into the records of a backup, and decides which of them are secrets.
 //!
-//! Secrets are what lets a caller in: the accounts of the registry and the key of its tokens, the
-//! environment file and the organization of the ingress, and OAuth tokens. All values that flows
-//! write into maps and caches count too, because flows keep tokens there. The values of apps, of
-//! kie and of bundles do not count, whatever they contain.
+//! Secrets are the data that grants access: the accounts of the registry and the key of its tokens,
+//! the environment file and the organization of the ingress, and OAuth tokens. All values that
+//! flows write into maps and caches count too, because flows keep tokens there. The values of apps,
+//! of kie and of bundles do not count, whatever they contain.
 
 use callboard_machine::meta::MetaState;
 use callboard_proto::calls::{CapturedCommand, CapturedWrite};
@@ -15,7 +15,7 @@ use callboard_types::{PartitionId, Timestamp};
 
 use crate::{BackupRecord, CommandChanges, RecordChange, RecordName};
 
-/// The records of a page of a scan.
+/// Decodes one page of a scan into records.
 pub fn from_rows(
     log: PartitionId,
     rows: &[CapturedWrite],
@@ -34,7 +34,7 @@ pub fn from_rows(
         .collect())
 }
 
-/// The changes of commands. A command that has changed only secrets may be left out.
+/// Decodes the changes of commands. A command that has changed only secrets may be left out.
 pub fn from_commands(
     log: PartitionId,
     commands: &[CapturedCommand],
@@ -54,8 +54,8 @@ pub fn from_commands(
     Ok(decoded)
 }
 
-/// The actor types. All other rows of the meta group describe the nodes of one cluster, and are of
-/// no use to another.
+/// Returns the records of the actor types. All other rows of the meta group describe the nodes of
+/// one cluster, and are of no use to another.
 pub fn actor_types(state: &MetaState) -> Vec<BackupRecord> {
     let record =
         |((namespace, actor_type), app): (&(String, String), &String)| BackupRecord::ActorType {

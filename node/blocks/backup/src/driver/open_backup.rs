@@ -1,5 +1,5 @@
-//! One backup that is being written: which rows it still lacks, and up to where it has the changes
-//! of each log.
+//! One backup that is being written: which rows are still missing, and up to where it has the
+//! changes of each log.
 //!
 //! A position moves only after the writer has taken what lies before it. So every call can be
 //! repeated after an error, and no change is left out.
@@ -22,21 +22,22 @@ use crate::{BackupCut, BackupOrigin, BackupStore, BackupSummary, BackupWriter};
 const MAX_CONCURRENT_SCANS: usize = 2;
 /// How many pages of changes are read at a time.
 const MAX_CONCURRENT_RANGES: usize = 8;
-/// A cluster without writes gets a manifest this often. It shows that the backup has reached that
+/// How often a cluster without writes gets a manifest, to show that the backup has reached that
 /// time.
 const IDLE_MANIFEST_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause between two checks that the earlier objects are still in the store.
+/// The interval between two checks that the earlier objects are still in the store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// A backup that is being written, and its progress in each log.
 pub(super) struct OpenBackup {
     writer: BackupWriter,
     has_secrets: bool,
-    /// The writer has all changes up to here.
+    /// The positions up to which the writer has all changes.
     positions: LogPositions,
-    /// The logs whose rows are not all read. Each has the number of its rows that are.
+    /// The unfinished scans, each with the number of rows read so far.
     pending_scans: VecDeque<(BaseScan, u64)>,
     rows: u64,
-    /// The last manifest, and the positions in it. `None`: the backup cannot be restored yet.
+    /// The last manifest, and the positions in it. `None` if the backup cannot be restored yet.
     committed: Option<(BackupSummary, LogPositions)>,
     /// When the next check of its objects is due.
     pub(super) check_due: Instant,
@@ -45,7 +46,7 @@ pub(super) struct OpenBackup {
 }
 
 impl OpenBackup {
-    /// The backup gets all rows, and all changes after `cut`. `latest` was read from the store
+    /// Begins a backup of all rows and of all changes after `cut`. `latest` was read from the store
     /// before that cut.
     pub(super) fn begin(
         store: &BackupStore,
@@ -87,6 +88,7 @@ impl OpenBackup {
         let Some(positions) = LogPositions::from_summary(&summary) else {
             return Ok(None);
         };
+
         Ok(Some(Self {
             writer,
             has_secrets: store.is_encrypted(),
@@ -99,7 +101,7 @@ impl OpenBackup {
         }))
     }
 
-    /// `None`: the backup is not whole yet.
+    /// Returns the summary of the last manifest, or `None` if the backup is not complete yet.
     pub(super) fn summary(&self) -> Option<&BackupSummary> {
         self.committed.as_ref().map(|(summary, _)| summary)
     }
@@ -108,12 +110,14 @@ impl OpenBackup {
         !self.pending_scans.is_empty()
     }
 
-    /// Assumes that each log has as many rows as the finished ones have on average.
+    /// Estimates the progress of the base, assuming that each log has as many rows as the finished
+    /// ones have on average.
     pub(super) fn progress(&self) -> BaseProgress {
         let logs = self.positions.ends.len() as f64;
         let finished = logs - self.pending_scans.len() as f64;
         let unfinished_rows: u64 = self.pending_scans.iter().map(|(_, rows)| rows).sum();
         let average_rows = (self.rows - unfinished_rows) as f64 / finished.max(1.0);
+
         let partial = self
             .pending_scans
             .iter()
@@ -123,6 +127,7 @@ impl OpenBackup {
         } else {
             0.0
         };
+
         BaseProgress {
             rows: self.rows,
             fraction: (finished + partial) / logs.max(1.0),
@@ -139,6 +144,7 @@ impl OpenBackup {
             .collect();
         let requests: Vec<_> = scans.iter().map(|scan| source.scan(scan)).collect();
         let pages = join_all(requests).await;
+
         let mut index = 0;
         for page in pages {
             let page = page?;
@@ -165,6 +171,7 @@ impl OpenBackup {
         if !self.positions.lead_to(cut) {
             return Err(SourceError::ChangesLost.into());
         }
+
         while self.positions.ends != cut.ends {
             match self.positions.add_fork(cut) {
                 // The scan of the parent leaves the child's rows out since the split.
@@ -175,10 +182,12 @@ impl OpenBackup {
                 None => self.read_changes(source, cut).await?,
             }
         }
+
         if self.has_rows_to_read() {
             return Ok(());
         }
         self.check_objects().await?;
+
         let at = Timestamp::from_micros(cut.at_micros);
         let is_current = self.committed.as_ref().is_some_and(|(summary, positions)| {
             *positions == self.positions
@@ -200,8 +209,8 @@ impl OpenBackup {
         Ok(())
     }
 
-    /// Without this, a backup that has lost an object would get further changes, and would count as
-    /// a good one.
+    /// Periodically checks that the backup's objects still exist. Otherwise a backup that has lost
+    /// one would keep growing, and count as good.
     async fn check_objects(&mut self) -> Result<(), Error> {
         if clock::runtime() >= self.check_due {
             self.writer.check().await?;
@@ -223,6 +232,7 @@ impl OpenBackup {
         if requests.is_empty() {
             return Err(SourceError::Unavailable("the cut contradicts itself".to_owned()).into());
         }
+
         let pages = join_all(requests).await;
         for (range, page) in ranges.into_iter().zip(pages) {
             let page = page?;
@@ -233,6 +243,7 @@ impl OpenBackup {
                 );
                 return Err(SourceError::Unavailable(reason).into());
             }
+
             self.writer.add_changes(&page.commands).await?;
             self.positions.ends.insert(range.log, page.reached);
         }

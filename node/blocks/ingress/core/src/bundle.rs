@@ -1,4 +1,4 @@
-//! Bundles of proxies and shared flows: their files, and what is wrong with them.
+//! Bundles of proxies and shared flows: their files, and their validation.
 
 pub(crate) mod files;
 pub(crate) mod misplaced;

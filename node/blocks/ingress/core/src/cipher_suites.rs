@@ -1,4 +1,4 @@
-//! What lists of TLS protocols and ciphers allow.
+//! Restricts cipher suites by configured lists of TLS protocols and ciphers.
 //!
 //! Each cipher suite belongs to one version, so both lists only exclude suites. As in Java, a list
 //! of ciphers without a suite of TLS 1.3 excludes that version. No list adds an older version or a
@@ -24,7 +24,7 @@ const SUITES: [(&str, u16, &str); 9] = [
         "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
     ),
 ];
-/// For messages about a list.
+/// A description of the supported suites, for error messages.
 pub(crate) const SUPPORTED: &str =
     "the node has TLSv1.3, and TLSv1.2 with ECDHE and AES-GCM or ChaCha20";
 
@@ -33,8 +33,8 @@ pub(crate) const SUPPORTED: &str =
 pub struct ExcludedSuites([bool; SUITES.len()]);
 
 impl ExcludedSuites {
-    /// What a list of protocols or of ciphers does not name. An empty list allows all, and so does
-    /// the protocol `TLS`.
+    /// Excludes the suites that a list of protocols or of ciphers does not name. An empty list
+    /// allows all, and so does the protocol `TLS`.
     pub(crate) fn from_allowed(allowed: &[impl AsRef<str>]) -> Self {
         let is_named = |name: &str| {
             allowed
@@ -55,7 +55,7 @@ impl ExcludedSuites {
         !self.0.contains(&false)
     }
 
-    /// Their numbers in the handshake.
+    /// Returns the IANA numbers of the excluded suites.
     pub fn numbers(self) -> Vec<u16> {
         SUITES
             .iter()

@@ -1,5 +1,5 @@
-//! What every part of a bundle needs while it is read: names of variables, the environment, a list
-//! for problems.
+//! The context in which all parts of a bundle are compiled: variable names, the environment, and
+//! the list of problems.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use crate::environment::IngressEnvironment;
 use crate::template::{MessageTemplate, TemplateSyntax};
 use crate::variable::{VariableId, VariableNames, spellings};
 
+/// The state shared by the parts of a bundle during compilation.
 pub struct BundleCompiler<'a> {
     pub names: VariableNames,
     pub problems: &'a mut ProblemList,
@@ -27,6 +28,7 @@ impl BundleCompiler<'_> {
         self.template_with(text, &TemplateSyntax::default())
     }
 
+    /// Parses a template in `syntax`, and reports its problems as warnings.
     pub fn template_with(&mut self, text: &str, syntax: &TemplateSyntax) -> MessageTemplate {
         let (template, problems) = MessageTemplate::parse(text, syntax, &mut self.names);
         self.names.sources.locate(self.problems.file());
@@ -36,49 +38,50 @@ impl BundleCompiler<'_> {
         template
     }
 
-    /// A variable that a policy reads.
+    /// Registers a variable that a policy reads.
     pub fn variable(&mut self, name: &str) -> VariableId {
         let id = self.names.input(name.trim());
         self.names.sources.locate(self.problems.file());
         id
     }
 
-    /// A variable that a policy writes.
+    /// Registers a variable that a policy writes.
     pub fn output(&mut self, name: &str) -> VariableId {
         self.names.output(name.trim())
     }
 
-    /// A message that a policy uses as a whole, with its body.
+    /// Registers a message that a policy uses as a whole, with its body.
     pub fn message(&mut self, name: &str) -> VariableId {
         let id = self.variable(name);
         self.names.read_body(id);
         id
     }
 
-    /// As [`message`](Self::message), if the policy may also make it.
+    /// Registers a message that a policy uses as a whole and may also create.
     pub fn output_message(&mut self, name: &str) -> VariableId {
         self.output(name);
         self.message(name)
     }
 
-    /// A variable of this policy, such as `servicecallout.SC.failed`.
+    /// Registers an output variable of this policy, such as `servicecallout.SC.failed`.
     pub fn policy_variable(&mut self, kind: &str, name: &str) -> VariableId {
         let full_name = format!("{kind}.{}.{name}", self.step);
         self.names.output(&full_name)
     }
 
-    /// A template that a variable holds may have any variable and any function.
+    /// Prepares for a template that comes from a variable, and so may use any variable or function.
     pub fn expect_any_template(&mut self) {
         self.names.is_costly = true;
         self.expect_any_variable();
     }
 
-    /// A name that a request computes may be that of any property or body, so all of them are
-    /// registered.
+    /// Registers all properties and bodies, because a name that is computed at run time may refer
+    /// to any of them.
     pub fn expect_any_variable(&mut self) {
         for message in [VariableId::REQUEST, VariableId::MESSAGE] {
             self.names.read_body(message);
         }
+
         let environment_sets = self.environment.property_sets.iter();
         let mut property_names: Vec<String> = environment_sets
             .flat_map(|(set, pairs)| {
@@ -97,13 +100,14 @@ impl BundleCompiler<'_> {
                 .flat_map(|set| parse_properties(&text).map(move |(key, _)| (set, key)));
             property_names.extend(keys.map(|(set, key)| format!("propertyset.{set}.{key}")));
         }
+
         for name in property_names {
             self.names.id(&name);
         }
     }
 
-    /// The condition of an element. `None`: it has no condition, or an invalid one, which is
-    /// reported.
+    /// Compiles the condition of an element. Returns `None` if it has no condition, or an invalid
+    /// one, which is reported.
     pub fn condition(&mut self, element: &XmlElement) -> Option<FlowCondition> {
         let text = element.child_text("Condition")?;
         match condition::parse(
@@ -118,6 +122,7 @@ impl BundleCompiler<'_> {
                         element.line
                     ));
                 }
+
                 self.names.sources.locate(self.problems.file());
                 for name in &parsed.variables {
                     self.refuse_certificate(name, element.line);
@@ -134,7 +139,8 @@ impl BundleCompiler<'_> {
         }
     }
 
-    /// A condition about the client's certificate would protect nothing.
+    /// Reports an error if a condition reads the client's certificate, because it would protect
+    /// nothing.
     fn refuse_certificate(&mut self, name: &str, line: usize) {
         if name == "client.cn" || name.starts_with("tls.client.") {
             self.problems.error(format!(
@@ -157,8 +163,8 @@ impl BundleCompiler<'_> {
         }
     }
 
-    /// A property of the environment, or of a file `resources/properties/<set>.properties` of the
-    /// bundle.
+    /// Looks up a property of the environment, or of a file `resources/properties/<set>.properties`
+    /// of the bundle.
     pub fn property(&self, set: &str, key: &str) -> Option<String> {
         if let Some(value) = self
             .environment
@@ -168,6 +174,7 @@ impl BundleCompiler<'_> {
         {
             return value.text().map(str::to_owned);
         }
+
         let file = self
             .files
             .files
@@ -178,11 +185,12 @@ impl BundleCompiler<'_> {
             .map(|(_, value)| value.to_owned())
     }
 
-    /// Gives all variables `propertyset.*` that the bundle uses their values, and notes the named
+    /// Gives all variables `propertyset.*` that the bundle uses their values, and records the named
     /// secrets. `private.propertyset.*` has the same values: policies that take a key demand such a
     /// name.
     pub fn set_properties(&mut self) {
         self.names.secrets = spellings(self.environment.flow_secrets());
+
         let mentioned = self
             .names
             .with_prefix("propertyset.")
@@ -203,7 +211,7 @@ impl BundleCompiler<'_> {
     }
 }
 
-/// The keys and values of a file of properties.
+/// Parses the keys and values of a `.properties` file.
 fn parse_properties(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = text
         .lines()

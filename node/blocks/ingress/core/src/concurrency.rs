@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// Clones share their places.
+/// A non-blocking semaphore for calls. Clones share their permits.
 #[derive(Debug, Clone)]
 pub(crate) struct ConcurrencyCap {
     free: Arc<Mutex<u32>>,
 }
 
-/// The place of a running call. It is free again when this is dropped.
+/// The permit of a running call. It is released on drop.
 #[derive(Debug)]
 pub struct ConcurrencyPermit {
     free: Arc<Mutex<u32>>,
@@ -25,7 +25,7 @@ impl ConcurrencyCap {
         }
     }
 
-    /// `None`: all places are taken.
+    /// Acquires a permit, or returns `None` if all are in use.
     pub fn try_acquire(&self) -> Option<ConcurrencyPermit> {
         let mut free = self.free.lock();
         *free = free.checked_sub(1)?;

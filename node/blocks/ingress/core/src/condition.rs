@@ -1,8 +1,8 @@
 //! Conditions of steps, flows, routes and fault rules, as in
 //! `(request.verb = "GET") and (proxy.pathsuffix ~/ "/a/*")`.
 //!
-//! The operators are those of Apigee's "Conditions reference". Unlike there, a condition decides on
-//! all `readings` of a request.
+//! The operators are those of Apigee's "Conditions reference". Unlike there, a condition is
+//! evaluated for every way in which a server may interpret the request (see `readings`).
 
 mod comparison;
 mod lexer;
@@ -66,10 +66,11 @@ pub(crate) enum ConditionOperand {
     /// A word in capital letters on the right, as in `request.verb = PUT`: a variable, or this text
     /// if it is unset.
     Word(VariableId, String),
-    /// `None`: null.
+    /// A literal value. `None` is null.
     Literal(Option<FlowValue>),
 }
 
+/// The expression tree of a compiled condition.
 #[derive(Debug, Clone)]
 pub(crate) enum FlowCondition {
     All(Vec<FlowCondition>),
@@ -110,7 +111,8 @@ impl ConditionOperand {
 }
 
 impl FlowCondition {
-    /// Values that cannot be compared are no error: the comparison is false.
+    /// Evaluates the condition. A comparison of values that cannot be compared is false, not an
+    /// error.
     ///
     /// # Errors
     ///
@@ -129,7 +131,7 @@ impl FlowCondition {
         Ok(self.readings(state)? != RequestReadings::NONE)
     }
 
-    /// The readings of the request in which it holds.
+    /// Returns the readings of the request in which the condition holds.
     fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
         match self {
             Self::All(parts) => Ok(!union(parts.iter().map(|part| Ok(!part.readings(state)?)))?),
@@ -144,7 +146,7 @@ impl FlowCondition {
     }
 }
 
-/// Whether a step with this condition runs: it does if the condition holds in a usual reading of
+/// Whether a step with this condition runs: it does if the condition holds in a standard reading of
 /// the request.
 ///
 /// # Errors
@@ -164,8 +166,9 @@ pub(crate) fn applies(
     }
 }
 
-/// For each reading of the request, the first of the flows or routes that applies. Usually all have
-/// the same one. That of the request as it was sent comes first.
+/// Selects the first flow or route that applies, for each reading of the request.
+///
+/// Usually all readings select the same one. The choice for the request as it was sent comes first.
 ///
 /// # Errors
 ///
@@ -188,12 +191,13 @@ pub(crate) fn first_applying<'a, T>(
             break;
         }
     }
+
     found.sort_by_key(|(_, readings)| !readings.has_sent());
     Ok(found)
 }
 
-/// The readings that any part has. If these are all, it does not matter that another part cannot
-/// decide.
+/// Returns the readings in which any part holds. If these are all, it does not matter that another
+/// part cannot decide.
 fn union(
     parts: impl Iterator<Item = Result<RequestReadings, UndecidedCondition>>,
 ) -> Result<RequestReadings, UndecidedCondition> {
@@ -208,6 +212,7 @@ fn union(
             return Ok(combined);
         }
     }
+
     undecided.map_or(Ok(combined), Err)
 }
 

@@ -1,8 +1,8 @@
 //! Finds the app, the developer and the products of a key, and decides whether a product allows a
 //! request.
 //!
-//! A flow asks the directory when it runs. So a new key needs no new compilation, and proxies keep
-//! their counters.
+//! A flow queries the directory when it runs. So a new key needs no new compilation, and proxies
+//! keep their counters.
 //!
 //! Source: Apigee, "VerifyAPIKey policy" and "Configuring resource paths" in "Managing API
 //! products".
@@ -23,18 +23,18 @@ use crate::extract::pattern::TextPattern;
 use crate::secret::EnvironmentValue;
 use crate::variable::{FlowState, VariableId};
 
-/// All products, developers and apps that a node knows. Of two with the same name or key, the first
-/// one counts.
+/// All products, developers and apps that a node knows. If two have the same name or key, the first
+/// one wins.
 #[derive(Debug, Default)]
 pub struct ClientDirectory {
     products: BTreeMap<String, ApiProduct>,
-    /// By email in small letters.
+    /// The developers, by lower-case email.
     developers: BTreeMap<String, AppDeveloper>,
-    /// Each one has a developer, and names it in small letters.
+    /// The apps. Each has a known developer, whose email it stores in lower case.
     apps: Vec<DeveloperApp>,
-    /// The places of the apps of each developer.
+    /// The indices into `apps` for each developer.
     apps_by_developer: BTreeMap<String, Vec<usize>>,
-    /// The place of the app of each key, and its place in that app.
+    /// Maps each key to the index of its app and the index of the credential in that app.
     keys: HashMap<String, (usize, usize)>,
 }
 
@@ -49,7 +49,7 @@ pub enum ClientRefusal {
     DeveloperNotActive,
 }
 
-/// A key with its owners.
+/// An API key with its app and developer.
 #[derive(Clone, Copy)]
 pub struct KnownClient<'a> {
     /// The key, which is also the client id of OAuth.
@@ -68,7 +68,7 @@ pub struct KnownClient<'a> {
 pub struct ProductGrant<'a> {
     /// The first product of the key that allows it.
     pub product: &'a ApiProduct,
-    /// The place of the group of operations that has matched, and the group.
+    /// The group of operations that matched, with its index.
     group: Option<(usize, &'a ProductOperations)>,
     operation: Option<&'a ProductOperation>,
 }
@@ -91,20 +91,22 @@ impl ClientDirectory {
             });
     }
 
-    /// An app without a known developer is left out.
+    /// Adds an app and indexes its keys. An app without a known developer is ignored.
     pub(crate) fn add_app(&mut self, app: &DeveloperApp) {
         let (developer, app_index) = (app.developer.to_ascii_lowercase(), self.apps.len());
         if !self.developers.contains_key(&developer) {
             return;
         }
+
         for (index, credential) in app.credentials.iter().enumerate() {
-            // A key that this node lacks never matches.
+            // A key that is missing on this node never matches.
             if let Some(key) = credential.consumer_key.text().filter(|key| !key.is_empty()) {
                 self.keys
                     .entry(key.to_owned())
                     .or_insert((app_index, index));
             }
         }
+
         let app_id = id_or_derived(&app.app_id, &format!("{developer}/{}", app.name));
         self.apps_by_developer
             .entry(developer.clone())
@@ -117,7 +119,7 @@ impl ClientDirectory {
         });
     }
 
-    /// The owners of a valid key. `now`: milliseconds since 1970.
+    /// Validates a key and returns its client. `now` is in milliseconds since 1970.
     ///
     /// # Errors
     ///
@@ -136,7 +138,7 @@ impl ClientDirectory {
         }
     }
 
-    /// The owners of a key, also if it is not valid.
+    /// Returns the client of a key, even if the key is not valid.
     pub fn find(&self, key: &str) -> Option<KnownClient<'_>> {
         let (id, (app, credential)) = self.keys.get_key_value(key)?;
         let app = self.apps.get(*app)?;
@@ -187,11 +189,13 @@ impl ClientDirectory {
     }
 }
 
-/// The environment file needs no ids. All nodes derive the same one from the name.
+/// Returns `id`, or derives one from `name` if it is empty. So the environment file needs no ids,
+/// and all nodes derive the same one.
 fn id_or_derived(id: &str, name: &str) -> String {
     if !id.is_empty() {
         return id.to_owned();
     }
+
     let hex = format!("{:x}", Sha256::digest(name));
     [
         &hex[..8],
@@ -204,15 +208,15 @@ fn id_or_derived(id: &str, name: &str) -> String {
 }
 
 impl<'a> KnownClient<'a> {
-    /// Whether this is the secret of the key. It compares hashes, so its time tells nothing about
-    /// the secret.
+    /// Whether this is the secret of the key. It compares hashes, so its timing reveals nothing
+    /// about the secret.
     pub fn has_secret(&self, candidate: &str) -> bool {
         self.secret()
             .is_some_and(|secret| Sha256::digest(secret) == Sha256::digest(candidate))
     }
 
     /// Whether it is an app that cannot keep a secret (RFC 6749, section 2.1): it has none, but it
-    /// has a callback URL. A secret that this node lacks does not make a client public.
+    /// has a callback URL. A secret that is missing on this node does not make a client public.
     pub fn is_public(&self) -> bool {
         self.credential.consumer_secret.is_none() && !self.app.callback_url.is_empty()
     }
@@ -249,8 +253,8 @@ impl<'a> KnownClient<'a> {
         scopes
     }
 
-    /// The first usable product that allows the environment, the proxy, the path and all verbs of
-    /// the request.
+    /// Finds the first usable product that allows the environment, the proxy, the path and all
+    /// verbs of the request.
     ///
     /// # Errors
     ///
@@ -274,6 +278,7 @@ impl<'a> KnownClient<'a> {
             };
             other_verbs.len() <= MAX_OTHER_VERBS && other_verbs.iter().all(has_verb)
         };
+
         let mut ambiguous = None;
         for product in self.products() {
             if !is_usable(product) || !is_listed(&product.environments, &proxy.environment) {
@@ -289,12 +294,13 @@ impl<'a> KnownClient<'a> {
     }
 }
 
-/// An empty list stands for all names.
+/// Whether `names` includes `name`. An empty list stands for all names.
 fn is_listed(names: &[String], name: &str) -> bool {
     names.is_empty() || names.iter().any(|listed| listed == name)
 }
 
-/// Of several operations that match, the one with the longest resource counts.
+/// Returns a grant if the product allows the request. If several operations match, the one with the
+/// longest resource wins.
 fn match_product<'a>(
     product: &'a ApiProduct,
     proxy: &str,
@@ -314,6 +320,7 @@ fn match_product<'a>(
             operation: None,
         }));
     }
+
     let mut candidates: Vec<ProductGrant<'a>> = Vec::new();
     for (index, group) in product
         .operations()
@@ -336,6 +343,7 @@ fn match_product<'a>(
             ..group_grant
         }));
     }
+
     candidates.sort_by_key(|grant| std::cmp::Reverse(grant.resource().trim_end_matches('*').len()));
     for grant in candidates {
         if path_readings::evaluate_unambiguous(path, |path| covers(grant.resource(), path))? {
@@ -352,6 +360,8 @@ impl ProductGrant<'_> {
     }
 }
 
+/// Whether the pattern `resource` covers `path`.
+///
 /// `/` covers the base path and all below it. `/*` covers one name below it, and `/**` one or more.
 /// Real products also have `/a**`. It covers `/a` and all below it, but not `/ab`.
 fn covers(resource: &str, path: &str) -> bool {
@@ -362,6 +372,7 @@ fn covers(resource: &str, path: &str) -> bool {
     if resource.is_empty() || path.is_empty() {
         return resource.is_empty();
     }
+
     let matches = |pattern: &str| {
         let pattern = TextPattern::parse(pattern, true, false, |_| VariableId::MESSAGE);
         pattern.is_ok_and(|pattern| pattern.captures(path).is_some())

@@ -15,21 +15,21 @@ use crate::secret::EnvironmentValue;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ApiProduct {
-    /// Keys refer to the product by it.
+    /// The name by which keys refer to the product.
     pub name: String,
-    /// The name for people.
+    /// The human-readable name.
     pub display_name: String,
-    /// A text for people.
+    /// A human-readable description.
     pub description: String,
-    /// Whether a new key gets the product at once.
+    /// Whether a new key is approved for the product automatically.
     pub approval_type: ApprovalType,
-    /// Empty: all environments.
+    /// The allowed environments. Empty allows all.
     pub environments: Vec<String>,
-    /// Empty: all proxies.
+    /// The allowed proxies. Empty allows all.
     pub proxies: Vec<String>,
-    /// Patterns for the path behind the base path. Empty: all paths.
+    /// Patterns for the path after the base path. Empty allows all paths.
     pub api_resources: Vec<String>,
-    /// Takes the place of `proxies` and `api_resources`, and can name verbs.
+    /// The allowed operations. They replace `proxies` and `api_resources`, and can restrict verbs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation_group: Option<OperationGroup>,
     /// The OAuth scopes that its tokens can have.
@@ -41,14 +41,14 @@ pub struct ApiProduct {
     /// The length of the window, in `quota_time_unit`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub quota_interval: String,
-    /// `second`, `minute`, `hour`, `day`, `week` or `month`.
+    /// The unit of the window: `second`, `minute`, `hour`, `day`, `week` or `month`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub quota_time_unit: String,
     /// The variables `apiproduct.<name>`.
     pub attributes: EntityAttributes,
-    /// 0 for a product of the environment file.
+    /// The creation time, or 0 for a product of the environment file.
     pub created_at: i64,
-    /// 0 for a product of the environment file.
+    /// The time of the last change, or 0 for a product of the environment file.
     pub last_modified_at: i64,
 }
 
@@ -56,20 +56,20 @@ pub struct ApiProduct {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum ApprovalType {
-    /// At once.
+    /// The key is approved immediately.
     #[default]
     Auto,
-    /// When an operator approves it.
+    /// An operator must approve the key.
     Manual,
 }
 
-/// What a product allows, proxy by proxy.
+/// The operations that a product allows, by proxy.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct OperationGroup {
-    /// A request must match one of them.
+    /// The groups of operations. A request must match one of them.
     pub operation_configs: Vec<ProductOperations>,
-    /// It has no effect.
+    /// Accepted for compatibility, and ignored.
     pub operation_config_type: String,
 }
 
@@ -79,9 +79,9 @@ pub struct OperationGroup {
 pub struct ProductOperations {
     /// The name of the proxy.
     pub api_source: String,
-    /// Empty: all paths and verbs.
+    /// The allowed operations. Empty allows all paths and verbs.
     pub operations: Vec<ProductOperation>,
-    /// With a limit, it has priority over the quota of the product.
+    /// The quota of these operations. If it has a limit, it overrides the quota of the product.
     pub quota: OperationQuota,
     /// The variables `apiproduct.operation.attributes.<name>`.
     pub attributes: EntityAttributes,
@@ -91,9 +91,9 @@ pub struct ProductOperations {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ProductOperation {
-    /// A pattern for the path behind the base path.
+    /// A pattern for the path after the base path.
     pub resource: String,
-    /// Empty: all verbs.
+    /// The allowed verbs. Empty allows all.
     pub methods: Vec<String>,
 }
 
@@ -101,13 +101,13 @@ pub struct ProductOperation {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct OperationQuota {
-    /// As [`ApiProduct::quota`].
+    /// The number of requests in a window, like [`ApiProduct::quota`].
     #[serde(skip_serializing_if = "String::is_empty")]
     pub limit: String,
-    /// As [`ApiProduct::quota_interval`].
+    /// The length of the window, like [`ApiProduct::quota_interval`].
     #[serde(skip_serializing_if = "String::is_empty")]
     pub interval: String,
-    /// As [`ApiProduct::quota_time_unit`].
+    /// The unit of the window, like [`ApiProduct::quota_time_unit`].
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_unit: String,
 }
@@ -116,9 +116,9 @@ pub struct OperationQuota {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AppDeveloper {
-    /// Unique, in any case of letters.
+    /// The email address, which is unique regardless of case.
     pub email: String,
-    /// The node chooses it.
+    /// The id, which the node assigns.
     pub developer_id: String,
     /// The variable `developer.firstName`.
     pub first_name: String,
@@ -126,13 +126,13 @@ pub struct AppDeveloper {
     pub last_name: String,
     /// The variable `developer.userName`.
     pub user_name: String,
-    /// Only the keys of an active developer are valid.
+    /// The status. Only the keys of an active developer are valid.
     pub status: DeveloperStatus,
     /// The variables `developer.<name>`.
     pub attributes: EntityAttributes,
-    /// 0 for a developer of the environment file.
+    /// The creation time, or 0 for a developer of the environment file.
     pub created_at: i64,
-    /// 0 for a developer of the environment file.
+    /// The time of the last change, or 0 for a developer of the environment file.
     pub last_modified_at: i64,
 }
 
@@ -140,10 +140,10 @@ pub struct AppDeveloper {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum DeveloperStatus {
-    /// They are.
+    /// The developer's keys are valid.
     #[default]
     Active,
-    /// They are not.
+    /// The developer's keys are refused.
     Inactive,
 }
 
@@ -151,25 +151,25 @@ pub enum DeveloperStatus {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct DeveloperApp {
-    /// Unique among the apps of its developer.
+    /// The name, which is unique among the apps of its developer.
     pub name: String,
-    /// The node chooses it.
+    /// The id, which the node assigns.
     pub app_id: String,
     /// The email of its developer.
     pub developer: String,
-    /// Where OAuth sends the user back to. It may be empty.
+    /// The OAuth redirect URL. It may be empty.
     pub callback_url: String,
-    /// Only the keys of an approved app are valid.
+    /// The approval status. Only the keys of an approved app are valid.
     pub status: ApprovalStatus,
-    /// Flows can read them. Tokens get their scopes from products.
+    /// Scopes that flows can read. Tokens get their scopes from products.
     pub scopes: Vec<String>,
     /// The variables `app.<name>`.
     pub attributes: EntityAttributes,
-    /// Its keys.
+    /// The keys of the app.
     pub credentials: Vec<AppCredential>,
-    /// 0 for an app of the environment file.
+    /// The creation time, or 0 for an app of the environment file.
     pub created_at: i64,
-    /// 0 for an app of the environment file.
+    /// The time of the last change, or 0 for an app of the environment file.
     pub last_modified_at: i64,
 }
 
@@ -192,26 +192,26 @@ pub enum ApprovalStatus {
 pub struct AppCredential {
     /// The API key, which is also the client id of OAuth.
     pub consumer_key: EnvironmentValue,
-    /// The client secret of OAuth. `None`: no secret is right, and only a code with PKCE gives
-    /// tokens.
+    /// The OAuth client secret. If it is `None`, no secret is accepted, and only a code with PKCE
+    /// yields tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer_secret: Option<EnvironmentValue>,
-    /// The first one that allows a request counts.
+    /// The products of the key. The first one that allows a request is used.
     #[serde(default)]
     pub api_products: Vec<KeyProduct>,
-    /// Only an approved key is valid.
+    /// The approval status. Only an approved key is valid.
     #[serde(default)]
     pub status: ApprovalStatus,
-    /// If it has any, its tokens get only these of the scopes of its products.
+    /// Restricts the key's tokens to these of its products' scopes. Empty means no restriction.
     #[serde(default)]
     pub scopes: Vec<String>,
-    /// `AccessEntity` shows them.
+    /// Custom attributes, which `AccessEntity` exposes.
     #[serde(default)]
     pub attributes: EntityAttributes,
-    /// 0 for a key of the environment file.
+    /// The time of issue, or 0 for a key of the environment file.
     #[serde(default)]
     pub issued_at: i64,
-    /// Negative: the key never expires.
+    /// The expiry time. Negative if the key never expires.
     #[serde(default = "never")]
     pub expires_at: i64,
 }
@@ -226,7 +226,7 @@ const fn never() -> i64 {
 pub struct KeyProduct {
     /// The name of the product.
     pub apiproduct: String,
-    /// Only an approved product allows requests.
+    /// The approval status. Only an approved product allows requests.
     pub status: ApprovalStatus,
 }
 
@@ -268,7 +268,7 @@ pub struct EntityAttribute {
 }
 
 impl EntityAttributes {
-    /// `None`: there is no attribute with this name.
+    /// Returns the value of the attribute with this name.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0
             .iter()
@@ -310,7 +310,8 @@ impl<'de> Visitor<'de> for AttributesVisitor {
 }
 
 impl ApiProduct {
-    /// Its groups of operations. Empty: `proxies` and `api_resources` say what it allows.
+    /// The product's groups of operations. If there are none, `proxies` and `api_resources` define
+    /// what it allows.
     pub(crate) fn operations(&self) -> &[ProductOperations] {
         self.operation_group
             .as_ref()
@@ -329,6 +330,7 @@ impl ApiProduct {
         {
             return invalid("has an operationGroup, so it cannot have proxies or apiResources");
         }
+
         let quotas = self.operations().iter().map(|group| &group.quota);
         let quotas = quotas.map(|quota| (&quota.limit, &quota.interval, &quota.time_unit));
         for (limit, interval, unit) in
@@ -346,11 +348,12 @@ impl ApiProduct {
                 );
             }
         }
+
         Ok(())
     }
 }
 
-/// The length of a quota's time unit. `None`: there is no such unit.
+/// Returns the length of a quota's time unit in seconds, or `None` for an unknown unit.
 pub(crate) fn time_unit_seconds(unit: &str) -> Option<u64> {
     Some(match unit.trim().to_ascii_lowercase().as_str() {
         "second" => 1,
@@ -378,7 +381,7 @@ impl DeveloperApp {
 }
 
 impl ApprovalStatus {
-    /// As the API writes it.
+    /// The name of the status in the API.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Approved => "approved",

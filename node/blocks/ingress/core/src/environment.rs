@@ -20,8 +20,7 @@ use crate::secret::{EnvironmentValue, SecretSource};
 pub struct IngressEnvironment {
     /// The variable `organization.name`, and the name that the management API shows.
     pub organization: String,
-    /// The node serves the bundles that are deployed in this environment. Empty: in every
-    /// environment.
+    /// The environment whose deployed bundles the node serves. Empty means every environment.
     pub name: String,
     /// Servers that the load balancers of bundles refer to by name.
     pub target_servers: Vec<TargetServer>,
@@ -31,13 +30,13 @@ pub struct IngressEnvironment {
     /// The hooks of the management API. The node adds them after it has read the file.
     #[serde(skip)]
     pub attached_hooks: Vec<AttachedHook>,
-    /// Values by map and key. A value counts until a flow writes its key.
+    /// Values by map and key. A value applies until a flow writes its key.
     pub key_value_maps: BTreeMap<String, BTreeMap<String, EnvironmentValue>>,
     /// Values by set and key. Bundles read them as `propertyset.<set>.<key>`.
     pub property_sets: BTreeMap<String, BTreeMap<String, EnvironmentValue>>,
     /// The keys that `VerifyAPIKey` accepts.
     pub api_keys: Vec<ApiKey>,
-    /// What the keys of `apps` may call.
+    /// The products that define what the keys of `apps` may call.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_products: Vec<ApiProduct>,
     /// The owners of `apps`. One that is not listed has only an email.
@@ -52,7 +51,7 @@ pub struct IngressEnvironment {
     pub tokens: BTreeMap<String, EnvironmentValue>,
     /// Keys for client certificates, by store and alias.
     pub key_stores: BTreeMap<String, BTreeMap<String, KeyPair>>,
-    /// PEM texts, paths of PEM files, or named secrets.
+    /// Trusted certificates by store: PEM texts, paths of PEM files, or named secrets.
     pub trust_stores: BTreeMap<String, EnvironmentValue>,
     /// The stores that bundles refer to as `ref://name`.
     pub references: BTreeMap<String, String>,
@@ -60,9 +59,10 @@ pub struct IngressEnvironment {
     pub certificates: BTreeMap<String, KeyPair>,
     /// Redirects calls: from `host` or `host:port` to a URL. `*` is for all other hosts.
     pub hosts: BTreeMap<String, String>,
-    /// What the ingress publishes without a bundle: `/shop: app:shop`, or a target with settings.
+    /// The routes that the ingress publishes without a bundle: `/shop: app:shop`, or a target with
+    /// settings.
     pub routes: BTreeMap<String, ShortOrFull<String, RouteSettings>>,
-    /// How long the target of a route may send nothing: before its response, and in it. Also for
+    /// The idle timeout of a route's target, before and during its response. It also applies to
     /// routes of the command line.
     pub route_seconds: Option<NonZeroU32>,
     /// Private addresses that calls may reach if their host came from a request: `10.1.0.0/16`,
@@ -72,7 +72,7 @@ pub struct IngressEnvironment {
     pub skipped_policies: Vec<String>,
     /// Options of callouts, by `proxy/policy`.
     pub callouts: BTreeMap<String, CalloutOptions>,
-    /// Bundles may turn off the check of certificates, by `IgnoreValidationErrors`.
+    /// Whether bundles may turn off the check of certificates, by `IgnoreValidationErrors`.
     pub allows_unverified_tls: bool,
     /// How conditions that mix `and` and `or` are read.
     pub condition_precedence: PrecedenceName,
@@ -189,9 +189,9 @@ pub struct TargetServer {
     pub name: String,
     /// A name or an address, without a scheme.
     pub host: String,
-    /// It has no default, even with TLS.
+    /// The port. It has no default, even with TLS.
     pub port: u16,
-    /// `false`: load balancers do not use it. The default is `true`.
+    /// Whether load balancers use the server. The default is `true`.
     #[serde(default = "enabled")]
     pub is_enabled: bool,
     /// Whether the server uses TLS: `true`, or the stores with the certificates for it.
@@ -215,14 +215,15 @@ pub enum ServerTls {
 pub struct ServerStores {
     /// The authorities that may sign the server's certificate.
     pub trust_store: Option<String>,
-    /// Has the client certificate. `None`: the node shows none.
+    /// The store with the client certificate. Without it, the node presents none.
     pub key_store: Option<String>,
     /// Which key of `key_store` is used.
     pub key_alias: Option<String>,
-    /// Such as `TLSv1.3`. Empty: all that the node has.
+    /// The allowed protocols, such as `TLSv1.3`. Empty allows all that the node supports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub protocols: Vec<String>,
-    /// Such as `TLS_AES_256_GCM_SHA384`. Empty: all that the node has.
+    /// The allowed ciphers, such as `TLS_AES_256_GCM_SHA384`. Empty allows all that the node
+    /// supports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ciphers: Vec<String>,
 }
@@ -238,6 +239,7 @@ impl ServerTls {
         *self != Self::Switch(false)
     }
 
+    /// Returns the TLS settings of the server, if it names stores.
     pub(crate) fn choice(&self) -> Option<TlsChoice> {
         let Self::Stores(ServerStores {
             trust_store,
@@ -249,6 +251,7 @@ impl ServerTls {
         else {
             return None;
         };
+
         let excluded =
             ExcludedSuites::from_allowed(&protocols).union(ExcludedSuites::from_allowed(&ciphers));
         Some(TlsChoice {
@@ -269,7 +272,7 @@ const fn enabled() -> bool {
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KeyPair {
-    /// The chain, with the own certificate first.
+    /// The chain, with the leaf certificate first.
     pub certificate: EnvironmentValue,
     /// The private key of the first certificate.
     pub key: EnvironmentValue,
@@ -304,19 +307,20 @@ pub struct ApiKey {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct CalloutOptions {
-    /// How often a failed call is repeated. If it may have reached the server, only an idempotent
-    /// call is. A policy repeats only a tenth of its calls, and one more each second.
+    /// The maximum number of retries of a failed call. If it may have reached the server, only an
+    /// idempotent call is retried. A policy retries only a tenth of its calls, plus one each
+    /// second.
     pub retries: u32,
     /// How long the response to a GET is kept.
     pub cache_seconds: u64,
     /// Standard headers that are part of the cache's key, such as `Accept`. Credentials and unknown
     /// headers always are.
     pub cache_headers: Vec<String>,
-    /// A failure does not end the flow.
+    /// Whether the flow continues after a failure.
     pub fail_open: bool,
-    /// Consecutive callouts of the same group are sent together.
+    /// The name of a group. Consecutive callouts of the same group are sent together.
     pub group: Option<String>,
-    /// After this many failures in a row the callout fails at once for `breakerSeconds`.
+    /// The number of consecutive failures after which the callout fails fast for `breakerSeconds`.
     pub breaker_failures: u32,
     /// How long the circuit breaker stays open before one call may try. 0 counts as 1.
     pub breaker_seconds: u64,
@@ -337,13 +341,16 @@ pub enum InvalidEnvironment {
 }
 
 impl IngressEnvironment {
+    /// Parses an environment file.
+    ///
     /// # Errors
     ///
-    /// The text is no YAML, has a field that does not exist, or has an invalid API product.
+    /// The text is not YAML, has an unknown field, or has an invalid API product.
     pub fn parse(text: &str) -> Result<Self, InvalidEnvironment> {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
+
         // The log must not show lines of the file, because they may have keys.
         let options = serde_saphyr::options! { with_snippet: false };
         let environment: Self = serde_saphyr::from_str_with_options(text, options)
@@ -356,7 +363,7 @@ impl IngressEnvironment {
         Ok(environment)
     }
 
-    /// The secrets that the file names, each with the place for its text.
+    /// The secrets that the file names, each with the slot for its text.
     pub fn named_secrets(&mut self) -> impl Iterator<Item = (&SecretSource, &mut Option<String>)> {
         let pairs = self
             .key_stores
@@ -367,6 +374,7 @@ impl IngressEnvironment {
             .key_value_maps
             .values_mut()
             .chain(self.property_sets.values_mut());
+
         let values = pairs
             .flat_map(|pair| [&mut pair.certificate, &mut pair.key])
             .chain(self.trust_stores.values_mut())
@@ -379,6 +387,7 @@ impl IngressEnvironment {
             )
             .chain(self.apps.iter_mut().flat_map(DeveloperApp::secrets_mut))
             .chain(self.api_keys.iter_mut().map(|api_key| &mut api_key.key));
+
         values.filter_map(|value| match value {
             EnvironmentValue::Text(_) => None,
             EnvironmentValue::Named { source, text } => Some((&*source, text)),
@@ -414,6 +423,7 @@ impl IngressEnvironment {
             .flow_hooks
             .iter()
             .filter(move |_| self.name.is_empty() || self.name == environment);
+
         from_file
             .map(|(point, hook)| (*point, hook))
             .chain(attached.map(|entry| (entry.point, &entry.hook)))
@@ -425,7 +435,7 @@ impl IngressEnvironment {
             .find(|server| server.name == name)
     }
 
-    /// The name of a store, which a bundle may give as `ref://name`.
+    /// Resolves the name of a store, which a bundle may give as `ref://name`.
     pub fn store_name<'a>(&'a self, name: &'a str) -> &'a str {
         match name.strip_prefix("ref://") {
             Some(reference) => self
@@ -437,8 +447,8 @@ impl IngressEnvironment {
     }
 }
 
-/// The text of an error. `{key:s3cret}` lacks a space, so the unknown field that the error would
-/// show has the secret.
+/// Formats an error without secrets. In `{key:s3cret}` a space is missing, so the name of the
+/// unknown field would reveal the secret.
 fn without_secrets(error: &serde_saphyr::Error) -> String {
     if let serde_saphyr::Error::SerdeUnknownField {
         expected, location, ..

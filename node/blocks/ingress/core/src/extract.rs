@@ -1,8 +1,9 @@
 //! Finds values in JSON, in XML and in texts with patterns. Clients choose these inputs, so all
 //! work has a budget.
 //!
-//! A document is measured before its tree is built. A query whose cost follows from that measure
-//! pays it, and runs on the caller's thread. All others run in a child process (`isolated`).
+//! A document is measured before its tree is built. A query whose cost follows from that measure is
+//! charged that cost, and runs on the caller's thread. All others run in a child process
+//! (`isolated`).
 
 mod error;
 mod evaluator;

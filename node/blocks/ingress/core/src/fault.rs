@@ -9,22 +9,22 @@ use serde_json::json;
 
 use crate::message::HttpMessage;
 
-/// Why a flow has stopped. The client gets it as JSON, unless a fault rule makes another answer.
+/// Why a flow has stopped. The client gets it as JSON, unless a fault rule builds another response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowFault {
     /// `errorcode` in the response, such as `steps.servicecallout.ExecutionFailed`.
     pub code: String,
     /// `faultstring` in the response.
     pub text: String,
-    /// The status of that answer.
+    /// The status of the response.
     pub status: StatusCode,
     /// `detail.reason` in the response.
     pub reason: Option<&'static str>,
-    /// The response that RaiseFault has made, or that a target has sent. `None`: the usual one.
+    /// The response that RaiseFault built or that a target sent. `None` means the default response.
     pub response: Option<Box<HttpMessage>>,
-    /// Servers may read the request in different ways, or the cache may or may not have an entry.
-    /// `continueOnError` does not skip such a fault, because a later check may depend on the step
-    /// that has failed.
+    /// Whether the outcome is ambiguous: servers may read the request in different ways, or the
+    /// cache may or may not have an entry. `continueOnError` does not skip such a fault, because a
+    /// later check may depend on the step that has failed.
     pub is_ambiguous: bool,
 }
 
@@ -56,7 +56,7 @@ impl From<OverBudget> for FlowFault {
 }
 
 impl FlowFault {
-    /// A fault with the usual answer, and without a `reason`.
+    /// Creates a fault with the default response and no `reason`.
     pub fn new(status: StatusCode, code: impl Into<String>, text: impl Into<String>) -> Self {
         Self {
             code: code.into(),
@@ -68,7 +68,7 @@ impl FlowFault {
         }
     }
 
-    /// The readings of a request lead to different decisions: 400.
+    /// Creates a 400 fault for a request whose readings lead to different decisions.
     pub(crate) fn ambiguous(code: &str, text: impl Into<String>) -> Self {
         Self {
             is_ambiguous: true,
@@ -76,7 +76,7 @@ impl FlowFault {
         }
     }
 
-    /// A fault of a policy of this type.
+    /// Creates a 500 fault for a policy of type `kind`.
     pub(crate) fn for_step(kind: &str, code: &str, text: impl Into<String>) -> Self {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -85,7 +85,7 @@ impl FlowFault {
         )
     }
 
-    /// A target was not reached, or has not answered in time.
+    /// Creates a fault for a target that is unreachable or did not respond in time.
     pub fn unavailable(
         code: &str,
         status: StatusCode,
@@ -98,7 +98,8 @@ impl FlowFault {
         }
     }
 
-    /// The node lacks memory or threads at the moment: 503 with `Retry-After`.
+    /// Creates a 503 fault with `Retry-After`, for a node that is temporarily out of memory or
+    /// threads.
     pub fn overloaded(text: &str) -> Self {
         let fault = Self::unavailable(
             "ServiceUnavailable",
@@ -106,6 +107,7 @@ impl FlowFault {
             text,
             None,
         );
+
         let mut response = fault.message();
         response
             .headers
@@ -116,7 +118,7 @@ impl FlowFault {
         }
     }
 
-    /// The time limit of the whole request has passed.
+    /// Creates the 504 fault for a request that has passed its deadline.
     pub(crate) fn timed_out() -> Self {
         Self::new(
             StatusCode::GATEWAY_TIMEOUT,
@@ -138,13 +140,14 @@ impl FlowFault {
         }
     }
 
-    /// The same fault for a client that knows nothing of bundles. A response that it already has
-    /// stays.
+    /// Gives the fault a plain JSON response, for a client that knows nothing of bundles. An
+    /// existing response is kept.
     #[must_use]
     pub fn with_plain_response(self) -> Self {
         if self.response.is_some() {
             return self;
         }
+
         let mut response = HttpMessage::response(self.status);
         let text = match self.status {
             StatusCode::UNAUTHORIZED if self.code.starts_with("steps.jwt.") => {
@@ -161,6 +164,7 @@ impl FlowFault {
             StatusCode::TOO_MANY_REQUESTS => "The rate limit is reached",
             _ => self.text.as_str(),
         };
+
         response.set_content(plain_error(self.status, text));
         response
             .headers
@@ -177,6 +181,7 @@ impl FlowFault {
         if let Some(reason) = self.reason {
             detail["reason"] = reason.into();
         }
+
         let body = json!({ "fault": { "faultstring": self.text, "detail": detail } });
         message.set_content(body.to_string());
         message

@@ -5,9 +5,9 @@
 //!   segment    which steps run in one direction: PreFlow, the first flow whose condition holds, PostFlow
 //!   endpoint   proxy endpoints, targets, and the routes between them
 //!   compile    makes a proxy from a bundle; compile_endpoint reads its endpoints
-//!   faults     which answer the client gets when a step fails
+//!   faults     which response the client gets when a step fails
 //!   hooks      shared flows that the environment adds to every proxy
-//!   run        the way of one request
+//!   run        the path of one request
 //!   trace      what the steps of a request have done
 //! ```
 

@@ -45,11 +45,11 @@ impl HookPoint {
 pub struct FlowHook {
     /// The name under which the shared flow is deployed.
     pub shared_flow: String,
-    /// The request goes on after a fault of the shared flow. The default is `false`, because hooks
-    /// often check clients.
+    /// Whether the request continues after a fault of the shared flow. The default is `false`,
+    /// because hooks often check clients.
     #[serde(default)]
     pub continue_on_error: bool,
-    /// Only for readers.
+    /// A human-readable description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
 }
@@ -57,10 +57,10 @@ pub struct FlowHook {
 /// A hook that comes from the management API.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 pub struct AttachedHook {
-    /// It runs for the proxies that are deployed in this environment.
+    /// The environment for whose proxies the hook runs.
     pub environment: String,
-    /// An environment has at most one attached hook at each point.
+    /// Where the hook runs. An environment has at most one attached hook at each point.
     pub point: HookPoint,
-    /// What runs there.
+    /// The shared flow to run, and its options.
     pub hook: FlowHook,
 }

@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 /// The content type of a form.
 pub(crate) const FORM: &str = "application/x-www-form-urlencoded";
 
-/// Which fields of an [`HttpMessage`] count.
+/// Whether an [`HttpMessage`] is a request or a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageKind {
-    /// It has a verb, a path and a query.
+    /// A request, with a verb, a path and a query.
     Request,
-    /// It has a status and a reason.
+    /// A response, with a status and a reason.
     Response,
 }
 
@@ -35,7 +35,7 @@ pub enum MessageContent {
     /// There is no body.
     #[default]
     Absent,
-    /// It is in memory, so policies can read it, and a call can be repeated.
+    /// The body is in memory, so policies can read it, and a call can be repeated.
     Whole(Bytes),
     /// No policy reads the body. The node sends it on while it arrives.
     Streamed,
@@ -47,7 +47,7 @@ pub enum PathSuffix {
     /// Nothing: the path is that of the URL.
     #[default]
     None,
-    /// The client's path behind the base path. `target.copy.pathsuffix` can turn it off.
+    /// The client's path after the base path. `target.copy.pathsuffix` can turn it off.
     OfClient(String),
     /// A policy has set it.
     Own(String),
@@ -57,26 +57,26 @@ pub enum PathSuffix {
 /// other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpMessage {
-    /// A callout sends only requests.
+    /// Whether this is a request or a response. A callout sends only requests.
     pub kind: MessageKind,
-    /// Empty: none is set.
+    /// The HTTP method. Empty if none is set.
     pub verb: String,
-    /// As variables show it. That of a client's request begins with the base path.
+    /// The path as variables show it. That of a client's request begins with the base path.
     pub path: String,
     /// What a call adds to the path of its target.
     pub suffix: PathSuffix,
-    /// Such as `1.1`, without `HTTP/`.
+    /// The HTTP version without `HTTP/`, such as `1.1`.
     pub version: String,
-    /// As it is sent: escaped, without `?`.
+    /// The query as it is sent: escaped, without `?`.
     pub query: String,
     /// The pairs that policies have set. `target.copy.queryparams` can leave out the others, which
     /// are the client's.
     pub own_query: String,
-    /// A name may have several values.
+    /// The headers. A name may have several values.
     pub headers: HeaderMap,
-    /// Only for a response.
+    /// The status of a response.
     pub status: StatusCode,
-    /// Empty: the usual text of the status.
+    /// The reason phrase. Empty means the canonical phrase of the status.
     pub reason: String,
     /// The body, or where it is.
     pub content: MessageContent,
@@ -151,7 +151,7 @@ impl HttpMessage {
         })
     }
 
-    /// `None`: there is no body, or it is streamed.
+    /// Returns the body, or `None` if it is absent or streamed.
     pub fn bytes(&self) -> Option<&Bytes> {
         match &self.content {
             MessageContent::Whole(bytes) => Some(bytes),
@@ -234,8 +234,8 @@ impl HttpMessage {
     }
 }
 
-/// The header up to its first byte that is not UTF-8. Servers read the type in spite of such a byte
-/// in a parameter.
+/// Returns `Content-Type` up to its first byte that is not UTF-8. Servers read the type in spite of
+/// such a byte in a parameter.
 fn content_type(headers: &HeaderMap) -> &str {
     headers
         .get(CONTENT_TYPE)
@@ -257,6 +257,7 @@ pub fn normalized_path(path: &str) -> Cow<'_, str> {
     {
         return Cow::Borrowed(path);
     }
+
     let mut decoded = String::with_capacity(path.len());
     for letter in path.chars() {
         decoded.push(letter);
@@ -267,6 +268,7 @@ pub fn normalized_path(path: &str) -> Cow<'_, str> {
             decoded.push(plain);
         }
     }
+
     let mut parts: Vec<&str> = Vec::new();
     for part in decoded.split('/') {
         match part {
@@ -275,6 +277,7 @@ pub fn normalized_path(path: &str) -> Cow<'_, str> {
             part => parts.push(part),
         }
     }
+
     let has_trailing_slash = ["/", "/.", "/.."].iter().any(|end| decoded.ends_with(end));
     let end = if has_trailing_slash && !parts.is_empty() {
         "/"
@@ -284,15 +287,14 @@ pub fn normalized_path(path: &str) -> Cow<'_, str> {
     Cow::Owned(format!("/{}{end}", parts.join("/")))
 }
 
-/// The character that the last three of the text stand for, if they are an escape that a path does
-/// not need.
+/// Decodes the last three characters of `text` if they are an escape that a path does not need.
 fn needless_escape(text: &str) -> Option<char> {
     let digits = text.get(text.len().checked_sub(3)?..)?.strip_prefix('%')?;
     let letter = char::from(u8::from_str_radix(digits, 16).ok()?);
     (letter.is_ascii_alphanumeric() || "-._~".contains(letter)).then_some(letter)
 }
 
-/// `alice/add` is the actor `alice` and the path `/add`.
+/// Splits a path into an actor id and a method: `alice/add` becomes `alice` and `/add`.
 pub(crate) fn id_and_method(path: &str) -> Option<(String, String)> {
     let (id, method) = path.split_once('/').unwrap_or((path, ""));
     let id = percent_encoding::percent_decode_str(id)
@@ -333,7 +335,7 @@ pub fn strip_connection(headers: &mut HeaderMap) {
     }
 }
 
-/// A text as the value of a header.
+/// Converts a text to the value of a header.
 ///
 /// # Errors
 ///

@@ -1,6 +1,6 @@
-//! What operators make through the management API besides bundles: products, developers, apps,
-//! target servers, hooks and maps. The cluster stores all of it as one document, and this module
-//! answers requests by changing a copy.
+//! The entities that operators create through the management API besides bundles: products,
+//! developers, apps, target servers, hooks and maps. The cluster stores all of it as one document,
+//! and this module handles requests by changing a copy.
 //!
 //! The environment file can have the same things. Its products, developers, keys and servers cannot
 //! be changed here.
@@ -28,14 +28,14 @@ use crate::flow_hook::AttachedHook;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Organization {
-    /// How often it was changed.
+    /// The number of changes so far.
     pub revision: u64,
     api_products: Vec<ApiProduct>,
     developers: Vec<AppDeveloper>,
     apps: Vec<DeveloperApp>,
     target_servers: Vec<servers::ManagedServer>,
     maps: Vec<maps::ManagedMap>,
-    /// Those of all environments.
+    /// The flow hooks of all environments.
     pub flow_hooks: Vec<AttachedHook>,
 }
 
@@ -98,7 +98,7 @@ pub fn is_organization_path(path: &[&str]) -> bool {
 }
 
 impl Organization {
-    /// Answers a request, and changes the organization as it asks.
+    /// Handles a management request, applying its change to the organization.
     ///
     /// # Errors
     ///
@@ -138,7 +138,8 @@ impl Organization {
         }
     }
 
-    /// Its clients, and those of the environment file.
+    /// Builds the client directory from the environment file and this organization. The file takes
+    /// precedence.
     pub fn directory(&self, file: &IngressEnvironment) -> ClientDirectory {
         let mut directory = ClientDirectory::default();
         file.api_products
@@ -149,6 +150,7 @@ impl Organization {
             .iter()
             .chain(&self.developers)
             .for_each(|developer| directory.add_developer(developer));
+
         for app in &file.apps {
             // The file need not list the developers of its apps.
             directory.add_developer(&AppDeveloper {

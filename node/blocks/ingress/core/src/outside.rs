@@ -1,4 +1,5 @@
-//! What flows need from the node: calls, pauses, quotas, caches and key value maps.
+//! The interfaces through which flows use the node: calls, retry delays, quotas, caches and key
+//! value maps.
 
 pub mod message_log;
 pub mod scripts;
@@ -19,13 +20,13 @@ use crate::variable::FlowValue;
 pub enum CallDestination {
     /// A server, by its address.
     Http {
-        /// The scheme is `https`.
+        /// Whether the scheme is `https`.
         is_tls: bool,
         /// A name or an address.
         host: String,
-        /// That of the URL, or the usual one of the scheme.
+        /// The port of the URL, or the default port of the scheme.
         port: u16,
-        /// `None`: the bundle and the environment have no settings for it.
+        /// The TLS settings, if the bundle or the environment has any.
         tls: Option<Box<TlsChoice>>,
     },
     /// An app of the cluster.
@@ -45,7 +46,7 @@ pub enum CallDestination {
 }
 
 impl CallDestination {
-    /// Whether both are the same, whatever their TLS settings are.
+    /// Whether both destinations are equal, ignoring their TLS settings.
     pub(crate) fn is_same_address(&self, other: &Self) -> bool {
         match (self, other) {
             (
@@ -61,21 +62,23 @@ impl CallDestination {
     }
 }
 
-/// Which proxy a local call means.
+/// How a local call selects its proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyChoice {
     /// A proxy by its name, whatever its base path is.
     Named {
         /// The name under which it is deployed.
         proxy: String,
-        /// May be empty if there is only one, or one with the name `default`.
+        /// The name of the endpoint. It may be empty if there is only one, or one with the name
+        /// `default`.
         endpoint: String,
     },
-    /// The same, but the path of the message may begin with the base path.
+    /// A proxy by its name, where the path of the message may begin with the base path.
     Within {
         /// The name under which it is deployed.
         proxy: String,
-        /// May be empty if there is only one, or one with the name `default`.
+        /// The name of the endpoint. It may be empty if there is only one, or one with the name
+        /// `default`.
         endpoint: String,
     },
     /// The proxy whose base path matches the path of the message.
@@ -85,7 +88,7 @@ pub enum ProxyChoice {
 /// The TLS settings of a connection. Stores are named as in the environment file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct TlsChoice {
-    /// Has the client certificate. `None`: the node shows none.
+    /// The store with the client certificate. Without it, the node presents none.
     pub key_store: Option<String>,
     /// Which key of `key_store` is used.
     pub key_alias: Option<String>,
@@ -95,7 +98,7 @@ pub struct TlsChoice {
     pub expected_name: Option<String>,
     /// `IgnoreValidationErrors`: any certificate is accepted. The environment must allow this.
     pub ignores_errors: bool,
-    /// What the lists of protocols and ciphers leave out.
+    /// The cipher suites that the lists of protocols and ciphers exclude.
     pub excluded: ExcludedSuites,
 }
 
@@ -106,6 +109,7 @@ impl TlsChoice {
         let (Some(bundle), Some(server)) = (from_bundle, &from_server) else {
             return from_bundle.cloned().or(from_server);
         };
+
         let key = if bundle.key_store.is_some() {
             bundle
         } else {
@@ -124,7 +128,7 @@ impl TlsChoice {
     }
 }
 
-/// What happens with the response.
+/// How the flow uses the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseUse {
     /// The flow reads the body. The number is its limit in bytes.
@@ -138,15 +142,15 @@ pub enum ResponseUse {
 /// One attempt to send a request. Retries and load balancing are decided before, in this crate.
 #[derive(Debug, Clone)]
 pub struct OutboundCall {
-    /// Where it goes.
+    /// Where the request is sent.
     pub destination: CallDestination,
-    /// The bundle or the environment names the destination. Otherwise a client may have chosen it,
-    /// and private addresses are refused.
+    /// Whether the bundle or the environment names the destination. Otherwise a client may have
+    /// chosen it, and private addresses are refused.
     pub is_trusted: bool,
-    /// The route or the connection names this path as open, although it may be a callback of the
-    /// app.
+    /// Whether the route or the connection names this path as open, although it may be a callback
+    /// of the app.
     pub opens_callback: bool,
-    /// Its path and query are those of the request line.
+    /// The request. Its path and query are those of the request line.
     pub message: HttpMessage,
     /// The longest wait for a new connection.
     pub connect_timeout: Duration,
@@ -162,15 +166,15 @@ pub struct OutboundCall {
 /// Why a call has no response. Clients may see the text of an error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Nothing was sent, so any request can be repeated. Only traces show the reason.
+    /// Nothing was sent, so any request can be retried. Only traces show the reason.
     #[error("Host not reachable")]
     Unreachable(String),
     /// The TLS handshake has failed, so nothing was sent.
     #[error("TLS handshake failed: {reason}")]
     Handshake {
-        /// It has no name or address.
+        /// The reason for the client. It contains no name or address.
         reason: &'static str,
-        /// Only traces show it.
+        /// The full error, which only traces show.
         detail: String,
     },
     /// A time limit has ended the call. The server may have received it.
@@ -212,19 +216,19 @@ impl CallError {
     }
 }
 
-/// A key of a cache or of a key value map, with the place where it is valid.
+/// A key of a cache or of a key value map, with the scope in which it is valid.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ScopedKey {
     /// The cache or the map.
     pub store: String,
     /// Empty, or the proxy to which the entries belong.
     pub scope: String,
-    /// Unique within the store and the scope.
+    /// The key, which is unique within the store and the scope.
     pub key: String,
 }
 
 impl ScopedKey {
-    /// Its name in a cache.
+    /// The id of this key in the shared cache.
     pub fn cache_id(&self) -> CacheEntryId {
         CacheEntryId::new(&self.store, &self.scope, &self.key)
     }
@@ -233,30 +237,30 @@ impl ScopedKey {
 /// A key of a key value map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MapEntry {
-    /// Its `store` is the name of the map.
+    /// The key, whose `store` is the name of the map.
     pub key: ScopedKey,
-    /// The value from the bundle. It counts until a flow writes the key.
+    /// The value from the bundle. It applies until a flow writes the key.
     pub initial: Option<String>,
 }
 
-/// What a policy counts.
+/// A request to count against a quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaRequest {
     /// The counter. Requests with the same key share a quota.
     pub key: ScopedKey,
     /// The largest sum of weights in one window.
     pub allowed: u64,
-    /// Milliseconds.
+    /// The length of a window, in milliseconds.
     pub window: u64,
     /// When a window begins and ends.
     pub kind: QuotaKind,
     /// How much this request counts. 0: the count is only read.
     pub weight: u64,
-    /// All nodes share one count.
+    /// Whether all nodes share one count.
     pub is_distributed: bool,
 }
 
-/// How the windows of a quota lie in time.
+/// How the windows of a quota are aligned in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QuotaKind {
     /// Windows follow each other without a gap.
@@ -273,7 +277,7 @@ pub enum QuotaKind {
 /// The state of a quota after a [`QuotaRequest`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QuotaResponse {
-    /// The request fits into the quota, and is counted.
+    /// Whether the request fits into the quota, and is counted.
     pub is_allowed: bool,
     /// The count, including this request if it is allowed.
     pub used: u64,
@@ -291,7 +295,8 @@ pub trait Outside:
         call: OutboundCall,
     ) -> impl Future<Output = Result<HttpMessage, CallError>> + Send;
 
-    /// Reads the body of a response that was to be streamed, within this time. `limit`: in bytes.
+    /// Buffers the body of a response that was to be streamed, up to `limit` bytes and within
+    /// `timeout`.
     fn read_response(
         &self,
         response: HttpMessage,
@@ -302,7 +307,7 @@ pub trait Outside:
     /// The API products, developers and apps that the node knows.
     fn directory(&self) -> &ClientDirectory;
 
-    /// Waits before a call is repeated.
+    /// Waits before a call is retried.
     fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send;
 
     /// Counts a request against a quota. It does not fail: without the cluster, this node counts
@@ -315,21 +320,21 @@ pub trait Outside:
     /// Puts a value into this node's cache. The cache may drop it early to make space.
     fn cache(&self, key: ScopedKey, value: FlowValue, time_to_live: Duration);
 
-    /// The value under a key of a map.
+    /// Reads the value under a key of a map.
     ///
     /// # Errors
     ///
-    /// The cluster does not answer.
+    /// The cluster does not respond.
     fn map_value(
         &self,
         entry: &MapEntry,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send;
 
-    /// `None` removes the value.
+    /// Writes the value under a key of a map. `None` removes it.
     ///
     /// # Errors
     ///
-    /// The value is too large, or the cluster does not answer.
+    /// The value is too large, or the cluster does not respond.
     fn set_map_value(
         &self,
         entry: MapEntry,

@@ -51,7 +51,7 @@ use crate::fault::FlowFault;
 use crate::outside::Outside;
 use crate::variable::{FlowState, VariableId, VariableNames, VariableUse};
 
-/// Only these types of policies run. `tests/suites/security/work.rs` gives each one its worst
+/// The supported types of policies. `tests/suites/security/work.rs` gives each one its worst
 /// inputs.
 pub const POLICY_TYPES: [&str; 36] = [
     "AccessControl",
@@ -94,6 +94,7 @@ pub const POLICY_TYPES: [&str; 36] = [
 /// Policies that only report. Callboard has its own metrics and logs, so they do nothing.
 const REPORTING_POLICIES: [&str; 3] = ["DataCapture", "StatisticsCollector", "TraceCapture"];
 
+/// The type-specific part of a compiled policy.
 #[derive(Debug, Clone)]
 pub enum PolicyAction {
     AssignMessage(AssignMessage),
@@ -136,7 +137,7 @@ pub struct CompiledPolicy {
     pub action: PolicyAction,
 }
 
-/// What a policy does with the variables that it names.
+/// Returns how a policy uses the variables that it names.
 fn use_of_variables(policy: &XmlElement) -> VariableUse {
     match &*policy.name {
         "AssignMessage" | "ExtractVariables" | "MessageLogging" | "RaiseFault" => {
@@ -147,10 +148,11 @@ fn use_of_variables(policy: &XmlElement) -> VariableUse {
 }
 
 impl CompiledPolicy {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles a policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let is_enabled = element.attribute_flag("enabled", true);
         warn_of_unknown(element, compiler);
+
         let action = if is_enabled {
             let outer =
                 std::mem::replace(&mut compiler.names.current_use, use_of_variables(element));
@@ -161,6 +163,7 @@ impl CompiledPolicy {
             Self::check(element, compiler);
             PolicyAction::Nothing
         };
+
         compiler.names.checks_copies |= matches!(
             action,
             PolicyAction::Javascript(_) | PolicyAction::Check(_) | PolicyAction::ServiceCallout(_)
@@ -190,6 +193,7 @@ impl CompiledPolicy {
             owner: compiler.owner.clone(),
         };
         parse_action(element, &mut scratch);
+
         for error in problems.errors {
             compiler
                 .problems
@@ -315,6 +319,7 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     if element.name != "Javascript" && POLICY_TYPES.contains(&&*element.name) {
         warn_of_properties(element, compiler.problems);
     }
+
     let Some((_, valid_names)) = ELEMENTS.iter().find(|(kind, _)| *kind == element.name) else {
         return;
     };
@@ -330,6 +335,7 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     }
 }
 
+/// Compiles a policy according to its type.
 fn parse_action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<PolicyAction> {
     let name = &*element.name;
     Some(

@@ -4,20 +4,20 @@ use std::collections::HashMap;
 
 use crate::outside::{QuotaKind, QuotaRequest, QuotaResponse, ScopedKey};
 
-/// How many keys of one policy are counted at a time. Ended windows are dropped first.
+/// The maximum number of keys that one policy tracks. Expired windows are dropped to make space.
 const MAX_KEYS: usize = 100_000;
-/// How often ended windows are looked for, in milliseconds.
+/// The minimum time between scans for expired windows.
 const CLEANUP_INTERVAL_MS: u64 = 1_000;
-/// A rolling window moves in this many steps.
+/// The number of steps in which a rolling window moves.
 const ROLLING_STEPS: i64 = 20;
-/// If a count is later than now by more than this, in milliseconds, the clock was set back.
+/// How far in the future a count may lie before the clock is assumed to have been set back.
 const CLOCK_ROLLBACK_THRESHOLD_MS: i64 = 1_000;
 
 /// The current windows of all quotas that one node counts.
 #[derive(Debug, Default)]
 pub struct QuotaBook {
-    /// By store and scope. Each policy has its own limit of keys, so clients of one proxy do not
-    /// affect others.
+    /// The windows of each policy, by store and scope. Each policy has its own limit of keys, so
+    /// clients of one proxy do not affect others.
     policies: HashMap<(String, String), PolicyWindows>,
 }
 
@@ -28,7 +28,7 @@ struct PolicyWindows {
 }
 
 impl PolicyWindows {
-    /// The window of a key. `None`: there are too many keys.
+    /// Returns the window of a key, creating it if needed, or `None` if there are too many keys.
     fn get_or_create(&mut self, key: &str, now: i64) -> Option<&mut QuotaWindow> {
         if self.windows.len() >= MAX_KEYS && !self.windows.contains_key(key) {
             if now.abs_diff(self.cleaned_at) >= CLEANUP_INTERVAL_MS {
@@ -40,15 +40,17 @@ impl PolicyWindows {
                 return None;
             }
         }
+
         Some(self.windows.entry(key.to_owned()).or_default())
     }
 }
 
 #[derive(Debug, Default)]
 struct QuotaWindow {
-    /// Milliseconds since 1970.
+    /// The end of the window, in milliseconds since 1970.
     ends_at: i64,
-    /// The counts of each step, the oldest first. Windows that do not roll have one.
+    /// The start time and the count of each step, the oldest first. Windows that do not roll have
+    /// one.
     steps: Vec<(i64, u64)>,
 }
 
@@ -70,12 +72,14 @@ impl QuotaWindow {
     /// Drops the counts that are outside of the window at `now`.
     fn advance(&mut self, request: &QuotaRequest, now: i64) {
         let window = i64::try_from(request.window).unwrap_or(i64::MAX).max(1);
-        // Such counts would stay until the clock shows their time again. A calendar window ends by
-        // the new time anyway.
+
+        // After the clock was set back, counts would stay until it reaches their time again. A
+        // calendar window ends according to the new time anyway.
         if !matches!(request.kind, QuotaKind::Calendar { .. }) && self.is_later_than(now) {
             self.steps.clear();
             self.ends_at = now;
         }
+
         match request.kind {
             QuotaKind::Rolling => {
                 self.steps
@@ -107,6 +111,7 @@ impl QuotaWindow {
             }
             QuotaKind::Calendar { .. } | QuotaKind::Flexible => i64::MAX,
         };
+
         match self.steps.last_mut() {
             Some((started_at, count)) if now.saturating_sub(*started_at) < step => {
                 *count = count.saturating_add(request.weight)
@@ -128,7 +133,7 @@ impl QuotaBook {
         self.policy(key).windows.contains_key(&key.key)
     }
 
-    /// What was counted for a key so far.
+    /// Returns the count of the request's key in the current window.
     pub fn used(&mut self, request: &QuotaRequest, now: i64) -> u64 {
         let window = self.policy(&request.key).windows.get_mut(&request.key.key);
         window.map_or(0, |window| {
@@ -150,7 +155,7 @@ impl QuotaBook {
         }
     }
 
-    /// Counts a request if it is allowed. `now`: in milliseconds since 1970.
+    /// Counts a request if it is allowed. `now` is in milliseconds since 1970.
     pub fn count(&mut self, request: &QuotaRequest, now: i64) -> QuotaResponse {
         let Some(window) = self
             .policy(&request.key)
@@ -163,11 +168,13 @@ impl QuotaBook {
                 expires_at: now,
             };
         };
+
         window.advance(request, now);
         let is_allowed = window.used().saturating_add(request.weight) <= request.allowed;
         if is_allowed && request.weight > 0 {
             window.add(request, now);
         }
+
         QuotaResponse {
             is_allowed,
             used: window.used(),

@@ -1,6 +1,6 @@
-//! Writes the bundle that a route with settings stands for. So a route has no checks of its own.
+//! Translates a route's settings into a proxy bundle, so that routes need no checks of their own.
 //!
-//! Cheap checks come first. A preflight request ends at CORS, before credentials are asked for. A
+//! Cheap checks come first. A preflight request ends at CORS, before credentials are required. A
 //! limit by address also counts requests with wrong credentials; any other limit counts only those
 //! that have passed all checks.
 
@@ -16,21 +16,21 @@ use crate::route_settings::{
 };
 use crate::template::escape_xml;
 
-/// The set and the name of the property that has the key for tokens.
+/// The property set and the property that hold the JWT key.
 pub const KEY_PROPERTY: (&str, &str) = ("route", "key");
-/// In `methods`, any other word is a method of an actor.
+/// The HTTP methods. Any other word in `methods` names an actor method.
 pub const VERBS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 /// The default of `jwt.leeway`, in seconds.
 const DEFAULT_LEEWAY_SECS: u16 = 60;
 
-/// A bundle while it is written. Each policy has the name of its setting.
+/// A bundle under construction. Each policy is named after its setting.
 struct RouteBundle<'a> {
     route: &'a RouteSettings,
     files: BundleFiles,
     steps: String,
 }
 
-/// A bundle with the checks of this route, and without a target.
+/// Builds a bundle with the checks of this route, and without a target.
 ///
 /// # Errors
 ///
@@ -41,6 +41,7 @@ pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<Bund
         files: BundleFiles::new(BundleKind::Proxy),
         steps: String::new(),
     };
+
     if route.methods.as_ref().is_some_and(Vec::is_empty) {
         return Err("methods is empty".to_owned());
     }
@@ -53,11 +54,13 @@ pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<Bund
     if verbs.contains(&"GET") && !verbs.contains(&"HEAD") {
         verbs.push("HEAD");
     }
+
     let limit = route
         .rate_limit
         .as_ref()
         .map(|setting| bundle.rate_limit(setting))
         .transpose()?;
+
     bundle.add_address_check()?;
     bundle.add_cors(&verbs)?;
     bundle.add_http_method_check(&verbs);
@@ -76,6 +79,7 @@ pub fn build_route_bundle(base_path: &str, route: &RouteSettings) -> Result<Bund
         bundle.add("Quota", "rateLimit", quota, "");
     }
     bundle.add_idempotency_key()?;
+
     let RouteBundle {
         mut files, steps, ..
     } = bundle;
@@ -94,6 +98,7 @@ impl RouteBundle<'_> {
         let Some(allowed) = &route.allow_from else {
             return Ok(());
         };
+
         let mut sources = String::new();
         for entry in allowed {
             let network = entry
@@ -107,6 +112,7 @@ impl RouteBundle<'_> {
                 "<SourceAddress mask='{mask}'>{address}</SourceAddress>"
             ));
         }
+
         let rules = format!(
             "<IPRules noRuleMatchAction='DENY'><MatchRule action='ALLOW'>{sources}</MatchRule></IPRules>\
              <ValidateBasedOn>X_FORWARDED_FOR_LAST_IP</ValidateBasedOn>"
@@ -124,6 +130,7 @@ impl RouteBundle<'_> {
             },
             Some(ShortOrFull::Full(cors)) => cors.clone(),
         };
+
         let is_origin = |origin: &String| {
             origin == "*" || (origin.contains("://") && !origin.contains(['*', '{']))
         };
@@ -135,7 +142,8 @@ impl RouteBundle<'_> {
         if cors.credentials && cors.origins.iter().any(|origin| origin == "*") {
             return Err("cors: with credentials, name each origin".to_owned());
         }
-        // A star would not allow `Authorization`.
+
+        // Echo the requested headers, because `*` would not allow `Authorization`.
         let requested_headers =
             || "{request.header.access-control-request-headers.values.string}".to_owned();
         let exposed: Vec<&str> = cors
@@ -169,6 +177,7 @@ impl RouteBundle<'_> {
                     .unwrap_or_default(),
             ),
         ];
+
         self.add(
             "CORS",
             "cors",
@@ -204,6 +213,8 @@ impl RouteBundle<'_> {
         }
     }
 
+    /// Restricts the actor methods to `methods`. If there are none, only requires that a method is
+    /// named.
     fn add_actor_method_check(&mut self, methods: &[&str]) -> Result<(), String> {
         let Some(first) = methods.first() else {
             if self.require_actor_route("methods").is_ok() {
@@ -221,6 +232,7 @@ impl RouteBundle<'_> {
             }
             return Ok(());
         };
+
         self.require_actor_route(&format!(
             "methods: {first:?} is no HTTP method in capital letters, so it"
         ))?;
@@ -230,6 +242,7 @@ impl RouteBundle<'_> {
         {
             return Err(format!("methods: {invalid:?} is no name of a method"));
         }
+
         let mismatches: Vec<String> = methods
             .iter()
             .map(|name| format!("ingress.actor.method != \"/{name}\""))
@@ -270,6 +283,7 @@ impl RouteBundle<'_> {
                 "apiKey: {name:?} is no name of a header or a parameter"
             ));
         }
+
         let name = escape_xml(name);
         self.add(
             "VerifyAPIKey",
@@ -277,12 +291,14 @@ impl RouteBundle<'_> {
             &format!("<APIKey ref='request.{variable}.{name}'/>"),
             "",
         );
-        // The target could use the key for other routes.
+
+        // Remove the key, or the target could use it for other routes.
         let removal = format!("<Remove><{kind}s><{kind} name='{name}'/></{kind}s></Remove>");
         self.add("AssignMessage", "withoutApiKey", &removal, "");
         Ok(())
     }
 
+    /// Verifies the JWT and, with `actorId`, that its claim names the called actor.
     fn add_jwt_check(&mut self, jwt: &RouteJwt) -> Result<(), String> {
         let value = format!(
             "<Value ref='propertyset.{}.{}'/>",
@@ -299,6 +315,7 @@ impl RouteBundle<'_> {
                 return Err("jwt needs one of: jwks with a URL, publicKey, secret".to_owned());
             }
         };
+
         let algorithms = if jwt.algorithms.is_empty() {
             default_algorithms.to_owned()
         } else {
@@ -317,6 +334,7 @@ impl RouteBundle<'_> {
             &format!("{}s", jwt.leeway.unwrap_or(DEFAULT_LEEWAY_SECS)),
         ));
         self.add("VerifyJWT", "jwt", &settings, "");
+
         let Some(claim) = &jwt.actor_id else {
             return Ok(());
         };
@@ -324,8 +342,9 @@ impl RouteBundle<'_> {
         if claim.is_empty() || claim.contains('\'') {
             return Err(format!("jwt.actorId: {claim:?} is no name of a claim"));
         }
-        // Each begins with the other. `=` would take the id 007 for the number 7, and two missing
-        // values for equal.
+
+        // Test equality as "each starts with the other". `=` would treat the id 007 as the number
+        // 7, and two missing values as equal.
         let claim = format!("'jwt.jwt.decoded.claim.{claim}'");
         let differs = format!("not (ingress.actor.id =| {claim} and {claim} =| ingress.actor.id)");
         let response = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
@@ -333,8 +352,9 @@ impl RouteBundle<'_> {
         Ok(())
     }
 
-    /// Passes the client's key on, and says whose it is: each route, API key and user has keys of
-    /// its own. The values are digests, because a claim may have any character.
+    /// Forwards the client's idempotency key, scoped by route, API key and user.
+    ///
+    /// The scopes are sent as digests, because a claim may contain any character.
     fn add_idempotency_key(&mut self) -> Result<(), String> {
         if !self.route.idempotency_key {
             return Ok(());
@@ -342,6 +362,7 @@ impl RouteBundle<'_> {
         if !self.route.to.starts_with("actor:") {
             return Err("idempotencyKey needs a route to an actor".to_owned());
         }
+
         let header = |name: &str, value: &str| {
             format!("<Header name='Callboard-Idempotency-{name}'>{value}</Header>")
         };
@@ -358,6 +379,7 @@ impl RouteBundle<'_> {
             &set(&(key + &client)),
             has_key,
         );
+
         if self.route.jwt.is_some() {
             let user = header(
                 "User",
@@ -369,7 +391,7 @@ impl RouteBundle<'_> {
         Ok(())
     }
 
-    /// Who is counted, and the settings of the `Quota`.
+    /// Returns the scope of the rate limit and the XML settings of its `Quota`.
     fn rate_limit(
         &self,
         setting: &ShortOrFull<String, RouteRateLimit>,
@@ -389,6 +411,7 @@ impl RouteBundle<'_> {
         let RouteRateLimit { requests, per, by } = limit.ok_or(
             "rateLimit: write a number per second, minute, hour or day, such as 100/minute",
         )?;
+
         let has_key = !matches!(self.route.api_key, None | Some(ShortOrFull::Short(false)));
         let scope = by.unwrap_or(match (has_key, &self.route.jwt) {
             (true, _) => RateLimitScope::Key,
@@ -410,6 +433,7 @@ impl RouteBundle<'_> {
                 .map(|()| "ingress.actor.id")?,
             RateLimitScope::Route => "",
         };
+
         let quota = format!(
             "<Allow count='{requests}'/><Interval>1</Interval><TimeUnit>{per}</TimeUnit>\
              <Identifier ref='{identifier}'/><Distributed>true</Distributed>"
@@ -417,7 +441,7 @@ impl RouteBundle<'_> {
         Ok((scope, quota))
     }
 
-    /// Checks that the path of a request is `/ID/METHOD`.
+    /// Fails unless the route leads to an actor type, so that request paths are `/ID/METHOD`.
     fn require_actor_route(&self, setting: &str) -> Result<(), String> {
         let is_type = self
             .route
@@ -439,6 +463,7 @@ impl RouteBundle<'_> {
         self.files
             .files
             .insert(format!("policies/{name}.xml"), policy.into());
+
         self.steps.push_str(&element(
             "Step",
             &(text_element("Name", name) + &text_element("Condition", condition)),

@@ -14,17 +14,19 @@ use crate::message::HttpMessage;
 use crate::outside::CallDestination;
 use crate::target::TargetUrl;
 
-/// The locations that a route publishes.
+/// Maps the locations of a target to the paths that its route publishes.
 #[derive(Debug, Clone)]
 pub struct RouteRedirects {
-    /// Host and port. `None` for an app or a service: the node that calls it removes its address.
+    /// The target's host and port. `None` for an app or a service: the node that calls it removes
+    /// its address.
     server: Option<String>,
-    /// Without a final slash.
+    /// The target's path, without a trailing slash.
     path: String,
 }
 
 impl RouteRedirects {
-    /// `None`: such a target has no paths of its own.
+    /// Creates the mapping for a target. Returns `None` for an actor or a proxy, which has no paths
+    /// of its own.
     pub fn for_target(target: &TargetUrl) -> Option<Self> {
         let server = match &target.destination {
             CallDestination::Http { host, port, .. } if host.contains(':') => {
@@ -34,13 +36,14 @@ impl RouteRedirects {
             CallDestination::App(_) | CallDestination::Service(_) => None,
             CallDestination::Actor { .. } | CallDestination::Proxy(_) => return None,
         };
+
         Some(Self {
             server,
             path: target.path.trim_end_matches('/').to_owned(),
         })
     }
 
-    /// Changes the `Location` in the response to `request`, whose path has `suffix` behind the
+    /// Changes the `Location` in the response to `request`, whose path has `suffix` after the
     /// route's `base_path`.
     pub fn rewrite(
         &self,
@@ -52,6 +55,7 @@ impl RouteRedirects {
         let Some(location) = response.get(LOCATION).and_then(header_str) else {
             return;
         };
+
         let published =
             self.public_location(location, &client_prefix(request, base_path, suffix), suffix);
         if let Some(location) = published.and_then(|text| HeaderValue::try_from(text).ok()) {
@@ -59,13 +63,15 @@ impl RouteRedirects {
         }
     }
 
-    /// `None`: the route does not publish this location.
+    /// Maps `location` to the path that the client can use, or `None` if the route does not publish
+    /// it.
     fn public_location(&self, location: &str, prefix: &str, suffix: &str) -> Option<String> {
         let path = if is_absolute_path(location) {
             location.to_owned()
         } else {
             strip_origin(location, self.server.as_ref()?)?
         };
+
         // The target may have added the prefix itself. But its own paths may also begin like the
         // prefix.
         if self.path.is_empty() && count_leading(&path, prefix) > count_leading(suffix, prefix) {
@@ -77,8 +83,9 @@ impl RouteRedirects {
     }
 }
 
-/// What the client has written before `suffix`. A trusted proxy may have cut off a part, and a base
-/// path may have stars.
+/// Returns the part of the client's original path before `suffix`.
+///
+/// A trusted proxy may have stripped a part of it, and a base path may contain wildcards.
 fn client_prefix(request: &HttpMessage, base_path: &str, suffix: &str) -> String {
     let forwarded = request
         .headers
@@ -88,12 +95,13 @@ fn client_prefix(request: &HttpMessage, base_path: &str, suffix: &str) -> String
     let outer = forwarded
         .trim_end_matches('/')
         .strip_suffix(base_path.trim_end_matches('/'));
+
     [outer, request.path.strip_suffix(suffix)]
         .map(Option::unwrap_or_default)
         .concat()
 }
 
-/// How often a location has these segments at its beginning.
+/// Counts how often `segments` repeats at the start of `location`.
 fn count_leading(location: &str, segments: &str) -> usize {
     let first = strip_segments(location, segments).filter(|_| !segments.is_empty());
     std::iter::successors(first, |rest| strip_segments(rest, segments)).count()

@@ -18,35 +18,35 @@ use crate::secret::EnvironmentValue;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RouteSettings {
-    /// `app:ID`, `actor:TYPE`, `service:NAME` or a URL.
+    /// The target: `app:ID`, `actor:TYPE`, `service:NAME` or a URL.
     pub to: String,
-    /// HTTP methods such as `GET`, and methods of the actor. If the list has none of one kind, all
-    /// of that kind pass.
+    /// The allowed HTTP methods such as `GET`, and methods of the actor. If the list has none of
+    /// one kind, all of that kind pass.
     pub methods: Option<Vec<String>>,
-    /// `true`: a request needs a key in the header `x-api-key`.
+    /// Requires an API key. With `true`, it is read from the header `x-api-key`.
     pub api_key: Option<ShortOrFull<bool, RouteKey>>,
-    /// A request needs a bearer token.
+    /// Requires a bearer token.
     pub jwt: Option<RouteJwt>,
     /// The origins of pages that may call the route.
     pub cors: Option<ShortOrFull<Vec<String>, RouteCors>>,
-    /// Such as `100/minute`.
+    /// The rate limit, such as `100/minute`.
     pub rate_limit: Option<ShortOrFull<String, RouteRateLimit>>,
-    /// The addresses and networks of the clients that may call it. `None`: all.
+    /// The client addresses and networks that may call the route. Defaults to all.
     pub allow_from: Option<Vec<String>>,
-    /// A request that has crossed a network without TLS is refused.
+    /// Whether to refuse requests that have crossed a network without TLS.
     pub https_only: bool,
-    /// The trust store of the environment for a target with `https`. `None`: that of the machine.
+    /// The environment's trust store for an `https` target. Defaults to the machine's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_store: Option<String>,
-    /// The header `Idempotency-Key` of a request is the idempotency key of the actor's call.
+    /// Whether a request's `Idempotency-Key` header becomes the idempotency key of the actor call.
     pub idempotency_key: bool,
     /// Callbacks of the app that clients may call, such as `/paid` or `GET /orders`. The paths are
     /// those of the app.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open_callbacks: Vec<String>,
-    /// The path in a `Location` of the target does not get the path of the route in front.
+    /// Whether to leave the target's `Location` as it is, instead of prefixing the route's path.
     pub keep_redirects: bool,
-    /// Texts are sent in gzip to clients that accept it.
+    /// Whether to gzip text responses for clients that accept it.
     pub compress: bool,
     /// How many calls of the target may run at the same time on one node.
     pub max_concurrent: Option<NonZeroU32>,
@@ -68,11 +68,12 @@ pub struct RouteKey {
 pub struct RouteJwt {
     /// The URL of the issuer's keys.
     pub jwks: Option<String>,
-    /// A PEM text.
+    /// The public key in PEM format.
     pub public_key: Option<EnvironmentValue>,
     /// The key for `HS256`.
     pub secret: Option<EnvironmentValue>,
-    /// Empty: `HS256` with a secret, and otherwise `RS256` and `ES256`.
+    /// The accepted algorithms. Defaults to `HS256` with a secret, and otherwise to `RS256` and
+    /// `ES256`.
     pub algorithms: Vec<String>,
     /// The value of the claim `iss`.
     pub issuer: Option<String>,
@@ -80,7 +81,7 @@ pub struct RouteJwt {
     pub audience: Option<String>,
     /// The name of the claim that the id of the actor must equal.
     pub actor_id: Option<String>,
-    /// By how many seconds the issuer's clock may differ from the node's. `None`: 60.
+    /// The allowed clock skew between the issuer and the node, in seconds. Defaults to 60.
     pub leeway: Option<u16>,
     /// The name of a query parameter that may have the token.
     pub query: Option<String>,
@@ -99,16 +100,16 @@ impl RouteJwt {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RouteCors {
-    /// Such as `https://shop.example.com`, or `*`.
+    /// The allowed origins, such as `https://shop.example.com` or `*`.
     pub origins: Vec<String>,
-    /// The headers that they may send. `None`: any.
+    /// The request headers that pages may send. Defaults to any.
     pub headers: Option<Vec<String>>,
-    /// The headers of a response that they may read, besides `Retry-After` and those that browsers
+    /// The headers of a response that pages may read, besides `Retry-After` and those that browsers
     /// always show.
     pub expose: Vec<String>,
-    /// They may send cookies.
+    /// Whether pages may send cookies.
     pub credentials: bool,
-    /// For how many seconds a browser may keep the response to a preflight request. `None`: 1,800.
+    /// How long a browser may cache a preflight response, in seconds. Defaults to 1,800.
     pub max_age: Option<u32>,
 }
 
@@ -116,15 +117,15 @@ pub struct RouteCors {
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct RouteRateLimit {
-    /// The number in one unit of time.
+    /// The number of requests per unit of time.
     pub requests: NonZeroU32,
-    /// `second`, `minute`, `hour` or `day`.
+    /// The unit of time: `second`, `minute`, `hour` or `day`.
     pub per: String,
-    /// `None`: the key, or else the user, or else the client.
+    /// What is counted separately. Defaults to the API key, or else the user, or else the client.
     pub by: Option<RateLimitScope>,
 }
 
-/// Who has an allowance of its own.
+/// What a rate limit counts separately.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum RateLimitScope {
@@ -136,7 +137,7 @@ pub enum RateLimitScope {
     User,
     /// Each actor.
     Actor,
-    /// All requests share one.
+    /// All requests share one limit.
     Route,
 }
 
@@ -145,7 +146,7 @@ pub enum RateLimitScope {
 #[derive(Debug, Clone, Serialize, PartialEq, Eq)]
 #[serde(untagged)]
 pub enum ShortOrFull<S, F> {
-    /// A text, a switch or a list.
+    /// A string, a boolean or a list.
     Short(S),
     /// A mapping.
     Full(F),

@@ -25,19 +25,23 @@ pub struct TokenSources {
 }
 
 impl TokenSources {
+    /// Reads the token sources from a route's settings.
+    ///
     /// # Errors
     ///
-    /// A name is invalid.
+    /// The name of the cookie or the parameter is invalid.
     pub fn for_route(route: &RouteSettings) -> Result<Self, String> {
         let Some(jwt) = &route.jwt else {
             return Ok(Self::default());
         };
+
         let mut names = jwt.query.iter().chain(&jwt.cookie);
         if let Some(invalid) = names.find(|name| HeaderName::from_bytes(name.as_bytes()).is_err()) {
             return Err(format!(
                 "jwt: {invalid:?} is no name of a cookie or a parameter"
             ));
         }
+
         let origins = match &route.cors {
             Some(ShortOrFull::Full(cors)) if cors.credentials => cors.origins.clone(),
             Some(ShortOrFull::Full(_) | ShortOrFull::Short(_)) | None => Vec::new(),
@@ -59,13 +63,16 @@ impl TokenSources {
                 set_token_if_absent(&mut request.headers, token.as_bytes());
             }
         }
+
         if let Some(name) = &self.cookie {
             self.take_cookie(name, &mut request.headers);
         }
     }
 
-    /// The target may read the cookie, too. So it stays, but only with the token that the route
-    /// checks.
+    /// Uses the cookie's token if the page is trusted and the request has no other token.
+    ///
+    /// The target may read the cookie too, so it is kept, but only if it holds the token that the
+    /// route checks.
     fn take_cookie(&self, name: &str, headers: &mut HeaderMap) {
         let lines: Vec<HeaderValue> = headers.get_all(COOKIE).iter().cloned().collect();
         let cookies = lines
@@ -78,9 +85,11 @@ impl TokenSources {
         else {
             return;
         };
+
         if self.trusts_page(headers) {
             set_token_if_absent(headers, token);
         }
+
         let bearer_token = headers
             .get(AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
@@ -95,7 +104,7 @@ impl TokenSources {
         };
     }
 
-    /// Whether the page that has caused the request may use the cookie. Other programs than
+    /// Returns whether the page that caused the request may use the cookie. Clients other than
     /// browsers name no page.
     fn trusts_page(&self, headers: &HeaderMap) -> bool {
         let text = |name: &str| {
@@ -103,6 +112,7 @@ impl TokenSources {
                 .get(name)
                 .map(|value| value.to_str().unwrap_or_default())
         };
+
         let page = text("origin").or_else(|| text("referer")).map(url_origin);
         if page.is_some_and(|page| {
             self.origins
@@ -111,12 +121,14 @@ impl TokenSources {
         }) {
             return true;
         }
+
         if let Some(site) = text("sec-fetch-site") {
             return matches!(site, "same-origin" | "none");
         }
         let Some(page) = page else { return true };
-        // A proxy may have ended TLS without saying so. But a page without TLS never counts for a
-        // request with TLS.
+
+        // A proxy may have terminated TLS without saying so. But a page without TLS never counts
+        // for a request with TLS.
         let is_plain = text("x-forwarded-proto") != Some("https");
         let host = page
             .strip_prefix("https://")
@@ -147,7 +159,7 @@ fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
     )
 }
 
-/// A URL without its path.
+/// Returns the URL without its path.
 fn url_origin(url: &str) -> &str {
     url.match_indices('/')
         .nth(2)

@@ -1,4 +1,4 @@
-//! Which endpoint gets a request: all proxies of an environment, and routes without a bundle.
+//! Routes requests to endpoints, and compiles routes that have no bundle into proxies.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -32,12 +32,12 @@ pub struct RoutedEndpoint {
     pub endpoint: usize,
 }
 
-/// All endpoints, by the first part of their base paths. The table never changes: a deployment
+/// All endpoints, by the first segment of their base paths. The table never changes: a deployment
 /// makes a new one.
 #[derive(Debug, Default)]
 pub struct ProxyTable {
     proxies: HashMap<String, Arc<CompiledProxy>>,
-    /// The most exact base paths first.
+    /// The endpoints for each first segment, the most specific base paths first.
     by_first_segment: HashMap<String, Vec<RoutedEndpoint>>,
     /// The base paths of proxies that cannot be served.
     closed_paths: Vec<BasePath>,
@@ -47,11 +47,11 @@ pub struct ProxyTable {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path} belongs to {first} and to {second}")]
 pub struct PathConflict {
-    /// The base path that both want.
+    /// The conflicting base path.
     pub path: String,
     /// The name of the proxy that has it.
     pub first: String,
-    /// The name of the proxy that wants it, too. It may be the same one.
+    /// The name of the proxy that also claims it, which may be the same proxy.
     pub second: String,
 }
 
@@ -66,7 +66,8 @@ impl RoutedEndpoint {
         self.entry().base_path.path_suffix(path).unwrap_or(path)
     }
 
-    /// Of the endpoints that match a request, the one with the highest rank gets it.
+    /// Returns the precedence among matching endpoints: the more specific base path wins, then
+    /// having a host.
     fn rank(&self) -> ((usize, usize), bool) {
         (
             self.entry().base_path.specificity(),
@@ -75,7 +76,7 @@ impl RoutedEndpoint {
     }
 }
 
-/// The first segment of the path, in small letters: the key of `by_first_segment`.
+/// Returns the first segment of the path in lower case.
 fn first_segment(path: &str) -> Cow<'_, str> {
     path_readings::fold_case(
         path.trim_start_matches('/')
@@ -86,6 +87,8 @@ fn first_segment(path: &str) -> Cow<'_, str> {
 }
 
 impl ProxyTable {
+    /// Builds the table from the deployed proxies.
+    ///
     /// # Errors
     ///
     /// Two endpoints have the same base path.
@@ -102,6 +105,7 @@ impl ProxyTable {
             }
             table.proxies.insert(proxy.name.clone(), proxy);
         }
+
         for endpoints in table.by_first_segment.values_mut() {
             endpoints.sort_by_key(|candidate| std::cmp::Reverse(candidate.rank()));
         }
@@ -134,6 +138,7 @@ impl ProxyTable {
         } = added.entry();
         let segment = first_segment(&identity.base_path).into_owned();
         let endpoints = self.by_first_segment.entry(segment).or_default();
+
         let conflict = endpoints.iter().find(|candidate| {
             candidate.entry().base_path == *base_path && candidate.entry().host == *host
         });
@@ -144,11 +149,12 @@ impl ProxyTable {
                 second: added.proxy.name.clone(),
             });
         }
+
         endpoints.push(added);
         Ok(())
     }
 
-    /// The endpoint for a request, and the rest of the path behind the base path. `host` is
+    /// Returns the endpoint for a request, and the rest of the path after the base path. `host` is
     /// [normalized](normalized_host).
     ///
     /// # Errors
@@ -165,6 +171,7 @@ impl ProxyTable {
         let Some((chosen, suffix)) = self.most_specific_match(host, path) else {
             return Ok(None);
         };
+
         let closed = self
             .closed_paths
             .iter()
@@ -176,6 +183,8 @@ impl ProxyTable {
                 return Ok(None);
             }
         }
+
+        // Every interpretation of the path must lead to the chosen endpoint.
         path_readings::evaluate_unambiguous(path, |reading| {
             chosen.entry().base_path.path_suffix(reading).is_some()
         })?;
@@ -204,7 +213,7 @@ impl ProxyTable {
             .find_map(|candidate| Some((candidate, candidate.entry().base_path.path_suffix(path)?)))
     }
 
-    /// The endpoints of the host that may have the path, the most exact ones first.
+    /// Returns the host's endpoints that may match the path, the most specific first.
     fn candidates(&self, host: &str, path: &str) -> impl Iterator<Item = &RoutedEndpoint> {
         let name = host_name(host);
         // An endpoint at `/` gets the requests that match no other one.
@@ -224,12 +233,13 @@ impl ProxyTable {
         })
     }
 
-    /// By the name under which it is deployed.
+    /// Returns the proxy that is deployed under `name`.
     pub fn proxy(&self, name: &str) -> Option<&Arc<CompiledProxy>> {
         self.proxies.get(name)
     }
 
-    /// The endpoint of a proxy. Without a name it is `default`, or the only one.
+    /// Returns an endpoint of a proxy. An empty `name` selects `default`, or else the only
+    /// endpoint.
     pub fn endpoint(&self, proxy: &str, name: &str) -> Option<RoutedEndpoint> {
         let proxy = self.proxy(proxy)?;
         let endpoint_name = if name.is_empty() { "default" } else { name };
@@ -238,19 +248,20 @@ impl ProxyTable {
             .iter()
             .position(|candidate| candidate.identity.endpoint == endpoint_name);
         let only = (name.is_empty() && proxy.endpoints.len() == 1).then_some(0);
+
         Some(RoutedEndpoint {
             proxy: proxy.clone(),
             endpoint: found.or(only)?,
         })
     }
 
-    /// In no order.
+    /// Returns all proxies in arbitrary order.
     pub fn proxies(&self) -> impl Iterator<Item = &Arc<CompiledProxy>> {
         self.proxies.values()
     }
 }
 
-/// A proxy without a bundle and without checks: `/shop` to `app:shop`, `shop.example/x` to
+/// Compiles a proxy without a bundle and without checks: `/shop` to `app:shop`, `shop.example/x` to
 /// `service:stock/y`, `/carts` to `actor:Cart`, `/maps` to `https://maps.example/v1`.
 ///
 /// # Errors
@@ -264,7 +275,7 @@ pub fn plain_route(path: &str, target: &str) -> Result<CompiledProxy, String> {
     )
 }
 
-/// The proxy for a route. Keys and API products name it by its `path`.
+/// Compiles a route into a proxy. Keys and API products name it by its `path`.
 ///
 /// # Errors
 ///
@@ -281,6 +292,7 @@ pub fn compile_route(
         },
         ShortOrFull::Full(route) => route.clone(),
     };
+
     let (host, base) = path
         .find('/')
         .map_or((path, "/"), |slash| path.split_at(slash));
@@ -288,6 +300,7 @@ pub fn compile_route(
     let host = host.ok_or_else(|| {
         format!("{path}: it must begin with a slash, or with a host name without a port")
     })?;
+
     BasePath::parse(base).map_err(|reason| format!("{path}: {reason}"))?;
     let token_sources =
         TokenSources::for_route(&route).map_err(|reason| format!("{path}: {reason}"))?;
@@ -296,6 +309,7 @@ pub fn compile_route(
         route_target(&route, &url, environment).map_err(|reason| format!("{path}: {reason}"))?;
     let files =
         Arc::new(build_route_bundle(base, &route).map_err(|reason| format!("{path}: {reason}"))?);
+
     let mut environment = Cow::Borrowed(environment);
     // Hooks are for bundles. A route has all its checks in its settings.
     if !environment.flow_hooks.is_empty() || !environment.attached_hooks.is_empty() {
@@ -330,6 +344,7 @@ pub fn compile_route(
             .collect();
         return Err(format!("{path}: {}", errors.join("; ")));
     };
+
     proxy.name = format!("route {path}");
     let target = RouteDestination::Endpoint(Arc::new(target));
     for endpoint in &mut proxy.endpoints {
@@ -357,11 +372,13 @@ fn target_url(route: &RouteSettings) -> Result<TargetUrl, String> {
             return Err("its target must be app:ID, actor:TYPE, service:NAME or a URL".to_owned());
         }
     };
-    // The error does not show the URL, because that may have a key.
+
+    // The error omits the URL, which may contain a key.
     TargetUrl::parse(&url, true, None)
         .map_err(|error| format!("its target is not valid: {}", error.1))
 }
 
+/// Builds the target endpoint that a route calls.
 fn route_target(
     route: &RouteSettings,
     url: &TargetUrl,
@@ -381,6 +398,7 @@ fn route_target(
         }
         connection.tls = Some(TlsSettings::with_trust_store(store));
     }
+
     if !route.open_callbacks.is_empty()
         && !matches!(route.to.split_once(':'), Some(("app" | "service", _)))
     {
@@ -400,9 +418,11 @@ fn route_target(
             .open_callbacks
             .add_actor_method(method);
     }
+
     if let Some(seconds) = environment.route_seconds {
         connection.properties.idle_timeout = Duration::from_secs(seconds.get().into());
     }
+
     let mut flows = EndpointFlows::default();
     flows.faults.is_plain = true;
     let connection = TargetConnection::Http(Box::new(connection));

@@ -2,7 +2,7 @@
 //! `{file: PATH}` or `{env: NAME}`.
 //!
 //! Each node with an ingress reads the named secrets itself. Invariant: a named secret is
-//! serialized as its name, also after it was read. So it never reaches the cluster.
+//! serialized as its name, even after it was read. So it never reaches the cluster.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ const EXPECTED: &str = "a text, {file: PATH} or {env: NAME}";
 pub enum SecretSource {
     /// The path of a file.
     File(String),
-    /// The name of a variable of the node's process.
+    /// The name of an environment variable of the node's process.
     Env(String),
 }
 
@@ -28,15 +28,16 @@ pub enum EnvironmentValue {
     Text(String),
     /// The environment file only names it.
     Named {
-        /// Where it is.
+        /// Where the node finds the secret.
         source: SecretSource,
-        /// `None`: this node has not read it, or lacks it.
+        /// The secret, or `None` if this node has not read it or does not have it.
         text: Option<String>,
     },
 }
 
 impl EnvironmentValue {
-    /// `None`: it is a named secret that this node does not have. What needs it must fail.
+    /// Returns the value, or `None` for a named secret that this node does not have. The operation
+    /// that needs it must then fail.
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text.as_str()),
@@ -103,10 +104,11 @@ impl<'de> Visitor<'de> for EnvironmentValueVisitor {
         if !is_mapping {
             return Ok(EnvironmentValue::Text(scalar_or_key));
         }
+
         let source = match scalar_or_key.as_str() {
             "file" => SecretSource::File(name?),
             "env" => SecretSource::Env(name?),
-            // The error does not show the word, because it may be a secret.
+            // The error omits the key, which may be a secret.
             _ => return Err(A::Error::custom(format!("expected {EXPECTED}"))),
         };
         Ok(EnvironmentValue::Named { source, text: None })

@@ -1,4 +1,5 @@
-//! Texts with variables and functions in braces, as in `{"user":"{request.queryparam.u}"}`.
+//! Message templates: strings with variables and functions in braces, as in
+//! `{"user":"{request.queryparam.u}"}`.
 //!
 //! A template is parsed when a proxy is deployed. Values that are inserted are not parsed again.
 //! The syntax and the functions are those of Apigee's reference, "Message templates".
@@ -23,8 +24,8 @@ use crate::variable::{FlowState, VariableId, VariableNames};
 
 /// The longest template that a variable may hold, in bytes.
 const MAX_RUNTIME_TEMPLATE_BYTES: u64 = 1 << 20;
-/// Characters that are escaped in the id of an actor and in a claim, so that it stays one name of a
-/// path.
+/// Characters that are escaped in the id of an actor and in a claim, so that it stays one segment
+/// of a path.
 const ID_VALUE: &AsciiSet = &PATH_VALUE.add(b'/').add(b'%').add(b';').add(b'\\');
 /// Characters that are escaped in the value of one query parameter, so that it cannot add another
 /// parameter.
@@ -40,7 +41,8 @@ enum TemplatePart {
     Function {
         function: TemplateFunction,
         arguments: Vec<FunctionArgument>,
-        /// `None`: the function has none, or a variable is a part of it.
+        /// The precompiled expression, or `None` if the function has none or it depends on a
+        /// variable.
         expression: Option<FunctionExpression>,
     },
 }
@@ -54,7 +56,7 @@ enum FunctionArgument {
 #[derive(Debug, Clone)]
 enum TemplateVariable {
     Known(VariableId),
-    /// A name that the proxy uses nowhere else, so it has no number.
+    /// A name that the proxy uses nowhere else, so it has no id.
     Named(String),
 }
 
@@ -70,7 +72,8 @@ pub struct MessageTemplate {
 pub(crate) struct UnresolvedVariable(pub String);
 
 impl MessageTemplate {
-    /// Also returns the problems. Invalid expressions stay in the text as they are.
+    /// Parses a template, and returns it with its problems. Invalid expressions stay in the text as
+    /// they are.
     pub fn parse(
         text: &str,
         syntax: &TemplateSyntax,
@@ -100,6 +103,7 @@ impl MessageTemplate {
         {
             return Self::default();
         }
+
         let names = state.names();
         let lookup = |name: &str| names.find(name).map(TemplateVariable::Known);
         let mut resolve =
@@ -113,7 +117,7 @@ impl MessageTemplate {
         .0
     }
 
-    /// A text without variables.
+    /// Creates a template without variables.
     pub fn plain(text: &str) -> Self {
         Self {
             parts: vec![TemplatePart::Text(text.to_owned())],
@@ -137,8 +141,10 @@ impl MessageTemplate {
         }
     }
 
-    /// As [`MessageTemplate::render`], for a URL or a path: values are escaped. So a value in a
-    /// path cannot begin a query or a fragment, and that of a parameter cannot add another one.
+    /// Renders a URL or a path, escaping the values.
+    ///
+    /// A value in the path cannot start a query or a fragment, and a parameter's value cannot add
+    /// another parameter.
     pub(crate) fn render_url(
         &self,
         state: &FlowState,
@@ -155,6 +161,7 @@ impl MessageTemplate {
             let parameter = before
                 .split_once('?')
                 .and_then(|(_, query)| query.rsplit('&').next());
+
             let escapes = match is_path {
                 true if before.starts_with("callboard://actor/") => ID_VALUE,
                 true => path_escapes,
@@ -167,7 +174,7 @@ impl MessageTemplate {
         })
     }
 
-    /// As [`MessageTemplate::render`], for a path.
+    /// Renders a path, escaping the values.
     pub(crate) fn render_path(
         &self,
         state: &FlowState,
@@ -178,9 +185,12 @@ impl MessageTemplate {
         })
     }
 
+    /// Renders the template with the flow's variables.
+    ///
     /// # Errors
     ///
-    /// A variable has no value, and no default. With `ignores_unresolved` it becomes an empty text.
+    /// A variable has neither a value nor a default. With `ignores_unresolved`, it renders as empty
+    /// instead.
     pub(crate) fn render(
         &self,
         state: &FlowState,
@@ -189,7 +199,10 @@ impl MessageTemplate {
         self.render_with(state, ignores_unresolved, |_, value, _| value.to_owned())
     }
 
-    /// `escape` gets the text before a value, the value, and what a path must escape in it.
+    /// Renders the template, passing each value through `escape`.
+    ///
+    /// `escape` receives the output so far, the value, and the characters to escape if the value is
+    /// in a path.
     fn render_with(
         &self,
         state: &FlowState,
@@ -199,6 +212,7 @@ impl MessageTemplate {
         if let Some(text) = self.as_plain() {
             return Ok(text.to_owned());
         }
+
         let mut rendered = String::new();
         let mut meter = ResultMeter::new(&state.budget);
         for part in &self.parts {
@@ -230,7 +244,9 @@ impl MessageTemplate {
                     escape(&rendered, &text.unwrap_or_default(), PATH_VALUE).into()
                 }
             };
-            // No policy may use half a text. The flow replaces its fault by that of the budget.
+
+            // Fail, so that no policy uses a partial result. The flow replaces this fault with the
+            // budget's.
             let charged = meter.add(text.len()).and_then(|()| state.budget.check());
             charged.map_err(|error| UnresolvedVariable(format!("({error})")))?;
             rendered.push_str(&text);
@@ -257,7 +273,7 @@ impl TemplatePart {
 }
 
 impl FunctionArgument {
-    /// The text, if it is no variable.
+    /// Returns the text, unless the argument is a variable.
     fn literal(&self) -> Option<String> {
         match self {
             Self::Text(text) => Some(text.clone()),
@@ -265,7 +281,7 @@ impl FunctionArgument {
         }
     }
 
-    /// `None`: the budget has ended.
+    /// Evaluates the arguments. Returns `None` if the budget is exhausted.
     fn values(arguments: &[Self], state: &FlowState) -> Option<Vec<Option<String>>> {
         let mut meter = ResultMeter::new(&state.budget);
         let values = arguments.iter().map(|argument| argument.value(state));
@@ -288,6 +304,8 @@ impl FunctionArgument {
 }
 
 impl TemplateVariable {
+    /// Returns the characters to escape when the value is part of a path.
+    ///
     /// A claim of a token is an id: the user `%61nn` must not get the path of `ann`. Other
     /// variables may hold a path.
     fn path_escapes(&self, state: &FlowState) -> &'static AsciiSet {

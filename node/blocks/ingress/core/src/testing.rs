@@ -45,7 +45,7 @@ impl TestClock {
         self.elapsed_ms.fetch_add(milliseconds, Ordering::SeqCst);
     }
 
-    /// Sets the wall clock, as time synchronisation does.
+    /// Shifts only the wall clock, as time synchronisation does.
     pub fn shift_wall_clock(&self, milliseconds: i64) {
         self.wall_offset_ms
             .fetch_add(milliseconds, Ordering::SeqCst);
@@ -66,21 +66,21 @@ impl FlowClock for TestClock {
     }
 }
 
-/// The body of a streamed answer, after a flow has read it.
+/// The body of a streamed response, after a flow has read it.
 pub const STREAMED: &str = "a body that came in parts";
-/// A map whose owner never answers.
+/// The name of a map whose reads never complete.
 pub const UNRESPONSIVE_MAP: &str = "silent";
 
 type TestServer = Arc<dyn Fn(&OutboundCall) -> Result<HttpMessage, CallError> + Send + Sync>;
 
-/// What a proxy needs around it: a clock, servers, a cache and key value maps.
+/// An in-memory environment for proxies, with a clock, servers, a cache and key value maps.
 pub struct TestIngress {
-    /// Moves only by pauses of flows, and when a test moves it.
+    /// The clock, which advances only when a flow sleeps or a test moves it.
     pub clock: Arc<TestClock>,
     server: TestServer,
-    /// The calls that came, in their order.
+    /// The outbound calls, in order.
     pub calls: Mutex<Vec<OutboundCall>>,
-    /// The lines of `MessageLogging`, each behind `node` or the address of its server.
+    /// The lines of `MessageLogging`, each prefixed with `node` or the address of its server.
     pub logged: Mutex<Vec<String>>,
     cache: Mutex<HashMap<ScopedKey, FlowValue>>,
     maps: Mutex<HashMap<ScopedKey, String>>,
@@ -91,11 +91,11 @@ pub struct TestIngress {
     pub tokens: Mutex<tokens::MemoryTokens>,
     /// The apps whose keys are valid.
     pub directory: ClientDirectory,
-    /// What flows get that leave the workers.
+    /// The compute pool for flows that are offloaded from the workers.
     pub pool: work::TestPool,
 }
 
-/// What the stub of the conformance cases answers.
+/// Returns the response of the stub server in the conformance cases.
 pub fn default_response() -> HttpMessage {
     let mut response = HttpMessage::response(StatusCode::OK);
     response
@@ -116,7 +116,7 @@ impl Default for TestIngress {
 }
 
 impl TestIngress {
-    /// `server` answers every call, whatever its destination is.
+    /// Creates an ingress in which `server` handles every call, whatever its destination.
     pub fn new(
         server: impl Fn(&OutboundCall) -> Result<HttpMessage, CallError> + Send + Sync + 'static,
     ) -> Self {
@@ -152,7 +152,7 @@ impl TestIngress {
         self.send(proxy, "GET", target, headers, None)
     }
 
-    /// Like [`get`](Self::get), with any verb and a body.
+    /// Sends a request with any method and an optional body to the first endpoint.
     pub fn send(
         &self,
         proxy: &Arc<CompiledProxy>,
@@ -189,6 +189,7 @@ impl TestIngress {
             .path_suffix(path)
             .expect("the base path")
             .to_owned();
+
         let mut message = HttpMessage {
             verb: verb.to_owned(),
             ..HttpMessage::request()
@@ -205,6 +206,7 @@ impl TestIngress {
         if let Some(body) = body {
             message.set_content(body.to_owned());
         }
+
         let host = message.header_values(&http::header::HOST).collect();
         let client = ClientFacts {
             ip: "127.0.0.1".to_owned(),
@@ -217,6 +219,7 @@ impl TestIngress {
             path_suffix: suffix,
             is_traced,
         };
+
         let flow = run(
             proxy,
             0,
@@ -238,7 +241,7 @@ impl TestIngress {
         self.maps.lock().insert(key, value.to_owned());
     }
 
-    /// The request lines of the calls that came.
+    /// Returns the request lines of the outbound calls.
     pub fn request_lines(&self) -> Vec<String> {
         let line = |call: &OutboundCall| {
             let HttpMessage {
@@ -328,29 +331,29 @@ impl Outside for TestIngress {
     }
 }
 
-/// Writes a bundle in a few lines. Every policy is a step of the request's PreFlow, in the order
+/// A builder of small bundles. Every policy is a step of the request's PreFlow, in the order
 /// given.
 #[derive(Default)]
 pub struct TestBundle {
     policies: Vec<String>,
     /// Further elements of the proxy endpoint, besides its base path.
     pub endpoint: String,
-    /// Elements of the target endpoint. Empty: the proxy answers by itself.
+    /// The elements of the target endpoint. If empty, the proxy responds by itself.
     pub target: String,
-    /// `None`: `default`.
+    /// The name of the target endpoint, `default` if unset.
     pub target_name: Option<&'static str>,
     /// What the proxy is compiled with.
     pub environment: IngressEnvironment,
-    /// By the names that `FlowCallout` uses.
+    /// The shared flows, by the names that `FlowCallout` uses.
     pub shared_flows: BTreeMap<String, Arc<BundleFiles>>,
-    /// Of the proxy endpoint's connection.
+    /// The properties of the proxy endpoint's connection.
     pub properties: String,
-    /// Policies that are no steps of the PreFlow.
+    /// The policies that are not steps of the PreFlow.
     pub unattached_policies: Vec<String>,
 }
 
 impl TestBundle {
-    /// A proxy whose request PreFlow runs these policies, given as XML.
+    /// Creates a proxy whose request PreFlow runs these policies, given as XML.
     pub fn new(policies: &[&str]) -> Self {
         Self {
             policies: policies.iter().map(|text| (*text).to_owned()).collect(),
@@ -374,7 +377,7 @@ impl TestBundle {
         self
     }
 
-    /// Adds XML to the proxy endpoint. A `<RouteRule>` in it replaces the usual one.
+    /// Adds XML to the proxy endpoint. A `<RouteRule>` in it replaces the default one.
     pub fn with_endpoint(mut self, elements: &str) -> Self {
         self.endpoint.push_str(elements);
         self
@@ -402,6 +405,7 @@ impl TestBundle {
     /// The bundle as a user would upload it.
     pub fn files(&self) -> BundleFiles {
         let mut bundle = BundleFiles::new(BundleKind::Proxy);
+
         let mut steps = String::new();
         for (index, policy) in self
             .policies
@@ -421,6 +425,7 @@ impl TestBundle {
                 .files
                 .insert(format!("policies/{index:03}.xml"), policy.clone().into());
         }
+
         let target_name = self.target_name.unwrap_or("default");
         let route = match self.target.is_empty() {
             true => "<RouteRule name='none'/>".to_owned(),
@@ -441,6 +446,7 @@ impl TestBundle {
         bundle
             .files
             .insert("proxies/default.xml".to_owned(), endpoint.into());
+
         if !self.target.is_empty() {
             let target = format!(
                 "<TargetEndpoint name='{target_name}'>{}</TargetEndpoint>",
@@ -453,7 +459,7 @@ impl TestBundle {
         bundle
     }
 
-    /// The proxy, unless it has errors, and its problems.
+    /// Compiles the bundle. Returns the proxy, unless it has errors, and all problems.
     pub fn try_compile(&self) -> (Option<Arc<CompiledProxy>>, ProblemList) {
         let (files, mut problems) = (Arc::new(self.files()), ProblemList::default());
         let (environment, shared_flows) = (&self.environment, &self.shared_flows);
@@ -468,7 +474,7 @@ impl TestBundle {
         (compile(source, &mut problems).map(Arc::new), problems)
     }
 
-    /// Panics with the list of errors if there are any.
+    /// Compiles the bundle, and panics with the errors if there are any.
     pub fn compile(&self) -> Arc<CompiledProxy> {
         let (proxy, problems) = self.try_compile();
         proxy.unwrap_or_else(|| panic!("{problems}"))

@@ -18,20 +18,20 @@ use crate::message::HttpMessage;
 /// The value of a flow variable or of a cache entry.
 #[derive(Debug, Clone, PartialEq)]
 pub enum FlowValue {
-    /// Most variables are texts, such as headers and parameters.
+    /// A string. Most variables are strings, such as headers and parameters.
     Text(String),
     /// A whole number, such as a status or a time in milliseconds.
     Integer(i64),
     /// A number that may have a fraction.
     Float(f64),
-    /// Its text is `true` or `false`.
+    /// A boolean, which renders as `true` or `false`.
     Boolean(bool),
     /// A whole request or response. Its parts are variables, too: `<name>.header.accept`.
     Message(Box<HttpMessage>),
 }
 
 impl FlowValue {
-    /// As templates and conditions see it. A message is its body.
+    /// Returns the text that templates and conditions see. For a message, that is its body.
     pub(crate) fn to_text(&self) -> String {
         match self {
             Self::Text(text) => text.clone(),
@@ -42,7 +42,7 @@ impl FlowValue {
         }
     }
 
-    /// Its size in bytes, as far as a request can choose it.
+    /// Returns the size in bytes of the parts that a request can influence.
     pub fn size(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
@@ -62,7 +62,7 @@ impl FlowValue {
         }
     }
 
-    /// `None`: it is no number.
+    /// Returns the value as a number, if it is one or is a string that holds a finite one.
     pub(crate) fn to_number(&self) -> Option<f64> {
         match self {
             Self::Integer(number) => Some(*number as f64),

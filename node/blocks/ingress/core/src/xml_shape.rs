@@ -2,30 +2,31 @@
 //!
 //! The parser limits only the depth. It compares each attribute with all others of its element,
 //! searches all namespaces for each prefix, and may copy the name of a namespace into each element.
-//! So a few hundred packed bytes could take minutes, or gigabytes. This pass is linear, and builds
-//! no tree.
+//! So a few hundred compressed bytes could take minutes, or gigabytes. This pass is linear, and
+//! builds no tree.
 
 use callboard_util::work::{NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
 
-/// Elements, attributes, comments, CDATA sections and processing instructions.
+/// The maximum number of elements, attributes, comments, CDATA sections and processing
+/// instructions.
 const MAX_NODES: u64 = 500_000;
 pub const MAX_DEPTH: u32 = 100;
-/// Of one element, with its declarations of namespaces.
+/// The maximum number of attributes of one element, including namespace declarations.
 const MAX_ATTRIBUTES: u64 = 256;
-/// Bytes in the name of an element, an attribute or a namespace.
+/// The maximum length of the name of an element, an attribute or a namespace.
 const MAX_NAME_BYTES: u64 = 1_024;
-/// What the parser needs for a node, in a vector that has just doubled its capacity.
+/// The memory that the parser needs for a node, in a vector that has just doubled its capacity.
 const NODE_BYTES: u64 = 448;
-/// So many bytes are compared or copied in one step.
+/// The number of bytes that are compared or copied in one step.
 const BYTES_PER_STEP: u64 = 16;
 
 /// The size of an XML document.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct XmlShape<'a> {
-    /// What the parser may get. It ends early if the document has an error, which the parser then
-    /// names.
+    /// The text to pass to the parser. It ends early if the document has an error, which the parser
+    /// then reports.
     pub text: &'a str,
-    /// As for [`MAX_NODES`].
+    /// The number of nodes, counted as for [`MAX_NODES`].
     pub nodes: u64,
     /// The steps to take the text of every element.
     pub text_steps: u64,
@@ -43,7 +44,7 @@ struct OpenTag<'a> {
 }
 
 impl<'a> XmlShape<'a> {
-    /// Measures a text, and pays for its tree.
+    /// Measures a document, and charges the budget for the work and the memory of parsing it.
     pub fn measure_and_charge(
         text: &'a str,
         budget: &WorkBudget,
@@ -51,6 +52,7 @@ impl<'a> XmlShape<'a> {
         let bytes = text.len() as u64;
         budget.spend(2 * bytes)?;
         let shape = Self::measure(text).map_err(|error| budget.fail(error))?;
+
         let nodes = shape.nodes + shape.text_nodes;
         budget.spend(shape.reading_steps())?;
         let memory = budget
@@ -58,17 +60,18 @@ impl<'a> XmlShape<'a> {
         Ok((shape, memory))
     }
 
-    /// What the parser needs to read the text.
+    /// Returns the steps that the parser needs to read the text.
     pub fn reading_steps(&self) -> u64 {
         self.parser_steps + (self.nodes + self.text_nodes) * NODE_STEPS
     }
 
-    /// Measures a text. The caller pays.
+    /// Measures a document without charging a budget.
     pub fn measure(text: &'a str) -> Result<Self, OverBudget> {
         let mut shape = Self::default();
         let mut open_tags: Vec<OpenTag<'a>> = Vec::new();
         let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut is_well_formed = true;
+
         while is_well_formed && !rest.is_empty() {
             let token;
             (token, rest) = rest.split_at(token_length(rest).unwrap_or(rest.len()));
@@ -98,13 +101,14 @@ impl<'a> XmlShape<'a> {
             }
             OverBudget::check_limit(shape.nodes, MAX_NODES, "XML nodes")?;
         }
+
         Ok(Self {
             text: &text[..text.len() - rest.len()],
             ..shape
         })
     }
 
-    /// `tag`: a start tag without its `<`.
+    /// Counts an element and its attributes. `tag` is the start tag without its `<`.
     fn add_element(
         &mut self,
         tag: &'a str,
@@ -114,6 +118,7 @@ impl<'a> XmlShape<'a> {
             OverBudget::check_limit(name.len() as u64, MAX_NAME_BYTES, "bytes in an XML name")
                 .map(|()| name.len() as u64)
         };
+
         let name = leading_name(tag);
         let mut name_bytes = checked_length(name)?;
         let mut attributes = 0;
@@ -132,6 +137,7 @@ impl<'a> XmlShape<'a> {
             }
             rest = after;
         }
+
         self.nodes += 1 + attributes;
         self.parser_steps +=
             (4 * attributes + namespaces) * (1 + attributes + name_bytes / BYTES_PER_STEP);
@@ -139,7 +145,7 @@ impl<'a> XmlShape<'a> {
     }
 }
 
-/// The bytes of the first tag, section or text. `None`: it does not end.
+/// Returns the length of the first tag, section or text, or `None` if it is unterminated.
 fn token_length(text: &str) -> Option<usize> {
     if !text.starts_with('<') {
         return text.find('<');
@@ -149,6 +155,7 @@ fn token_length(text: &str) -> Option<usize> {
             return Some(begin.len() + inside.find(end)? + end.len());
         }
     }
+
     let mut rest = text;
     while let Some((_, _, after)) = next_value(rest) {
         rest = after;
@@ -156,7 +163,8 @@ fn token_length(text: &str) -> Option<usize> {
     Some(text.len() - rest.len() + rest.find('>')? + 1)
 }
 
-/// The next quoted value of a tag, between what stands before and behind its quotes.
+/// Finds the next quoted value of a tag. Returns the text before it, the value, and the text after
+/// it.
 fn next_value(tag: &str) -> Option<(&str, &str, &str)> {
     let (index, quote) = tag
         .bytes()
@@ -165,6 +173,7 @@ fn next_value(tag: &str) -> Option<(&str, &str, &str)> {
     if quote == b'>' {
         return None;
     }
+
     let inside = &tag[index + 1..];
     let (value, after) = inside.split_once(char::from(quote)).unwrap_or((inside, ""));
     Some((&tag[..index], value, after))

@@ -1,4 +1,4 @@
-//! Takes the calls of the objects in `model/*.js` to the host.
+//! Forwards the calls of the objects in `model/*.js` to the host.
 //!
 //! They all use one function, `host(operation, ...arguments)`. Lists and records cross as JSON, so
 //! the host never runs code of a script.
@@ -18,7 +18,7 @@ use sha2::Digest;
 
 use crate::host::{FieldFamily, ScriptHost, ScriptValue};
 
-/// Bytes that the scripts of one request may hold.
+/// The memory limit for the scripts of one request, in bytes.
 pub(crate) const MAX_MEMORY: usize = 64 << 20;
 /// The parts of the model that are compiled when a script first uses them.
 const LAZY_MODEL_PARTS: [(&str, &str); 3] = [
@@ -66,7 +66,7 @@ impl HostSlot {
     }
 }
 
-/// The function `host` of the model.
+/// Creates the `host` function that the model calls.
 pub(crate) fn host_function<'js>(
     ctx: &Ctx<'js>,
     slot: HostSlot,
@@ -78,6 +78,7 @@ pub(crate) fn host_function<'js>(
         if let Some((_, text)) = LAZY_MODEL_PARTS.iter().find(|(name, _)| *name == operation) {
             return ctx.eval::<Value<'js>, _>(*text);
         }
+
         let arguments = script_arguments
             .0
             .iter()
@@ -88,14 +89,17 @@ pub(crate) fn host_function<'js>(
             Some(host) => host.call(operation, arguments),
             None => Err("the script must end".to_owned()),
         };
+
         match response {
             Ok(value) => into_script(&ctx, value),
             Err(reason) => Err(Exception::throw_message(&ctx, &reason)),
         }
     };
+
     Function::new(ctx.clone(), call)
 }
 
+/// Performs one operation of the model on the host.
 fn dispatch(
     host: &dyn ScriptHost,
     operation: &str,
@@ -103,6 +107,7 @@ fn dispatch(
 ) -> Result<ScriptValue, String> {
     use ScriptValue::{Null, Number, Text};
     let invalid = |error: serde_json::Error| error.to_string();
+
     Ok(match (operation, arguments) {
         ("flow", []) => Text(host.flow().to_owned()),
         ("get", [Text(name)]) => host.variable(name),
@@ -152,6 +157,7 @@ fn digest_text(arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
     let [Text(algorithm), Text(text), Text(encoding)] = arguments else {
         return Err("digest has got a value of the wrong type".to_owned());
     };
+
     let hash = digest(algorithm, text.as_bytes())?;
     Ok(Text(if encoding == "hex" {
         hex::encode(&hash)
@@ -173,8 +179,8 @@ fn digest(algorithm: &str, bytes: &[u8]) -> Result<Vec<u8>, String> {
     )
 }
 
-/// The time at which clocks in UTC show what those of the zone show at `time`. Both are
-/// milliseconds since 1970.
+/// Shifts `time` by the zone's offset, so that formatting it as UTC gives the local time. Both are
+/// in milliseconds since 1970.
 fn local_time(pattern: &str, zone: &str, time: i64) -> Result<i64, String> {
     let name = SHORT_ZONES
         .iter()
@@ -183,12 +189,14 @@ fn local_time(pattern: &str, zone: &str, time: i64) -> Result<i64, String> {
     let time_zone = name
         .parse::<Tz>()
         .map_err(|_| format!("there is no time zone {zone}"))?;
+
     let moment = DateTime::from_timestamp_millis(time).ok_or("the time is out of range")?;
     let offset_seconds = moment
         .with_timezone(&time_zone)
         .offset()
         .fix()
         .local_minus_utc();
+
     let shows_zone = pattern
         .split('\'')
         .step_by(2)

@@ -4,7 +4,7 @@ use crate::program::ScriptFile;
 use crate::realm;
 use crate::survey::{self, ScriptSurvey};
 
-/// Bytes of one file. Each run reads the file again.
+/// The maximum size of a script file. Each run parses the file again.
 const MAX_FILE_BYTES: usize = 4 << 20;
 
 impl ScriptFile {
@@ -18,6 +18,7 @@ impl ScriptFile {
         if text.len() > MAX_FILE_BYTES {
             return Err(format!("{name} has more than {} MiB", MAX_FILE_BYTES >> 20));
         }
+
         let file = Self {
             name: name.to_owned(),
             text: without_strict_mode(text.trim_start_matches('\u{feff}')),
@@ -28,14 +29,17 @@ impl ScriptFile {
                 "{name}, line {line}: {feature}, which scripts cannot use here"
             ));
         }
+
         realm::check_syntax(&file.name, &file.text)?;
         survey.add(&tokens);
         Ok(file)
     }
 }
 
-/// The vendor's engine ignores `"use strict"`: `this` is the global object, and an assignment
-/// declares a variable. With an escape, the literal has the same value, but is no directive
+/// Disables `"use strict"` directives.
+///
+/// The vendor's engine ignores them: `this` is the global object, and an assignment
+/// declares a variable. With an escape, the literal has the same value, but is not a directive
 /// (ECMA-262, section 11.2.1).
 fn without_strict_mode(text: &str) -> String {
     text.replace(r#""use strict""#, r#""use\x20strict""#)

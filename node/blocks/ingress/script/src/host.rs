@@ -1,4 +1,4 @@
-//! What a script asks of its flow.
+//! The interface through which a script accesses its flow.
 
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 pub enum ScriptValue {
     /// The variable has no value.
     Null,
-    /// `true` or `false`.
+    /// A boolean.
     Boolean(bool),
-    /// JavaScript has one type for all numbers.
+    /// A number. JavaScript has only one numeric type.
     Number(f64),
     /// A string.
     Text(String),
@@ -22,24 +22,24 @@ pub enum ScriptValue {
 /// The names and values of a message that a script can list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldFamily {
-    /// `headers`
+    /// The message's `headers`.
     Headers,
-    /// `queryParams`
+    /// The message's `queryParams`.
     Query,
-    /// `content.asForm`
+    /// The message's `content.asForm`.
     Form,
 }
 
 /// A call of `httpClient`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ScriptRequest {
-    /// With its query.
+    /// The URL, including the query.
     pub url: String,
-    /// In capital letters.
+    /// The HTTP method in upper case.
     pub method: String,
-    /// Names and values. A name may repeat.
+    /// The header names and values. A name may repeat.
     pub headers: Vec<(String, String)>,
-    /// `None`: the request has no body.
+    /// The request body, if any.
     pub body: Option<String>,
 }
 
@@ -47,15 +47,15 @@ pub struct ScriptRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum ScriptResponse {
-    /// The server has answered, with any status.
+    /// The server responded, with any status.
     Response {
-        /// Such as 200.
+        /// The status code, such as 200.
         status: u16,
-        /// Such as `OK`.
+        /// The reason phrase, such as `OK`.
         reason: String,
-        /// Names in small letters, and values.
+        /// The headers, with names in lower case.
         headers: Vec<(String, String)>,
-        /// Empty if there is none.
+        /// The body, which is empty if there is none.
         body: String,
     },
     /// There is no response.
@@ -67,24 +67,25 @@ pub enum ScriptResponse {
 
 /// The flow in which a script runs. The script gets the text of an error as an exception.
 pub trait ScriptHost {
-    /// Whether the script must end. A realm on this thread asks every few thousand instructions.
+    /// Whether the script must end. A realm on this thread checks this every few thousand
+    /// instructions.
     fn must_end(&self) -> bool;
 
-    /// `context.flow`, such as `PROXY_REQ_FLOW`.
+    /// Returns `context.flow`, such as `PROXY_REQ_FLOW`.
     fn flow(&self) -> &'static str;
 
-    /// `context.getVariable`
+    /// Reads a variable for `context.getVariable`.
     fn variable(&self, name: &str) -> ScriptValue;
 
-    /// `context.setVariable`. [`ScriptValue::Null`] removes the variable.
+    /// Writes a variable for `context.setVariable`. [`ScriptValue::Null`] removes the variable.
     ///
     /// # Errors
     ///
     /// The value is not valid there, or the script has written too much.
     fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String>;
 
-    /// Decoded names and values of the message in the variable `message`. Empty if there is no such
-    /// message.
+    /// Returns the decoded names and values of the message in the variable `message`. Empty if
+    /// there is no such message.
     ///
     /// # Errors
     ///
@@ -104,11 +105,11 @@ pub trait ScriptHost {
         values: &[String],
     ) -> Result<(), String>;
 
-    /// `print`
+    /// Records the output of `print`.
     fn print(&self, text: String);
 
-    /// Formats milliseconds since 1970 in UTC, by a pattern of Java's `SimpleDateFormat`. `None`:
-    /// it is invalid.
+    /// Formats milliseconds since 1970 in UTC, by a pattern of Java's `SimpleDateFormat`. Returns
+    /// `None` if the pattern is invalid.
     fn format_time(&self, pattern: &str, milliseconds: i64) -> Option<String>;
 
     /// Begins a call, and returns its number.
@@ -118,7 +119,7 @@ pub trait ScriptHost {
     /// The request is not valid, or the script has made too many calls.
     fn send(&self, request: ScriptRequest) -> Result<u32, String>;
 
-    /// Waits until one of the calls ends, and returns its number. `None`: the time has passed, or
-    /// the script must end.
+    /// Waits for one of the calls to end, and returns its number and result. Returns `None` on
+    /// timeout, or if the script must end.
     fn next_response(&self, timeout: Duration) -> Option<(u32, ScriptResponse)>;
 }

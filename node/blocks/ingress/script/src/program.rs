@@ -10,7 +10,7 @@ pub struct ScriptFile {
 /// What one step runs.
 #[derive(Debug, Clone, Default)]
 pub struct ScriptProgram {
-    /// They run in this order, and share their global variables.
+    /// The files, which run in this order and share their global variables.
     pub files: Vec<ScriptFile>,
     /// The names and values of the object `properties`.
     pub properties: Vec<(String, String)>,

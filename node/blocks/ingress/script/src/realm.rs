@@ -1,6 +1,6 @@
 //! The engine of one request, and its limits.
 //!
-//! Invariant: a realm serves one request. Scripts may change anything in it, also the built-in
+//! Invariant: a realm serves one request. Scripts may change anything in it, even the built-in
 //! objects, so it is never used again. Each step has global variables of its own. Steps share only
 //! the objects that they store in variables or in `context.session`.
 
@@ -14,11 +14,11 @@ use crate::bridge::{self, HostSlot, MAX_MEMORY, ModelHost};
 use crate::host::ScriptHost;
 use crate::program::ScriptProgram;
 
-/// Bytes of stack for a script. Its thread must have more.
+/// The stack limit of a script. Its thread must have more.
 const MAX_STACK_BYTES: usize = 1 << 20;
-/// The same for the check of the syntax, which runs on any thread.
+/// The stack limit of the syntax check, which runs on any thread.
 const MAX_CHECK_STACK_BYTES: usize = 512 << 10;
-/// Characters of an exception that a fault shows.
+/// The maximum length of an exception's text in a fault.
 const MAX_EXCEPTION_CHARS: usize = 2_000;
 /// The errors that the engine itself throws.
 const ENGINE_ERRORS: [&str; 6] = [
@@ -33,11 +33,11 @@ const ENGINE_ERRORS: [&str; 6] = [
 /// Why a script has not reached its end. The texts are those of the vendor's faults.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptFailure {
-    /// The script has thrown a value: its text, with the place.
+    /// The script threw a value. Holds its text and source location.
     #[error("Exception thrown from JavaScript : {0}")]
     Thrown(String),
-    /// The engine has thrown an error, also for the limits of memory and stack: its text, with the
-    /// place.
+    /// The engine threw an error, including for the memory and stack limits. Holds its text and
+    /// source location.
     #[error("Javascript runtime error: \"{0}\"")]
     Engine(String),
     /// The host has ended the script, or its process has ended.
@@ -62,7 +62,7 @@ pub trait ScriptEngine {
     ///
     /// # Errors
     ///
-    /// The script throws, passes a limit, or is ended.
+    /// The script throws, exceeds a limit, or is ended.
     fn run(
         &mut self,
         program: &ScriptProgram,
@@ -83,9 +83,9 @@ pub struct ScriptRealm {
     // Values are dropped before their contexts, and these before the runtime.
     /// What `model/context.js` has returned for the next step.
     next_model: Option<Persistent<Object<'static>>>,
-    /// What the steps share.
+    /// The object that all steps share.
     shared: Option<Persistent<Object<'static>>>,
-    /// One for each step. A stored function may still use the context of an earlier step.
+    /// One context for each step. A stored function may still use the context of an earlier step.
     contexts: Vec<Context>,
     runtime: Runtime,
     host: HostSlot,
@@ -103,6 +103,7 @@ impl ScriptRealm {
         let runtime = Runtime::new().map_err(|_| out_of_memory())?;
         runtime.set_memory_limit(MAX_MEMORY);
         runtime.set_max_stack_size(MAX_STACK_BYTES);
+
         let host = HostSlot::default();
         let interrupt_host = host.clone();
         runtime.set_interrupt_handler(Some(Box::new(move || {
@@ -110,6 +111,7 @@ impl ScriptRealm {
                 .get()
                 .is_some_and(|host| host.should_interrupt())
         })));
+
         let mut realm = Self {
             next_model: None,
             shared: None,
@@ -122,6 +124,7 @@ impl ScriptRealm {
         Ok(realm)
     }
 
+    /// Runs one step in a fresh context, and sends the model's calls to `host`.
     pub(crate) fn run_with_host(
         &mut self,
         program: &ScriptProgram,
@@ -132,6 +135,7 @@ impl ScriptRealm {
             None => self.prepare()?,
         };
         let context = self.contexts.last().cloned().ok_or_else(out_of_memory)?;
+
         self.host.set(Some(host.clone()));
         let (result, keeps_objects) = context.with(|ctx| {
             let result = run_step(&ctx, model, program).map_err(|_| take_failure(&ctx));
@@ -145,6 +149,7 @@ impl ScriptRealm {
         });
         self.keeps_objects = keeps_objects;
         self.host.set(None);
+
         if host.should_interrupt() {
             Err(ScriptFailure::Interrupted)
         } else {
@@ -152,7 +157,7 @@ impl ScriptRealm {
         }
     }
 
-    /// Makes the global variables for a step.
+    /// Creates the context and the global variables for a step.
     fn prepare(&mut self) -> Result<Persistent<Object<'static>>, ScriptFailure> {
         let context = Context::full(&self.runtime).map_err(|_| out_of_memory())?;
         self.contexts.push(context.clone());
@@ -178,7 +183,7 @@ impl ScriptEngine for ScriptRealm {
     }
 }
 
-/// Returns the model of a step, and what the steps share.
+/// Installs the object model in a context. Returns the model and the object that the steps share.
 fn install<'js>(
     ctx: &Ctx<'js>,
     host: HostSlot,
@@ -188,6 +193,7 @@ fn install<'js>(
         Some(shared) => shared.restore(ctx)?,
         None => Object::new(ctx.clone())?,
     };
+
     let create_model: Function<'js> = ctx.eval(include_str!("model/context.js"))?;
     let model: Object<'js> =
         create_model.call((bridge::host_function(ctx, host)?, shared.clone()))?;
@@ -213,9 +219,11 @@ fn run_step<'js>(
             .get::<_, Function<'js>>("rememberMatches")?
             .call::<_, Value<'js>>(())?;
     }
+
     for file in &program.files {
         evaluate(ctx, &file.name, &file.text)?;
     }
+
     model
         .get::<_, Function<'js>>("runCallbacks")?
         .call::<_, Value<'js>>(())?;
@@ -227,12 +235,15 @@ fn run_step<'js>(
     Ok(())
 }
 
-/// Compiles a text. The library cannot do only that, so the first statement ends the script.
+/// Compiles a script without running it.
+///
+/// The library cannot only compile, so a `throw` is put before the first statement.
 pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), String> {
     let runtime = Runtime::new().map_err(|error| error.to_string())?;
     runtime.set_memory_limit(MAX_MEMORY);
     runtime.set_max_stack_size(MAX_CHECK_STACK_BYTES);
     let context = Context::full(&runtime).map_err(|error| error.to_string())?;
+
     context.with(|ctx| {
         let _ = evaluate(&ctx, name, &format!("throw 0;{text}"));
         let thrown = ctx.catch();
@@ -272,8 +283,8 @@ fn take_failure(ctx: &Ctx<'_>) -> ScriptFailure {
     }
 }
 
-/// The text of a thrown value with its place, and whether the engine has thrown it. Empty: it has
-/// no text.
+/// Returns the text of a thrown value with its location, and whether the engine threw it. The text
+/// is empty if the value has none.
 fn describe(thrown: &Value<'_>) -> (String, bool) {
     let Ok(Coerced(text)) = thrown.get::<Coerced<String>>() else {
         return (String::new(), false);
@@ -282,6 +293,7 @@ fn describe(thrown: &Value<'_>) -> (String, bool) {
     let Some(error) = thrown.as_object().filter(|_| thrown.is_error()) else {
         return (text, false);
     };
+
     let property = |name: &str| error.get::<_, String>(name).unwrap_or_default();
     let is_engine_error = ENGINE_ERRORS.contains(&property("name").as_str());
     let text = match (source_location(&property("stack")), is_engine_error) {
@@ -292,8 +304,8 @@ fn describe(thrown: &Value<'_>) -> (String, bool) {
     (text, is_engine_error)
 }
 
-/// The first file and line of the bundle in a stack. Its lines are `at name (file:line:column)`, or
-/// lack the name.
+/// Returns the first file and line of the bundle in a stack trace. Frames read
+/// `at name (file:line:column)`, where the name is optional.
 fn source_location(stack: &str) -> Option<(String, u32)> {
     stack.lines().find_map(|frame| {
         let frame = frame.trim().strip_prefix("at ")?;
@@ -301,6 +313,7 @@ fn source_location(stack: &str) -> Option<(String, u32)> {
             .split_once(" (")
             .map_or(frame, |(_, location)| location);
         let mut parts = location.trim_end_matches(')').split(':');
+
         // The library gives this name to the files of the model.
         let file = parts
             .next()

@@ -1,12 +1,12 @@
 //! A realm at the other end of a byte stream, so that it can live in a process that the node can
 //! kill.
 //!
-//! Nothing else ends every script. QuickJS asks its interrupt handler only after 10,000 jumps or
+//! Nothing else ends every script. QuickJS calls its interrupt handler only after 10,000 jumps or
 //! calls, and each of them can compare megabytes or multiply huge numbers. Many of its native loops
-//! never ask: `slice`, `concat`, `join`, `reverse`, `shift`, `copyWithin`, `flat` and `sort` of a
-//! sparse array, and all searches in strings.
+//! never call it: `slice`, `concat`, `join`, `reverse`, `shift`, `copyWithin`, `flat` and `sort` of
+//! a sparse array, and all searches in strings.
 //!
-//! A question to the node costs two context switches. So the process remembers answers until the
+//! A request to the node costs two context switches. So the process caches responses until the
 //! script writes, and it does not wait for a write that has no invalid values.
 
 use std::borrow::Cow;
@@ -21,20 +21,21 @@ use crate::program::ScriptProgram;
 use crate::realm::{ScriptEngine, ScriptFailure, ScriptRealm};
 use crate::wire::{RealmOrder, RealmReport, RealmWire, unexpected};
 
-/// How many answers a process remembers, and the bytes of the longest text in one.
+/// The maximum number of responses that a process caches.
 const MAX_CACHED_RESPONSES: usize = 64;
+/// The maximum size of a string in a cached call or response.
 const MAX_CACHED_TEXT_BYTES: usize = 16 << 10;
 
-/// The node's side. To end a script, let the stream fail: the result is
-/// [`ScriptFailure::Interrupted`].
+/// The node's handle to a realm in another process. To end a script, let the stream fail: the
+/// result is [`ScriptFailure::Interrupted`].
 pub struct RemoteRealm<S> {
     stream: BufReader<S>,
     keeps_objects: bool,
 }
 
 impl<S: Read + Write> RemoteRealm<S> {
-    /// `stream` leads to [`serve_realms`]. There is no realm before the first
-    /// [`renew`](Self::renew) on that stream.
+    /// Creates a handle on a `stream` that leads to [`serve_realms`]. There is no realm before the
+    /// first [`renew`](Self::renew) on that stream.
     pub fn new(stream: S) -> Self {
         Self {
             stream: BufReader::new(stream),
@@ -70,8 +71,9 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
         host: Rc<dyn ScriptHost>,
     ) -> Result<(), ScriptFailure> {
         let mut report = self.round_trip(&RealmOrder::Run(Cow::Borrowed(program)));
-        // Such a write fails only if the script has written too much. Then all that follows fails,
-        // too.
+
+        // An unacknowledged write fails only if the script has written too much. Everything after
+        // it then fails too.
         let mut write_result = Ok(());
         loop {
             match report {
@@ -105,7 +107,7 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
     }
 }
 
-/// The other side: runs the scripts of a [`RemoteRealm`], in one realm after another.
+/// Runs the scripts of a [`RemoteRealm`], in one realm after another.
 ///
 /// # Errors
 ///
@@ -117,6 +119,7 @@ pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
     });
     let mut realm: Option<ScriptRealm> = None;
     let mut order = RealmOrder::receive(&mut *node.stream.borrow_mut())?;
+
     loop {
         let report = match order {
             RealmOrder::Renew => {
@@ -147,12 +150,15 @@ struct RemoteFlow<S> {
 }
 
 impl<S: Read + Write> RemoteFlow<S> {
+    /// Sends a call to the node. Waits for the result, unless it sets a variable that is not a
+    /// header.
     fn forward(
         &self,
         operation: String,
         mut arguments: Vec<ScriptValue>,
     ) -> Result<ScriptValue, String> {
         let disconnected = || "the node does not answer".to_owned();
+
         // Only a header can refuse a value, and the script may catch that error.
         if let ("set", [ScriptValue::Text(name), value]) =
             (operation.as_str(), arguments.as_mut_slice())
@@ -167,6 +173,7 @@ impl<S: Read + Write> RemoteFlow<S> {
                 .map(|()| ScriptValue::Null)
                 .map_err(|_| disconnected());
         }
+
         match self.round_trip(&RealmReport::Call {
             operation,
             arguments,
@@ -184,7 +191,7 @@ impl<S: Read + Write> RemoteFlow<S> {
 }
 
 impl<S: Read + Write> ModelHost for RemoteFlow<S> {
-    /// The node kills the process instead.
+    /// Never interrupts, because the node kills the process instead.
     fn should_interrupt(&self) -> bool {
         false
     }
@@ -198,6 +205,7 @@ impl<S: Read + Write> ModelHost for RemoteFlow<S> {
         if let Some(response) = responses.get(&key) {
             return Ok(response.clone());
         }
+
         let response = self.forward(operation, arguments)?;
         let is_long =
             matches!(&response, ScriptValue::Text(text) if text.len() > MAX_CACHED_TEXT_BYTES);
@@ -208,8 +216,9 @@ impl<S: Read + Write> ModelHost for RemoteFlow<S> {
     }
 }
 
-/// The words of a call whose response only the script can change. The variables `system.*` have the
-/// time and random ids.
+/// Returns the cache key of a call whose response only the script itself can change.
+///
+/// The `system.*` variables are excluded, because they hold the time and random ids.
 fn cache_key(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<String>> {
     use ScriptValue::Text;
     let parts: &[&str] = match (operation, arguments) {
@@ -218,6 +227,7 @@ fn cache_key(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<String>> 
         ("fields", [Text(message), Text(kind)]) => &[operation, message, kind],
         _ => return None,
     };
+
     parts
         .iter()
         .map(|part| (part.len() <= MAX_CACHED_TEXT_BYTES).then(|| (*part).to_owned()))

@@ -1,8 +1,8 @@
-//! What a script may use, by its text.
+//! Scans the source of a script for the variables, bodies and hosts that it may use.
 //!
 //! The node decides before a request whether it reads a body or streams it, and which hosts the
-//! bundle itself names. So it reads the words and literals of a script. In doubt, it expects more
-//! than the script uses.
+//! bundle itself names. So it reads the words and literals of a script. When in doubt, it
+//! overestimates.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -10,7 +10,7 @@ use std::str::CharIndices;
 
 /// The methods of `context` whose first argument is the name of a variable.
 const VARIABLE_METHODS: [&str; 3] = ["getVariable", "setVariable", "removeVariable"];
-/// After these words, a slash begins a regular expression.
+/// The keywords after which a slash begins a regular expression.
 const KEYWORDS_BEFORE_VALUE: [&str; 8] = [
     "return", "typeof", "case", "in", "of", "else", "void", "throw",
 ];
@@ -23,20 +23,20 @@ const JAVA_PACKAGES: [&str; 9] = [
 pub struct ScriptSurvey {
     /// All string literals.
     pub literals: BTreeSet<String>,
-    /// The literals that may begin the URL of a call. One that is compared, or is in a list, may
-    /// name a forbidden host.
+    /// The literals that may begin the URL of a call. Literals in comparisons and lists are
+    /// excluded, because they may name a forbidden host.
     pub addresses: BTreeSet<String>,
     /// The names of variables that are given as literals.
     pub variables: BTreeSet<String>,
-    /// How the computed names of variables begin. An empty text: a name may be anything.
+    /// The prefixes of computed variable names. An empty prefix means that a name may be anything.
     pub prefixes: BTreeSet<String>,
-    /// The `variables` that it sets or removes.
+    /// The `variables` that a script sets or removes.
     pub written: BTreeSet<String>,
-    /// The `prefixes` of the variables that it sets or removes.
+    /// The `prefixes` of the variables that a script sets or removes.
     pub written_prefixes: BTreeSet<String>,
-    /// It may use the `content` or `body` of a message.
+    /// Whether a script may use the `content` or `body` of a message.
     pub uses_content: bool,
-    /// It may use the object of the request.
+    /// Whether a script may use the request object.
     pub uses_request: bool,
 }
 
@@ -48,12 +48,15 @@ pub(crate) enum ScriptToken<'a> {
     Text(String),
     /// A regular expression.
     Pattern,
+    /// An operator or punctuation character.
     Mark(char),
 }
 
 impl ScriptSurvey {
+    /// Adds what the tokens of one script mention.
     pub(crate) fn add(&mut self, tokens: &[(usize, ScriptToken<'_>)]) {
         use ScriptToken::{Mark, Pattern, Text, Word};
+
         for (index, (_, token)) in tokens.iter().enumerate() {
             let word = match token {
                 Word(word) => *word,
@@ -67,11 +70,13 @@ impl ScriptSurvey {
                 }
                 Pattern | Mark(_) => continue,
             };
+
             self.uses_content |= ["content", "body"].contains(&word);
             self.uses_request |= ["request", "proxyRequest", "targetRequest"].contains(&word);
             if !VARIABLE_METHODS.contains(&word) {
                 continue;
             }
+
             let (text, mentioned, written) = match &tokens[index + 1..] {
                 [(_, Mark('(')), (_, Text(name)), (_, Mark(',' | ')')), ..] => {
                     (name.as_str(), &mut self.variables, &mut self.written)
@@ -110,10 +115,12 @@ fn is_passed_on(before: &[(usize, ScriptToken<'_>)], after: &[(usize, ScriptToke
         [.., (_, Mark('=' | '(' | ':' | '?' | '|') | Word("return"))] => true,
         _ => false,
     };
+
     is_value && !is_examined
 }
 
-/// The line and the name of the first thing that only the vendor's engine has.
+/// Returns the line and a description of the first use of E4X or Java, which only the vendor's
+/// engine supports.
 pub(crate) fn find_unsupported_feature(
     tokens: &[(usize, ScriptToken<'_>)],
 ) -> Option<(usize, String)> {
@@ -160,8 +167,7 @@ pub(crate) fn find_unsupported_feature(
     })
 }
 
-/// The tokens of a text, each with its line. Any text has tokens: the engine finds the syntax
-/// errors.
+/// Splits a script into tokens, each with its line. Never fails: the engine reports syntax errors.
 pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '$';
     let mut tokens = Vec::new();
@@ -169,9 +175,11 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
     // For each open brace: whether it is the `${` of a template.
     let mut braces: Vec<bool> = Vec::new();
     let (mut line, mut counted_until) = (1, 0);
+
     while let Some((index, letter)) = letters.next() {
         line += text[counted_until..index].matches('\n').count();
         counted_until = index;
+
         let resumes_template = letter == '}' && braces.pop() == Some(true);
         let token = match letter {
             _ if letter.is_whitespace() => continue,
@@ -216,6 +224,7 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
     tokens
 }
 
+/// Returns whether a value may follow this token, so that a slash is not a division.
 fn expects_value(before: Option<&(usize, ScriptToken<'_>)>) -> bool {
     match before.map(|(_, token)| token) {
         None => true,
@@ -225,7 +234,8 @@ fn expects_value(before: Option<&(usize, ScriptToken<'_>)>) -> bool {
     }
 }
 
-/// Reads up to the closing quote. `true`: a `${` has ended this part of a template.
+/// Reads a string literal up to its closing quote. Also returns whether it stopped at the `${` of a
+/// template.
 fn read_literal(letters: &mut Peekable<CharIndices<'_>>, quote: char) -> (String, bool) {
     let mut text = String::new();
     while let Some((_, letter)) = letters.next() {

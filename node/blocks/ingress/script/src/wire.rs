@@ -12,12 +12,13 @@ use crate::host::ScriptValue;
 use crate::program::{ScriptFile, ScriptProgram};
 use crate::realm::ScriptFailure;
 
-/// Bytes of a message. A character that takes one byte in the engine can take two in UTF-8.
+/// The maximum size of a message. A character that takes one byte in the engine can take two in
+/// UTF-8.
 const MAX_MESSAGE_BYTES: u64 = 2 * MAX_MEMORY as u64;
-/// Items of a list.
+/// The maximum length of a list.
 const MAX_ITEMS: u32 = 1 << 16;
 
-/// What the node sends. The process answers each order with a [`RealmReport`].
+/// A message from the node. The process responds to each with a [`RealmReport`].
 pub(crate) enum RealmOrder<'a> {
     /// Drop the realm, and make the next one.
     Renew,
@@ -26,10 +27,10 @@ pub(crate) enum RealmOrder<'a> {
     Return(Result<ScriptValue, String>),
 }
 
-/// What the process sends.
+/// A message from the script process.
 pub(crate) enum RealmReport {
     Ready,
-    /// A variable gets a value. The script goes on, so a further report follows.
+    /// The script set a variable. It continues without waiting, so another report follows.
     Written {
         name: String,
         value: ScriptValue,
@@ -44,7 +45,7 @@ pub(crate) enum RealmReport {
     },
 }
 
-/// A message, or a part of one.
+/// The binary encoding of a message or of a part of one.
 pub(crate) trait RealmWire: Sized {
     fn encode(&self, out: &mut dyn Write) -> io::Result<()>;
 
@@ -246,6 +247,7 @@ impl RealmWire for String {
         if u64::from(length) > MAX_MESSAGE_BYTES {
             return Err(unexpected());
         }
+
         let mut bytes = vec![0; length as usize];
         input.read_exact(&mut bytes)?;
         Self::from_utf8(bytes).map_err(|_| unexpected())

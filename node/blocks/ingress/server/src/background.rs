@@ -10,14 +10,14 @@ use callboard_util::Instant;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 
-/// Further work is skipped.
+/// The maximum amount of background work in flight. Further work is skipped.
 const MAX_RUNNING: usize = 1_000;
-/// The same for one server: if it hangs, places for other servers remain.
+/// The limit for one server, so that a server that hangs leaves slots for the others.
 const MAX_PER_SERVER: usize = 200;
 /// The shortest time between two log lines about skipped work.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Counts work that was skipped, and work that has failed after the response.
+/// Creates the counter of background work that was skipped or has failed.
 pub fn failure_counter() -> prometheus::Result<IntCounterVec> {
     let help = "Callouts without a response, and flows after the answer, that were left out or \
                 have failed.";
@@ -29,7 +29,7 @@ pub fn failure_counter() -> prometheus::Result<IntCounterVec> {
 
 /// The work in progress, by server.
 pub struct BackgroundWork {
-    /// Its name in metrics and in the log.
+    /// The name of this kind of work in metrics and in the log.
     name: &'static str,
     running: Arc<Mutex<HashMap<String, usize>>>,
     skipped: IntCounter,
@@ -44,7 +44,7 @@ struct UnloggedWork {
     logged_at: Option<Instant>,
 }
 
-/// A place that is free again when this is dropped.
+/// A permit for one piece of background work, released on drop.
 #[derive(Debug)]
 pub struct BackgroundSlot {
     running: Arc<Mutex<HashMap<String, usize>>>,
@@ -64,7 +64,8 @@ impl BackgroundWork {
         }
     }
 
-    /// `None`: too much work is in progress. The new work is then counted as skipped.
+    /// Acquires a slot for `server`. If there is none, counts the work as skipped and returns
+    /// `None`.
     pub fn begin(&self, server: &str) -> Option<BackgroundSlot> {
         let slot = self.try_acquire(server);
         if slot.is_none() {
@@ -78,10 +79,12 @@ impl BackgroundWork {
         if running.values().sum::<usize>() >= MAX_RUNNING {
             return None;
         }
+
         let server_count = running.entry(server.to_owned()).or_default();
         if *server_count >= MAX_PER_SERVER {
             return None;
         }
+
         *server_count += 1;
         Some(BackgroundSlot {
             running: self.running.clone(),

@@ -16,17 +16,17 @@ use super::environment::{DEFAULT_ENVIRONMENT, LoadedEnvironment};
 /// A bundle that is to be served.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BundleSource {
-    /// By the top directory of its files.
+    /// The kind of the bundle, according to its top directory.
     pub kind: BundleKind,
-    /// Proxies call a shared flow by this name.
+    /// The bundle's name, by which proxies call it if it is a shared flow.
     pub name: String,
-    /// The cluster numbers the imports of a name.
+    /// The revision. The cluster numbers the imports of each name.
     pub revision: u32,
-    /// Where it is deployed. Empty: a directory of this node has it.
+    /// The environment it is deployed to, or empty if it comes from a local directory.
     pub environment: String,
-    /// Read, but not compiled yet.
+    /// The bundle's files, not yet compiled.
     pub files: Arc<BundleFiles>,
-    /// The directory or zip on this node. Empty: the cluster has it.
+    /// The directory or zip file on this node, or empty if the bundle comes from the cluster.
     pub origin: PathBuf,
     /// Paths and digests of its files, if the cluster has it.
     pub listing: Vec<(String, BundleFile)>,
@@ -72,7 +72,7 @@ impl BundleSource {
             .unwrap_or(DEFAULT_ENVIRONMENT)
     }
 
-    /// Equal digests mean equal proxies.
+    /// Hashes all inputs of the compilation, so that equal digests mean equal proxies.
     pub fn digest(
         &self,
         shared: &BTreeMap<String, Arc<BundleFiles>>,
@@ -82,6 +82,7 @@ impl BundleSource {
         hasher.write(self.name.as_bytes());
         hasher.write(self.environment.as_bytes());
         hasher.write_u32(self.revision);
+
         shared.keys().for_each(|name| hasher.write(name.as_bytes()));
         for (path, content) in std::iter::once(&self.files)
             .chain(shared.values())
@@ -90,6 +91,7 @@ impl BundleSource {
             hasher.write(path.as_bytes());
             hasher.write(content);
         }
+
         hasher.write(format!("{:?}", environment.settings).as_bytes());
         hasher.finish()
     }
@@ -103,6 +105,7 @@ pub(crate) fn missing_hook_flows<'a>(
     let with_kind = |kind| bundles.iter().filter(move |bundle| bundle.kind == kind);
     let hooks = with_kind(BundleKind::Proxy)
         .flat_map(|proxy| settings.hooks_in(proxy.environment_name(settings)));
+
     let mut needed: BTreeSet<&str> = hooks.map(|(_, hook)| hook.shared_flow.as_str()).collect();
     needed.retain(|name| with_kind(BundleKind::SharedFlow).all(|flow| flow.name != *name));
     needed

@@ -3,7 +3,7 @@
 //!
 //! An environment has one bucket, because proxies may share entries. Each look-up reads from the
 //! owner of its partition. Changes go through the `writer` at that owner, which keeps the budgets.
-//! Responses stay in the `memory` of each node; while a node has some, it asks the owner for the
+//! Responses stay in the `memory` of each node; while a node has some, it polls the owner for the
 //! latest `removals`.
 
 mod owner;
@@ -31,17 +31,18 @@ use super::memory::FlowMemory;
 const SERVICE: &str = "ingress-cache";
 /// How long a flow waits for a change. Meanwhile another node can take over the partition.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two questions for removals.
+/// The interval between polls for removals.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long such a question may take.
+/// The timeout of one such poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The caches that flows use: the shared one of the cluster, and this node's response cache.
 pub struct FlowCaches {
-    /// What only this node has.
+    /// The cache that is local to this node.
     pub memory: FlowMemory,
     actors: Actors,
     problems: NodeProblems,
-    /// The owners of this node hold it weakly.
+    /// Keeps the service alive, because this node's partition owners hold it only weakly.
     _service: Arc<CacheService>,
 }
 
@@ -86,6 +87,7 @@ impl FlowCaches {
                 CHANGE_TIMEOUT,
             )
             .await?;
+
         if outcome == Err(CacheError::Full) {
             self.problems.record(cache_full(&proxy), 1);
         }
@@ -113,6 +115,7 @@ impl FlowCaches {
         let mut synced_until = clock::monotonic();
         loop {
             clock::next_beat(POLL_INTERVAL).await;
+
             let poll_started = clock::monotonic();
             if !self.memory.is_empty() {
                 let request = CacheRequest::Removals {
@@ -130,6 +133,7 @@ impl FlowCaches {
         }
     }
 
+    /// Sends a request to the owner of the environment's bucket, and decodes its response.
     async fn call_owner<A: DeserializeOwned>(
         &self,
         environment: &str,
@@ -145,6 +149,7 @@ impl FlowCaches {
             body: body.clone(),
             is_idempotent: true,
         };
+
         let call = Box::pin(
             self.actors
                 .call_services(|range| range.contains(&key), request),
@@ -153,6 +158,7 @@ impl FlowCaches {
             .await
             .map_err(unavailable)?
             .map_err(unavailable)?;
+
         serde_json::from_slice(responses.first().ok_or(CacheError::Unavailable)?)
             .map_err(unavailable)
     }

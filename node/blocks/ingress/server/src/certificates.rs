@@ -1,4 +1,4 @@
-//! Certificates of the ingress port, by the host name that a client asks for.
+//! The TLS certificates of the ingress port, by the host name that a client requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,15 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 pub(crate) struct HostCertificates(BTreeMap<String, Arc<CertifiedKey>>);
 
 impl HostCertificates {
+    /// Parses the key pair of each host.
+    ///
     /// # Errors
     ///
-    /// A certificate and its key do not fit together, or are no PEM.
+    /// A certificate and its key do not match, or are not valid PEM.
     pub(crate) fn new(pairs: &BTreeMap<String, KeyPair>) -> Result<Self, String> {
         let mut hosts = BTreeMap::new();
         for (host, pair) in pairs {
-            // A host has no certificate if this node lacks its named secret.
+            // A host has no certificate if this node is missing its named secret.
             let Some((chain, key)) = pair.texts() else {
                 continue;
             };
@@ -54,6 +56,7 @@ fn parse_certified_key(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn s
     let chain = chain.map_err(|_| "it is no valid PEM text")?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|_| "its key is no private key in PEM form")?;
+
     let certified = CertifiedKey::new(chain, sign::any_supported_type(&key)?);
     certified.keys_match()?;
     Ok(certified)

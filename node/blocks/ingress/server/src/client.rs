@@ -20,6 +20,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use super::egress;
 use super::environment::LoadedEnvironment;
 
+/// How long an idle connection is kept.
+///
 /// Many servers close a connection that was idle for 5 seconds. A request that is just being sent
 /// would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -29,14 +31,14 @@ const LIMITS: PoolLimits = PoolLimits {
     idle_timeout: IDLE_TIMEOUT,
     head: 64 << 10,
 };
-/// How many calls of a server may wait until another one ends. Each waits no longer than a
-/// connection may take.
+/// The maximum number of calls that wait for a connection to one server. Each waits no longer than
+/// its connect timeout.
 const MAX_WAITING: usize = 512;
-/// How many servers have connections. Unused connections are dropped first.
+/// The maximum number of connection pools. Unused ones are dropped to make space.
 const MAX_POOLS: usize = 4_096;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Calls share connections if all of this is equal.
+/// The key of a connection pool. Calls with equal keys share connections.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct ServerKey {
     is_tls: bool,
@@ -57,6 +59,7 @@ struct ServerPool {
     _environment: Arc<LoadedEnvironment>,
 }
 
+/// The connection pools for external servers.
 #[derive(Default)]
 pub struct OutboundClient {
     pools: Arc<Mutex<HashMap<ServerKey, ServerPool>>>,
@@ -90,7 +93,7 @@ impl OutboundClient {
         client
     }
 
-    /// The connections to the server of a destination.
+    /// Returns the connection pool for the call's server.
     ///
     /// # Errors
     ///
@@ -109,6 +112,7 @@ impl OutboundClient {
         else {
             return Err(CallError::Refused("this is no server".to_owned()));
         };
+
         let timeout = call.connect_timeout;
         let default_port = if *is_tls { 443 } else { 80 };
         let url_host = if host.contains(':') {
@@ -121,6 +125,7 @@ impl OutboundClient {
         } else {
             format!("{url_host}:{port}")
         };
+
         let (is_tls, host, port, is_trusted) = match environment.replacement(host, *port) {
             Some(url) => {
                 let (is_tls, host, port) = parse_replacement(url)?;
@@ -133,6 +138,7 @@ impl OutboundClient {
             true => None,
             false => Some(resolve_permitted_address(&host, port, environment, timeout).await?),
         };
+
         let tls = tls.clone().filter(|_| is_tls);
         let environment_address = Arc::as_ptr(environment) as usize;
         let key = ServerKey {
@@ -157,6 +163,7 @@ impl OutboundClient {
         if let Some(entry) = pools.get(&key) {
             return Ok(entry.pool.clone());
         }
+
         let choice = key.tls.as_deref().cloned().unwrap_or_default();
         let tls = key
             .is_tls
@@ -166,6 +173,7 @@ impl OutboundClient {
         let host = key
             .pinned
             .map_or_else(|| key.host.clone(), |address| address.to_string());
+
         if pools.len() >= MAX_POOLS {
             // Calls in progress keep their connections.
             pools.retain(|_, entry| !entry.pool.is_unused());
@@ -175,6 +183,7 @@ impl OutboundClient {
                 ));
             }
         }
+
         let (port, timeout) = (key.port, key.connect_timeout);
         let address = ServerAddress {
             host,
@@ -200,7 +209,7 @@ fn forbidden_address(host: &str) -> CallError {
     CallError::Refused(format!("the address of {host} may not be called"))
 }
 
-/// The server that the environment names in place of another one.
+/// Parses the URL that the environment substitutes for a server into `(is_tls, host, port)`.
 pub fn parse_replacement(url: &str) -> Result<(bool, String, u16), CallError> {
     match TargetUrl::parse(url, true, None).map(|url| url.destination) {
         Ok(CallDestination::Http {
@@ -212,7 +221,7 @@ pub fn parse_replacement(url: &str) -> Result<(bool, String, u16), CallError> {
     }
 }
 
-/// An address of the host that may be called.
+/// Resolves an untrusted host, and returns its first address if all its addresses may be called.
 async fn resolve_permitted_address(
     host: &str,
     port: u16,
@@ -236,6 +245,7 @@ async fn resolve_permitted_address(
             || egress::is_allowed(rules, host, port, *address);
         is_public && !is_metadata(*address)
     };
+
     // One forbidden address is enough to refuse the host: the next look-up may return only this
     // one.
     match addresses
@@ -248,6 +258,8 @@ async fn resolve_permitted_address(
     }
 }
 
+/// Builds the TLS configuration and the server name for a call to `host`.
+///
 /// # Errors
 ///
 /// The environment has no such keys, or they are not valid.
@@ -264,6 +276,7 @@ pub(crate) fn tls_target(
         trust_store,
         ..choice.clone()
     })?;
+
     let config = tls::endpoint_without_suites(&keys, &choice.excluded.numbers())
         .map_err(|error| error.to_string())?;
     let config = if choice.ignores_errors {
@@ -271,6 +284,7 @@ pub(crate) fn tls_target(
     } else {
         config
     };
+
     let name = choice.expected_name.as_deref().unwrap_or(host).to_owned();
     let name =
         ServerName::try_from(name.clone()).map_err(|_| format!("{name} is no name of a server"))?;

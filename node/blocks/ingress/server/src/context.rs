@@ -31,23 +31,23 @@ pub struct IngressContext {
     pub invoker: ServiceInvoker,
     /// Calls the targets that are actors.
     pub actors: ActorCaller,
-    /// Has the values of key value maps, and OAuth tokens.
+    /// Stores the values of key value maps, and OAuth tokens.
     pub store: Actors,
-    /// Has the bundles and the deployments of the cluster.
+    /// Stores the bundles and the deployments of the cluster.
     pub registry: Arc<ServiceRegistry>,
     /// Counts the requests of `Quota` policies.
     pub quotas: SharedQuotas,
     /// The ingress registers its own metrics here.
     pub metrics: Arc<Metrics>,
-    /// Runs probes, work after answers, and the task that watches deployments.
+    /// Runs probes, work after responses, and the task that watches deployments.
     pub tasks: Tasks,
     /// The largest body of a request.
     pub max_body: u64,
     /// The node's data directory.
     pub dir: PathBuf,
-    /// An environment cannot name the secrets among them.
+    /// The node's own files, whose secrets an environment must not name.
     pub own_files: OwnFiles,
-    /// Goes into the checksum of the header that counts hops.
+    /// The cluster id, which is part of the checksum of the hop-count header.
     pub cluster: ClusterId,
 }
 

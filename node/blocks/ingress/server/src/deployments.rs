@@ -33,13 +33,15 @@ pub struct ServedProxies {
     pub(crate) organization: Arc<ClusterOrganization>,
     /// The clients of the organization and of the environment file.
     pub(crate) directory: ClientDirectory,
-    /// All bundles, also those that cannot be served. Routes are not among them.
+    /// All bundles, including those that cannot be served. Routes are not among them.
     pub deployed: Vec<DeployedBundle>,
-    /// The node cannot read its environment file, and has no earlier one. So it serves nothing.
+    /// Whether the node cannot read its environment file and has no earlier one, so that it serves
+    /// nothing.
     pub(crate) is_environment_missing: bool,
-    /// A route has an error, or the path of another one.
+    /// Whether a route has an error, or the same path as another one.
     pub(crate) has_unserved_route: bool,
-    /// The certificates of the environment cannot be used, so `certificates` are the former ones.
+    /// Whether the certificates of the environment cannot be used, so `certificates` are the former
+    /// ones.
     pub(crate) has_stale_certificates: bool,
 }
 
@@ -52,8 +54,8 @@ impl ServedProxies {
         local.filter_map(|flow| Some(flow.last_good.as_ref()?.0.clone()))
     }
 
-    /// The bundles, without the proxies that were compiled with other hooks. Those may not go on:
-    /// they would skip a hook.
+    /// Returns the deployed bundles without the proxies that were compiled with different hooks.
+    /// Serving those would skip a hook.
     fn usable_with(&self, settings: &IngressEnvironment) -> Vec<DeployedBundle> {
         let current = &self.environment.settings;
         let mut bundles = self.deployed.clone();
@@ -75,40 +77,41 @@ impl ServedProxies {
 /// A bundle that this node serves, or cannot serve.
 #[derive(Debug, Clone)]
 pub struct DeployedBundle {
-    /// A shared flow has no paths; proxies call it.
+    /// The kind of the bundle. A shared flow has no paths; proxies call it.
     pub kind: BundleKind,
-    /// Unique for one kind in one environment.
+    /// The name, which is unique for one kind in one environment.
     pub name: String,
-    /// The wanted revision. With an `error`, an earlier one may be served.
+    /// The desired revision. With an `error`, an earlier one may be served.
     pub revision: u32,
-    /// Empty: it comes from a directory of this node.
+    /// The environment it is deployed to, or empty if it comes from a local directory.
     pub environment: String,
-    /// What it was compiled from.
+    /// The digest of the compilation's inputs.
     digest: u64,
     /// What is served: this revision, or the former one if this one has errors.
     proxy: Option<Arc<CompiledProxy>>,
     /// The last sources that had no errors: the bundle, and the shared flows of that time.
     last_good: Option<Arc<(BundleSource, SharedFlows)>>,
-    /// Why it is not served. Its former revision may be.
+    /// The reason why this revision is not served. The previous one may still be.
     pub error: Option<String>,
 }
 
 /// The files of shared flows, by name.
 type SharedFlows = BTreeMap<String, Arc<BundleFiles>>;
 
-/// Compiles the wanted deployments. Unchanged proxies are reused, with their counters.
+/// Compiles the desired deployments. Unchanged proxies are reused, with their counters.
 pub(crate) fn compile_all(
     desired: &DesiredDeployments,
     before: &ServedProxies,
     config: &IngressConfig,
 ) -> ServedProxies {
-    // Without it, proxies would run without their keys and limits.
+    // Without the environment, proxies would run without their keys and limits.
     if desired.is_environment_missing {
         return ServedProxies {
             is_environment_missing: true,
             ..ServedProxies::default()
         };
     }
+
     let environment = desired.environment.clone();
     let settings = &environment.settings;
     let certificates = HostCertificates::new(&settings.certificates).map(Arc::new);
@@ -137,6 +140,7 @@ pub(crate) fn compile_all(
                 && previous.environment == *environment_name
         };
         let previous = earlier.iter().find(is_same);
+
         let result = match (kind, previous) {
             (BundleKind::SharedFlow, _) => Ok(None),
             (BundleKind::Proxy, Some(previous))
@@ -149,11 +153,13 @@ pub(crate) fn compile_all(
             }
             (BundleKind::Proxy, _) => compile_proxy(bundle.source(&shared, settings)).map(Some),
         };
+
         let (proxy, last_good, error) = match result {
             Ok(proxy) => (proxy, Some(Arc::new((bundle.clone(), shared))), None),
             Err(error) => {
                 let last_good = previous.and_then(|previous| previous.last_good.clone());
-                // The former revision goes on, but not with a key that the environment has lost.
+                // Keep serving the previous revision, but recompile it if the environment has
+                // changed, so that it does not use a removed key.
                 let stale = last_good
                     .as_deref()
                     .filter(|_| environment != before.environment);
@@ -180,6 +186,7 @@ pub(crate) fn compile_all(
             error,
         });
     }
+
     let mut table = build_table(proxies, &mut deployed, &earlier);
     for (bundle, _) in desired
         .bundles
@@ -223,12 +230,14 @@ pub(crate) fn local_proxies(
         .collect()
 }
 
-/// Routes without a bundle, of the command line and of the environment.
+/// Compiles the routes from the command line and from the environment.
 fn all_routes(config: &IngressConfig, environment: &LoadedEnvironment) -> Vec<Arc<CompiledProxy>> {
     compile_routes(&config.routes, &environment.settings)
 }
 
-/// If two routes have the same path, the first one is served. So those with checks come first.
+/// Compiles the routes, and logs those that are invalid.
+///
+/// Routes with checks come first, because the first of two routes with the same path is served.
 fn compile_routes(
     flag_routes: &[(String, String)],
     settings: &IngressEnvironment,
@@ -245,6 +254,7 @@ fn compile_routes(
         )
         .collect();
     definitions.sort_by_key(|(_, route)| matches!(route, ShortOrFull::Short(_)));
+
     let routes = definitions.iter().filter_map(|(path, route)| {
         let route = compile_route(path, route, settings);
         route
@@ -266,8 +276,8 @@ pub fn shared_flows<'a>(
         .collect()
 }
 
-/// The shared flows that `caller` runs. Of several with one name, that of its own environment
-/// counts.
+/// Returns the shared flows available to `caller`. Among those with the same name, the one in its
+/// own environment wins.
 fn shared_flows_for(
     caller: &BundleSource,
     bundles: &[BundleSource],
@@ -300,6 +310,7 @@ pub(crate) fn check(
         compile_with_warnings(caller.source(&shared, settings), &mut warnings)?;
         return Ok(warnings);
     }
+
     let proxy = compile_with_warnings(bundle.source(&shared, settings), &mut warnings)?;
     let is_replaced = |other: &&BundleSource| {
         other.name == bundle.name && other.environment == bundle.environment
@@ -317,7 +328,7 @@ pub(crate) fn check(
     }
 }
 
-/// A path of this proxy that belongs to another one.
+/// Finds a base path of `proxy` that one of the `others` also claims.
 fn find_conflict(
     proxy: &Arc<CompiledProxy>,
     mut others: impl Iterator<Item = Arc<CompiledProxy>>,
@@ -341,6 +352,7 @@ pub(crate) fn check_environment(
         let conflict = find_conflict(&proxy, compile_routes(&[], settings).into_iter());
         conflict.map_or(Ok(()), |conflict| Err(conflict.to_string()))
     };
+
     let problems = bundles
         .iter()
         .filter(|bundle| bundle.kind == BundleKind::Proxy)
@@ -349,12 +361,14 @@ pub(crate) fn check_environment(
             check(bundle, &before.settings).ok()?;
             Some(format!("{} cannot run with it: {error}", bundle.name))
         });
+
     let missing = &missing_hook_flows(bundles, &after.settings)
         - &missing_hook_flows(bundles, &before.settings);
     let hook_problems = missing
         .iter()
         .map(|name| format!("a flow hook needs the shared flow {name}; deploy it first"));
     let problems: Vec<String> = problems.chain(hook_problems).collect();
+
     if problems.is_empty() {
         Ok(())
     } else {
@@ -362,8 +376,8 @@ pub(crate) fn check_environment(
     }
 }
 
-/// A proxy that only calls this shared flow. It keeps the kind of the flow, because it stands for
-/// any caller.
+/// Builds a proxy that only calls this shared flow. It keeps the kind of the flow, because it
+/// stands for any caller.
 pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
     let mut files = BundleFiles::new(BundleKind::SharedFlow);
     let name = &shared_flow.name;
@@ -371,6 +385,7 @@ pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
         format!("<FlowCallout name='F'><SharedFlowBundle>{name}</SharedFlowBundle></FlowCallout>");
     let endpoint = "<ProxyEndpoint name='default'><PreFlow><Request><Step><Name>F</Name></Step></Request></PreFlow>\
         <HTTPProxyConnection><BasePath>/</BasePath></HTTPProxyConnection><RouteRule name='none'/></ProxyEndpoint>";
+
     files.files.insert("policies/F.xml".to_owned(), call.into());
     files
         .files
@@ -381,6 +396,8 @@ pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
     }
 }
 
+/// Compiles a proxy, and discards its warnings.
+///
 /// # Errors
 ///
 /// The list of all problems.
@@ -388,8 +405,8 @@ pub(crate) fn compile_proxy(source: ProxySource<'_>) -> Result<Arc<CompiledProxy
     compile_with_warnings(source, &mut Vec::new())
 }
 
-/// As [`compile_proxy`], and logs the warnings. This is for the bundles of a directory, because no
-/// command has shown theirs.
+/// Compiles a proxy, and logs its warnings. This is for bundles from a directory, whose warnings no
+/// command has displayed.
 pub(crate) fn compile_and_log_warnings(
     source: ProxySource<'_>,
 ) -> Result<Arc<CompiledProxy>, String> {
@@ -411,6 +428,7 @@ fn compile_with_warnings(
         tracing::debug!(proxy = source.name, %warning, "a bundle has something odd");
         warnings.push(warning.to_string());
     }
+
     let proxy = proxy.map(Arc::new).ok_or_else(|| problems.to_string())?;
     match ProxyTable::new([proxy.clone()]) {
         Ok(_) => Ok(proxy),
@@ -418,9 +436,10 @@ fn compile_with_warnings(
     }
 }
 
-/// If two proxies have the same base path, only the first one is served, or the one that
-/// [`find_newcomer`] leaves. The other one goes on with its former revision, if that has another
-/// path. `before`: what was served so far.
+/// Builds the routing table, and resolves conflicts between base paths.
+///
+/// Of two conflicting proxies the second is dropped, unless `find_newcomer` picks the first. The
+/// dropped one falls back to its revision in `before`, if that has another path.
 fn build_table(
     mut proxies: Vec<Arc<CompiledProxy>>,
     deployed: &mut [DeployedBundle],
@@ -430,11 +449,12 @@ fn build_table(
         match ProxyTable::new(proxies.iter().cloned()) {
             Ok(table) => return table,
             Err(conflict) => {
-                // Names do not tell which proxy it is: one may be deployed in several environments.
+                // Names do not identify the proxy: one may be deployed in several environments.
                 let fits = |count| ProxyTable::new(proxies[..count].iter().cloned()).is_ok();
                 let second = (1..proxies.len()).take_while(|count| fits(*count)).count();
                 let refused = proxies
                     .remove(find_newcomer(&proxies, second, deployed, before).unwrap_or(second));
+
                 let is_refused = |proxy: &Arc<CompiledProxy>| Arc::ptr_eq(proxy, &refused);
                 match deployed
                     .iter_mut()
@@ -453,7 +473,7 @@ fn build_table(
     }
 }
 
-/// What was served of this bundle so far.
+/// Returns the proxy that was served for this bundle so far.
 fn previous_proxy(
     bundle: &DeployedBundle,
     before: &[DeployedBundle],
@@ -470,9 +490,10 @@ fn previous_proxy(
     before.iter().find(is_same)?.proxy.clone()
 }
 
-/// The place of an earlier proxy that wants a path of `second`, if `second` has this path already
-/// and the earlier one has not. Only for bundles of this node's directory: they are in the order of
-/// their names, so a new one may come first.
+/// Returns the index of an earlier proxy that newly claims a path which `second` already serves.
+///
+/// This applies only to bundles from this node's directory. They are sorted by name, so a new one
+/// may come first.
 fn find_newcomer(
     proxies: &[Arc<CompiledProxy>],
     second: usize,
@@ -491,6 +512,7 @@ fn find_newcomer(
     let served_path_before = |bundle: &DeployedBundle, claimant: &Arc<CompiledProxy>| {
         previous_proxy(bundle, before).is_some_and(|former| collide(&former, claimant))
     };
+
     let second = &proxies[second];
     let index = proxies.iter().position(|first| collide(first, second))?;
     let (newcomer, owner) = (local_bundle(&proxies[index])?, local_bundle(second)?);
@@ -499,7 +521,7 @@ fn find_newcomer(
 }
 
 impl DeployedBundle {
-    /// `proxy` or `sharedflow`.
+    /// Returns `proxy` or `sharedflow`.
     pub fn kind_name(&self) -> &'static str {
         kind_name(self.kind)
     }

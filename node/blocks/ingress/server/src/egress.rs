@@ -13,7 +13,7 @@ use callboard_http::client::egress::canonical_ip;
 use callboard_ingress_core::outside::CallDestination;
 use ipnet::IpNet;
 
-/// How rules for apps, services and actors of the cluster begin.
+/// The prefix of rules for apps, services and actors of the cluster.
 const IN_CLUSTER: &str = "callboard://";
 
 /// Whether the address is outside of the public internet.
@@ -55,6 +55,7 @@ pub fn is_allowed(rules: &[String], host: &str, port: u16, address: IpAddr) -> b
             if let Ok(network) = rule.parse::<IpNet>() {
                 return network.contains(&canonical_ip(address));
             }
+
             let (name, rule_port) = match rule.rsplit_once(':') {
                 Some((name, rule_port)) if !name.contains(':') => {
                     (name, rule_port.parse::<u16>().ok())
@@ -81,6 +82,7 @@ pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) ->
         CallDestination::Actor { kind, .. } => ("actor", kind),
         CallDestination::Http { .. } | CallDestination::Proxy(_) => return true,
     };
+
     let cluster_rules = rules
         .iter()
         .filter_map(|rule| rule.strip_prefix(IN_CLUSTER)?.split_once('/'));

@@ -21,21 +21,23 @@ pub const DEFAULT_ENVIRONMENT: &str = "default";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LoadedEnvironment {
     pub settings: IngressEnvironment,
-    /// Where it comes from. Empty: there is none.
+    /// Where the environment comes from, or empty if there is none.
     pub source: String,
-    /// The named secrets that this node has tried to read and lacks, each with the reason.
+    /// The named secrets that this node failed to read, each with the reason.
     pub missing_secrets: Vec<String>,
     /// How many of the target servers come from the organization. They follow those of the file.
     managed_servers: usize,
 }
 
 impl LoadedEnvironment {
-    /// `directory`: the directory for relative paths of PEM files. `None`: the text is the
-    /// cluster's, and may have no paths. Named secrets are not read.
+    /// Parses an environment, and reads the PEM files that it names. Named secrets are not read.
+    ///
+    /// `directory` is the base of relative paths. It is `None` for the cluster's environment, which
+    /// must not contain paths.
     ///
     /// # Errors
     ///
-    /// The text is no environment, or a file that it names cannot be read.
+    /// The text is not a valid environment, or a file that it names cannot be read.
     pub(crate) fn parse(
         text: &str,
         source: &str,
@@ -46,6 +48,7 @@ impl LoadedEnvironment {
             check_source(secret)
                 .map_err(|reason| format!("{secret} cannot be a secret: {reason}"))?;
         }
+
         let pairs = settings
             .key_stores
             .values_mut()
@@ -60,6 +63,7 @@ impl LoadedEnvironment {
             read_pem(store, directory)
                 .map_err(|reason| format!("the trust store {name}: {reason}"))?;
         }
+
         // If a route with checks were left out, one with a shorter path could get its requests.
         for (path, route) in settings
             .routes
@@ -69,7 +73,8 @@ impl LoadedEnvironment {
             compile_route(path, route, &settings)
                 .map_err(|reason| format!("the route {reason}"))?;
         }
-        // Hosts in URLs are compared in small letters.
+
+        // Hosts in URLs are compared in lower case.
         settings
             .target_servers
             .iter_mut()
@@ -78,6 +83,7 @@ impl LoadedEnvironment {
         settings.hosts = hosts
             .map(|(host, url)| (host.to_ascii_lowercase(), url))
             .collect();
+
         Ok(Self {
             settings,
             source: source.to_owned(),
@@ -93,12 +99,13 @@ impl LoadedEnvironment {
         servers.truncate(servers.len().saturating_sub(self.managed_servers));
         self.managed_servers = managed.len();
         servers.extend(managed);
+
         self.settings
             .attached_hooks
             .clone_from(&organization.flow_hooks);
     }
 
-    /// A copy after [`set_managed`](Self::set_managed).
+    /// Returns a copy with [`set_managed`](Self::set_managed) applied.
     pub fn with_managed(&self, organization: &Organization) -> Arc<Self> {
         let mut copy = self.clone();
         copy.set_managed(organization);
@@ -109,7 +116,7 @@ impl LoadedEnvironment {
     ///
     /// # Errors
     ///
-    /// The environment has no such store or key, or this node lacks its named secret.
+    /// The environment has no such store or key, or this node is missing its named secret.
     pub(crate) fn tls(&self, choice: &TlsChoice) -> Result<ClientTls, String> {
         let settings = &self.settings;
         let mut tls = ClientTls::default();
@@ -124,6 +131,7 @@ impl LoadedEnvironment {
                 .ok_or_else(|| format!("this node lacks the secret of the trust store {store}"))?;
             tls.root_ca = Some(pem.to_owned());
         }
+
         if let Some(name) = &choice.key_store {
             let store = settings.store_name(name);
             let keys = settings
@@ -141,6 +149,7 @@ impl LoadedEnvironment {
             (tls.certificate, tls.private_key) =
                 (Some(certificate.to_owned()), Some(key.to_owned()));
         }
+
         Ok(tls)
     }
 
@@ -150,6 +159,7 @@ impl LoadedEnvironment {
         if hosts.is_empty() {
             return None;
         }
+
         let host_entry = hosts
             .get(&format!("{host}:{port}"))
             .or_else(|| hosts.get(host));
@@ -173,7 +183,7 @@ fn read_pem(value: &mut EnvironmentValue, directory: Option<&Path>) -> Result<()
     Ok(())
 }
 
-/// Refuses a name that no node would read. It needs neither the file nor the variable.
+/// Refuses a secret source that no node would read. It accesses neither the file nor the variable.
 pub(crate) fn check_source(source: &SecretSource) -> Result<(), &'static str> {
     match source {
         SecretSource::Env(name) if !may_be_read(name) => Err(REFUSAL_REASON),

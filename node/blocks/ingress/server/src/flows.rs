@@ -23,7 +23,7 @@ use super::outside::RequestOutside;
 use super::traces::RequestTrace;
 
 impl RequestOutside {
-    /// The response of an endpoint, for a client or for another proxy.
+    /// Runs an endpoint's flow for a client or another proxy, and returns the response.
     pub async fn run_flow(
         self: Arc<Self>,
         routed: &RoutedEndpoint,
@@ -39,6 +39,7 @@ impl RequestOutside {
             .entry()
             .compresses
             .then(|| accepts_gzip(&request.message.headers) && !is_head);
+
         let started = clock::monotonic();
         let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
             let RoutedEndpoint { proxy, endpoint } = routed.clone();
@@ -56,6 +57,7 @@ impl RequestOutside {
             })
         });
         let finished = flow.await;
+
         let trace = request_line.map(|request| RequestTrace {
             proxy: proxy.name.clone(),
             revision: proxy.revision,
@@ -64,6 +66,7 @@ impl RequestOutside {
             took: clock::monotonic().saturating_since(started).as_millis() as u64,
             steps: finished.trace.steps.clone(),
         });
+
         if !finished.has_post_client_flow() {
             self.ingress.traces.publish(trace);
             // Only routes compress or have a cap, and they have no steps after the response.
@@ -79,11 +82,13 @@ impl RequestOutside {
                     self.user.clone(),
                 );
             }
+
             return match permit {
                 Some(permit) => response.map(|body| WatchedBody::holding(body, permit)),
                 None => response,
             };
         }
+
         let response = self.build_response(finished.response.clone(), is_head);
         let (sent_tx, sent_rx) = oneshot::channel();
         self.run_after(finished, trace, sent_rx);
@@ -101,9 +106,10 @@ impl RequestOutside {
         tasks.spawn(TaskKind::Work, "post-client-flow", async move {
             // The sender is dropped with the body.
             let _ = sent_rx.await;
+
             let ingress = &self.ingress;
-            // A place is taken only after the response was sent. Otherwise slow clients could use
-            // up all places.
+            // Take a slot only after the response was sent. Otherwise slow clients could use up all
+            // slots.
             let trace = match ingress.post_client_flows.begin(finished.proxy_name()) {
                 Some(_running) => {
                     let outside = self.clone();

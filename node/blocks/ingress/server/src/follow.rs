@@ -1,4 +1,4 @@
-//! Looks for changes of directories, files and the cluster's deployments, and serves what is new.
+//! Watches directories, files and the cluster's deployments, and serves their changes.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::{IngressContext, health, probes, sources};
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often directories and files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest pause between two readings of the cluster's rows, which may change often.
+/// The minimum delay between two reads of the cluster's rows, which may change often.
 const MIN_RELOAD_DELAY: Duration = Duration::from_millis(50);
 
 /// What this node serves. A task keeps it in line with the directory, the environment file and the
@@ -33,16 +33,16 @@ const MIN_RELOAD_DELAY: Duration = Duration::from_millis(50);
 pub(crate) struct LiveDeployments {
     pub config: IngressConfig,
     pub store: BundleStore,
-    /// This node changes the organization for one request at a time. Otherwise most changes would
-    /// begin again.
+    /// Serializes this node's changes to the organization. Otherwise most concurrent changes would
+    /// have to be retried.
     pub organization_lock: tokio::sync::Mutex<()>,
     secrets: NodeSecrets,
     tasks: Tasks,
     served: RwLock<Arc<ServedProxies>>,
     /// Increases whenever the node begins to serve something else.
     changes: watch::Sender<u64>,
-    /// Everything that the cluster has deployed is served. Before, a path may belong to a proxy
-    /// that is still missing.
+    /// Whether everything that the cluster has deployed is served. Until then, a path may belong to
+    /// a proxy that is still missing.
     is_complete: watch::Sender<bool>,
 }
 
@@ -75,17 +75,20 @@ impl LiveDeployments {
         self.config.port.is_some()
     }
 
-    /// Wakes when the node begins to serve something else.
+    /// Returns a receiver that is notified when the served proxies change.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Waits until everything that the cluster has deployed is served. Before, a wrong proxy could
-    /// get a request. `false`: this takes too long, or the node lacks its environment file.
+    /// Waits until everything that the cluster has deployed is served. Until then, the wrong proxy
+    /// could get a request.
+    ///
+    /// Returns `false` on timeout, or if the node's environment file is missing.
     pub async fn wait_until_complete(&self) -> bool {
         if *self.is_complete.borrow() {
             return !self.served.read().is_environment_missing;
         }
+
         let mut complete = self.is_complete.subscribe();
         let reached =
             tokio::time::timeout(STARTUP_TIMEOUT, complete.wait_for(|complete| *complete)).await;
@@ -96,13 +99,14 @@ impl LiveDeployments {
     ///
     /// # Errors
     ///
-    /// The environment file is invalid. A broken bundle is no error: the others are served.
+    /// The environment file is invalid. A broken bundle is not an error: the others are served.
     pub fn start(self: Arc<Self>) -> anyhow::Result<()> {
         if !self.is_serving() {
             // The node may have served proxies before.
             self.store.remove_unused_files(&[], &[]);
             return Ok(());
         }
+
         let local = sources::read_local(
             &self.config,
             None,
@@ -117,6 +121,7 @@ impl LiveDeployments {
             .problems
             .iter()
             .for_each(|problem| tracing::error!(problem, "a bundle is not served"));
+
         let served = compile_all(&local, &self.served(), &self.config);
         self.serve(&local, served);
         self.tasks
@@ -127,6 +132,7 @@ impl LiveDeployments {
         Ok(())
     }
 
+    /// Reloads the deployments periodically and when the registry changes, until the node stops.
     async fn follow(self: &Arc<Self>, mut last: DesiredDeployments) {
         let mut rows = self.store.registry.watch();
         // After a restart the rows may be old.
@@ -136,6 +142,7 @@ impl LiveDeployments {
             }
         }));
         let (mut has_caught_up, mut was_complete) = (false, false);
+
         loop {
             let (desired, is_complete) = self.load_desired(&last).await;
             // Old copies are removed when the node has everything, even if nothing else has
@@ -145,6 +152,7 @@ impl LiveDeployments {
                 last = desired;
             }
             was_complete = is_complete;
+
             if has_caught_up && !*self.is_complete.borrow() {
                 if !is_complete {
                     tracing::warn!(
@@ -153,6 +161,7 @@ impl LiveDeployments {
                 }
                 self.is_complete.send_replace(true);
             }
+
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
@@ -170,10 +179,12 @@ impl LiveDeployments {
         }
     }
 
+    /// Compiles the desired deployments on a blocking thread, and serves them.
     async fn change_to(self: &Arc<Self>, desired: &DesiredDeployments, is_complete: bool) {
         for problem in &desired.problems {
             tracing::error!(problem, "a change is not served");
         }
+
         let deployments = self.clone();
         let snapshot = desired.clone();
         let compiling = tokio::task::spawn_blocking(move || {
@@ -189,14 +200,17 @@ impl LiveDeployments {
             }
             compile_all(&snapshot, &deployments.served(), &deployments.config)
         });
+
         match compiling.await {
             Ok(served) => self.serve(desired, served),
             Err(error) => tracing::error!(%error, "the deployments cannot be compiled"),
         }
     }
 
+    /// Reports the problems of `served`, starts its health probes, and makes it current.
     fn serve(&self, desired: &DesiredDeployments, served: ServedProxies) {
         health::report(self.tasks.problems(), desired, &served, &self.config);
+
         for bundle in &served.deployed {
             let DeployedBundle {
                 name,
@@ -224,15 +238,17 @@ impl LiveDeployments {
                 "the TLS port refuses all clients: the environment file has no `certificates`"
             );
         }
+
         let served = Arc::new(served);
         probes::start(&served, &self.tasks);
         *self.served.write() = served;
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// What is to be served, and whether the node can read all of it.
+    /// Loads the desired deployments. Also returns whether the node could read all of them.
     async fn load_desired(&self, last: &DesiredDeployments) -> (DesiredDeployments, bool) {
         let deployments = self.store.deployments().await;
+
         // A node with a file of its own does not fetch the secrets of the cluster's.
         let uses_cluster = self.config.environment.is_none();
         let stored = deployments
@@ -253,6 +269,7 @@ impl LiveDeployments {
         } else {
             read
         };
+
         let organization = match &deployments {
             Some(cluster) => {
                 self.store
@@ -263,6 +280,7 @@ impl LiveDeployments {
         };
         let is_organization_missing = organization.is_none();
         let organization = organization.unwrap_or_else(|| last.organization.clone());
+
         let before = DesiredDeployments {
             organization,
             ..last.clone()
@@ -278,6 +296,7 @@ impl LiveDeployments {
                 return (last.clone(), false);
             }
         };
+
         if is_environment_unreadable {
             desired
                 .problems
@@ -288,10 +307,12 @@ impl LiveDeployments {
             tracing::warn!(
                 "the latest apps, target servers and maps of the cluster are not here yet"
             );
-            // The first change makes the document, so a node that has served without it may go on.
+            // The first change creates the document, so a node that has served without it may
+            // continue.
             desired.is_environment_missing |=
                 last.organization.summary.digest.is_empty() && !self.has_served();
         }
+
         let Some(deployments) = deployments else {
             // The cluster may have an environment file or flow hooks, which the bundles of the
             // directory would need.
@@ -314,7 +335,7 @@ impl LiveDeployments {
         *self.is_complete.borrow() && !self.served().is_environment_missing
     }
 
-    /// The organization that these rows name. `None`: it cannot be read.
+    /// Returns the organization that these rows name, or `None` if it cannot be read.
     pub async fn organization_for(
         &self,
         deployments: &ClusterDeployments,
@@ -325,7 +346,7 @@ impl LiveDeployments {
 
     /// The environment for a bundle that is being deployed: that of this node, or of the cluster if
     /// this node has no ingress. Such a node reads it only into its memory, and reads no named
-    /// secrets. `None`: it cannot be read.
+    /// secrets. Returns `None` if it cannot be read.
     pub async fn environment_for(
         &self,
         cluster: Option<&DocumentSummary>,
@@ -335,13 +356,14 @@ impl LiveDeployments {
         let Some(stored) = cluster.filter(|_| !self.is_serving()) else {
             return local;
         };
+
         let file = self.store.read_environment(stored, None).await?;
         file.load("").map(Arc::new).ok()
     }
 }
 
-/// All problems of the proxies and the environment file in a node's settings, for a check without a
-/// node. The log gets the warnings.
+/// Checks the configured proxies and environment file without a running node. Returns all problems,
+/// and logs the warnings.
 pub fn problems(config: &IngressConfig) -> Vec<String> {
     let local = sources::read_local(
         config,
@@ -349,6 +371,7 @@ pub fn problems(config: &IngressConfig) -> Vec<String> {
         &NodeSecrets::from_process(Default::default()),
         &DesiredDeployments::default(),
     );
+
     let settings = &local.environment.settings;
     let certificate_problem = HostCertificates::new(&settings.certificates).err();
     let shared = shared_flows(&local.bundles);
@@ -362,6 +385,7 @@ pub fn problems(config: &IngressConfig) -> Vec<String> {
     });
     let bundle_problems: Vec<String> = bundle_problems.collect();
     let secret_problems = local.environment.missing_secrets.clone();
+
     local
         .problems
         .into_iter()

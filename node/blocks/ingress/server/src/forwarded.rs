@@ -1,4 +1,4 @@
-//! What the ingress believes of a client, and what it tells a target about that client.
+//! Decides which forwarding headers to trust, and writes them for the target.
 //!
 //! Apps build links, and decide who may enter, by headers that a proxy writes. A client can write
 //! them, too. So the ingress removes them, unless its peer is a trusted proxy, and writes what it
@@ -18,9 +18,9 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// The beginnings of the headers that only a proxy may write.
+/// The prefixes of headers that only a trusted proxy may send.
 const PROXY_ONLY_PREFIXES: [&str; 4] = ["x-forwarded-", "forwarded", "x-real-ip", "x-original-"];
-/// The same for headers that no peer may write: those of nodes, and those by which frameworks
+/// The prefixes of headers that no peer may write: those of nodes, and those by which frameworks
 /// replace the path.
 const FORBIDDEN_PREFIXES: [&str; 6] = [
     "dapr-caller-",
@@ -35,10 +35,10 @@ const FORBIDDEN_PREFIXES: [&str; 6] = [
 #[derive(Debug)]
 pub struct IngressPeer {
     address: IpAddr,
-    /// `http` or `https`: that of the port.
+    /// The scheme of the port, `http` or `https`.
     scheme: &'static str,
     is_trusted: bool,
-    /// The request has not crossed a network in plain text, as far as the node can know.
+    /// Whether the request has not crossed a network in plain text, as far as the node can know.
     pub is_confidential: bool,
 }
 
@@ -55,6 +55,7 @@ impl IngressPeer {
             .iter()
             .any(|network| network.contains(&address))
             && !egress::is_marked(headers);
+
         let says_plain = || {
             headers
                 .get(FORWARDED_PROTO)
@@ -62,6 +63,7 @@ impl IngressPeer {
         };
         let is_confidential =
             scheme == "https" || ((is_trusted || address.is_loopback()) && !says_plain());
+
         Self {
             address,
             scheme,
@@ -86,14 +88,15 @@ impl IngressPeer {
                 .parse()
                 .ok()
         };
+
         self.is_trusted
             .then(forwarded_client)
             .flatten()
             .unwrap_or(self.address)
     }
 
-    /// Replaces what the peer says about the client. `prefix`: the part of the path that the target
-    /// does not see.
+    /// Removes forged headers, and sets `Host` and the `X-Forwarded-*` headers. `prefix` is the
+    /// part of the path that the target does not see.
     pub fn set_forwarded_headers(&self, headers: &mut HeaderMap, host: &str, prefix: &str) {
         let is_forged = |name: &&HeaderName| {
             begins_with_any(name, &FORBIDDEN_PREFIXES)
@@ -107,12 +110,14 @@ impl IngressPeer {
         {
             headers.remove(name);
         }
+
         if let Ok(client) = HeaderValue::from_str(&self.address.to_string()) {
             headers.append(FORWARDED_FOR, client);
         }
         headers
             .entry(FORWARDED_PROTO)
             .or_insert(HeaderValue::from_static(self.scheme));
+
         if let Some(host) = HeaderValue::from_str(host)
             .ok()
             .filter(|host| !host.is_empty())
@@ -124,6 +129,7 @@ impl IngressPeer {
             // A second `Host` may follow an empty one.
             headers.remove(HOST);
         }
+
         let outer = headers
             .get(FORWARDED_PREFIX)
             .and_then(|outer| outer.to_str().ok())
@@ -137,7 +143,8 @@ impl IngressPeer {
     }
 }
 
-/// CGI and WSGI servers take `_` in the name of a header for `-`.
+/// Returns whether `name` has one of the prefixes. `_` counts as `-`, as it does for CGI and WSGI
+/// servers.
 fn begins_with_any(name: &HeaderName, prefixes: &[&str]) -> bool {
     let letters = || {
         name.as_str()

@@ -1,5 +1,5 @@
-//! Compresses the responses of routes with `compress`. Each part leaves when it arrives, so no body
-//! is held in memory. Large parts are compressed in the compute pool.
+//! Compresses the responses of routes with `compress`. Each chunk is sent as it arrives, so no body
+//! is held in memory. Large chunks are compressed in the compute pool.
 
 use std::io::Write;
 use std::pin::Pin;
@@ -20,11 +20,10 @@ use http::header::{
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame};
 
-/// A shorter body fits into one packet anyway. In bytes.
+/// The smallest body that is compressed. A shorter one fits into one packet anyway.
 const MIN_BODY_BYTES: u64 = 1_024;
 
-/// Whether the response is worth compressing. If so, caches are told that it depends on what a
-/// client accepts.
+/// Returns whether the response is worth compressing and, if so, adds `Vary: Accept-Encoding`.
 pub fn mark_if_compressible(response: &mut Response<Body>) -> bool {
     let text = |name: HeaderName| {
         response
@@ -34,6 +33,7 @@ pub fn mark_if_compressible(response: &mut Response<Body>) -> bool {
             .unwrap_or_default()
             .to_ascii_lowercase()
     };
+
     let content_type = text(CONTENT_TYPE);
     // A stream of events would keep the memory of its encoder for hours.
     let is_text = ["text/", "json", "xml", "javascript"]
@@ -48,6 +48,7 @@ pub fn mark_if_compressible(response: &mut Response<Body>) -> bool {
             .is_none_or(|length| length >= MIN_BODY_BYTES)
         && text(CONTENT_ENCODING).is_empty()
         && !text(CACHE_CONTROL).contains("no-transform");
+
     if is_compressible {
         response
             .headers_mut()
@@ -56,11 +57,13 @@ pub fn mark_if_compressible(response: &mut Response<Body>) -> bool {
     is_compressible
 }
 
-/// `user` names whose share of the compute pool it takes.
+/// Compresses the response body as a stream. The work counts against `user`'s share of the compute
+/// pool.
 pub fn compress(mut response: Response<Body>, tasks: Tasks, user: String) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(ACCEPT_RANGES);
+
     // A strong tag stands for exact bytes (RFC 9110, section 8.8.3).
     let strong = headers
         .get(ETAG)
@@ -70,6 +73,7 @@ pub fn compress(mut response: Response<Body>, tasks: Tasks, user: String) -> Res
     {
         headers.insert(ETAG, weak);
     }
+
     let encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
     response.map(|body| {
         let parts = try_unfold(
@@ -87,14 +91,14 @@ pub fn compress(mut response: Response<Body>, tasks: Tasks, user: String) -> Res
 
 struct GzipChunkEncoder {
     body: Body,
-    /// `None`: the body has ended. It writes into memory, which cannot fail.
+    /// The encoder, or `None` once the body has ended. It writes to memory, which cannot fail.
     encoder: Option<GzEncoder<Vec<u8>>>,
     tasks: Tasks,
     user: String,
 }
 
 impl GzipChunkEncoder {
-    /// Trailers are dropped, because they may describe the plain bytes.
+    /// Compresses the next chunk. Trailers are dropped, because they may describe the plain bytes.
     async fn next_chunk(mut self) -> Result<Option<(Bytes, Self)>, body::Error> {
         let Some(mut encoder) = self.encoder.take() else {
             return Ok(None);
@@ -105,6 +109,7 @@ impl GzipChunkEncoder {
                 self,
             )));
         };
+
         let is_small = plain.len() <= INLINE_BYTES;
         let compress_chunk = move || {
             let _ = encoder.write_all(&plain).and_then(|()| encoder.flush());
@@ -119,6 +124,7 @@ impl GzipChunkEncoder {
                 .await
         };
         let encoder = encoder.map_err(|busy| body::Error::Aborted(busy.to_string()))?;
+
         let output = std::mem::take(self.encoder.insert(encoder).get_mut());
         Ok(Some((Bytes::from(output), self)))
     }

@@ -1,4 +1,4 @@
-//! Lists what the ingress of this node does not serve as problems.
+//! Reports a problem for everything that this node's ingress fails to serve.
 //!
 //! The texts give no reasons, because an error of a parser may quote a secret. The log has the
 //! reasons.
@@ -13,7 +13,7 @@ use super::sources::DesiredDeployments;
 
 const SEE_LOG: &str = "read the reason in the log of that node, and correct it";
 
-/// Replaces the problems of the ingress. `served` is what the node has made of `desired`.
+/// Replaces the problems of the ingress. `served` is the result of compiling `desired`.
 pub(crate) fn report(
     problems: &NodeProblems,
     desired: &DesiredDeployments,
@@ -25,6 +25,7 @@ pub(crate) fn report(
         .is_environment_missing
         .then(|| Problem::new(ProblemKind::IngressDown, summary, SEE_LOG));
     problems.set(ProblemKind::IngressDown, down);
+
     let degradations = if served.is_environment_missing {
         Vec::new()
     } else {
@@ -62,11 +63,13 @@ fn find_degradations(
             "the environment has no usable certificates for the TLS port of the ingress",
         ),
     ];
+
     let degraded = |summary: String| Problem::new(ProblemKind::IngressDegraded, summary, SEE_LOG);
     let failed = checks.into_iter().filter(|(_, has_failed, _)| *has_failed);
     let mut problems: Vec<_> = failed
         .map(|(subject, _, summary)| degraded(summary.to_owned()).with_subject(subject))
         .collect();
+
     for bundle in served
         .deployed
         .iter()
@@ -82,6 +85,7 @@ fn find_degradations(
                 .with_subject(format!("{kind}/{}/{}", bundle.environment, bundle.name)),
         );
     }
+
     for name in missing_hook_flows(&desired.bundles, &served.environment.settings) {
         let summary = format!("a flow hook fails, because its shared flow {name} is not deployed");
         let problem = Problem::new(
@@ -91,12 +95,14 @@ fn find_degradations(
         );
         problems.push(problem.with_subject(format!("hook/{name}")));
     }
+
     problems.extend(directory_without_hook(desired));
     problems
 }
 
-/// The proxies of a directory run in the environment that the file names. So another name takes
-/// their hooks away.
+/// Returns a problem if the directory's proxies run without a hook that another environment has.
+///
+/// They run in the environment that the file names, so a wrong name removes their hooks.
 fn directory_without_hook(desired: &DesiredDeployments) -> Option<Problem> {
     let settings = &desired.environment.settings;
     let proxy = desired
@@ -113,6 +119,7 @@ fn directory_without_hook(desired: &DesiredDeployments) -> Option<Problem> {
         .attached_hooks
         .iter()
         .find(|hook| is_missing(hook.point))?;
+
     let point = other.point.name();
     let summary = format!(
         "the proxies of the folder run in {environment}, without the {point} of {}",

@@ -47,13 +47,15 @@ pub struct Ingress {
 }
 
 impl Ingress {
+    /// Starts the ingress.
+    ///
     /// Without `--ingress-port` it serves nothing, but bundles can be imported and deployed through
     /// it.
     ///
     /// # Errors
     ///
-    /// The environment file cannot be read, or is invalid. A broken bundle is no error: the others
-    /// are served.
+    /// The environment file cannot be read, or is invalid. A broken bundle is not an error: the
+    /// others are served.
     pub fn start(context: IngressContext) -> anyhow::Result<Arc<Self>> {
         let failures = context.metrics.register(background::failure_counter());
         let ingress = Arc::new(Self {
@@ -70,6 +72,7 @@ impl Ingress {
             responses: PortResponses::register(&context.metrics, "ingress"),
             context,
         });
+
         ingress.deployments.clone().start()?;
         if ingress.deployments.is_serving() {
             ingress.follow_cache_removals();
@@ -93,7 +96,7 @@ impl Ingress {
         self.deployments.served()
     }
 
-    /// Answers a request of the management API; see
+    /// Handles a request of the management API; see
     /// [`subject_for_path`](crate::management::subject_for_path).
     pub async fn manage(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
         ManagementApi {
@@ -124,8 +127,8 @@ impl Ingress {
         self.context.max_body.max(DEFAULT_MAX_PARSED_BODY)
     }
 
-    /// Tells the next ingress how many ingresses a request has passed. Only a node of this cluster
-    /// can write it.
+    /// Encodes the number of ingresses that a request has passed, with a checksum that only a node
+    /// of this cluster can compute.
     pub(crate) fn write_hops(&self, hops: u32) -> HeaderValue {
         let text = format!(
             "{hops}-{:016x}",
@@ -134,6 +137,7 @@ impl Ingress {
         HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
     }
 
+    /// Decodes the hop count. Returns 0 if the value is malformed or its checksum is wrong.
     pub(crate) fn read_hops(&self, value: &HeaderValue) -> u32 {
         let hops = value
             .to_str()

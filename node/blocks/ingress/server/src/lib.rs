@@ -55,7 +55,7 @@
 //! A *proxy* is an API in Apigee's format, and a *bundle* is its files. A *flow* is the steps that
 //! a request takes in it.
 //!
-//! # The way of one request
+//! # The path of one request
 //!
 //! For example, `GET /v1/weather?near=Berlin`:
 //!

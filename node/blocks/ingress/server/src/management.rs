@@ -32,14 +32,14 @@ use super::follow::LiveDeployments;
 use super::maps::KeyValueMaps;
 use super::store::{ClusterDeployments, ClusterEnvironment, ClusterOrganization};
 
-/// The largest zip, and the largest single file.
+/// The maximum size of an uploaded zip or single file.
 const MAX_BODY_BYTES: u64 = 15 << 20;
-/// Files that are stored at a time.
+/// The maximum number of files that are stored concurrently.
 const MAX_CONCURRENT_WRITES: usize = 16;
 /// How long a deployment waits until this node serves it.
 pub(crate) const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a request is refused.
+/// The status and the message with which a management request is refused.
 pub struct ManagementError(pub StatusCode, pub String);
 
 type ManagementResult = Result<Value, ManagementError>;
@@ -69,7 +69,7 @@ impl From<ManagementError> for Response<Body> {
 /// A request, with the segments of its path.
 pub(crate) struct ManagementCall<'a> {
     pub verb: &'a Method,
-    /// The segments behind the name of the organization.
+    /// The segments after the name of the organization.
     pub path: Vec<&'a str>,
     pub query: Vec<(String, String)>,
     headers: &'a HeaderMap,
@@ -95,11 +95,12 @@ pub enum ManagedSubject {
     Organization,
 }
 
-/// The part of this API that has the path. `None`: it belongs to another API.
+/// Returns the part of this API that `path` belongs to, or `None` if it belongs to another API.
 pub fn subject_for_path(path: &str) -> Option<ManagedSubject> {
     if !path.starts_with("/v1/o/") && !path.starts_with("/v1/organizations/") {
         return None;
     }
+
     let decoded = segments(path);
     let names: Vec<&str> = decoded.iter().map(String::as_str).collect();
     Some(if is_organization_path(&names) {
@@ -109,7 +110,7 @@ pub fn subject_for_path(path: &str) -> Option<ManagedSubject> {
     })
 }
 
-/// The decoded segments behind `v1`, `organizations` and the organization's name.
+/// The decoded segments after `v1`, `organizations` and the organization's name.
 fn segments(path: &str) -> Vec<String> {
     let names = path.trim_matches('/').split('/').skip(3);
     names
@@ -134,7 +135,7 @@ fn parse_revision(text: &str) -> Result<u32, ManagementError> {
         .map_err(|_| refuse(StatusCode::BAD_REQUEST, format!("{text:?} is no revision")))
 }
 
-/// Answers the requests of the API. It has no state of its own: bundles and deployments are rows of
+/// Handles the requests of the API. It has no state of its own: bundles and deployments are rows of
 /// the registry.
 pub(crate) struct ManagementApi<'a> {
     pub deployments: &'a LiveDeployments,
@@ -142,14 +143,15 @@ pub(crate) struct ManagementApi<'a> {
 }
 
 impl ManagementApi<'_> {
-    /// `subject`: the part for which the caller has the right. The request gets no response of
-    /// another part.
+    /// Handles a request. `subject` is the part of the API that the caller is authorized for, and
+    /// no other part is reachable.
     pub async fn handle(&self, subject: ManagedSubject, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let body = match body.collect(MAX_BODY_BYTES).await {
             Ok(body) => body,
             Err(error) => return refuse(error.status(), error.to_string()).into_response(),
         };
+
         let decoded = segments(head.uri.path());
         let call = ManagementCall {
             verb: &head.method,
@@ -161,6 +163,7 @@ impl ManagementApi<'_> {
             headers: &head.headers,
             body,
         };
+
         // A load balancer may have sent the client's last request to another node.
         self.deployments.store.registry.catch_up().await;
         if subject == ManagedSubject::Organization {
@@ -168,6 +171,7 @@ impl ManagementApi<'_> {
                 .await
                 .unwrap_or_else(ManagementError::into_response);
         }
+
         let result = match (call.verb.as_str(), &*call.path, call.parameter("format")) {
             (
                 "GET",
@@ -182,7 +186,7 @@ impl ManagementApi<'_> {
         result.unwrap_or_else(ManagementError::into_response)
     }
 
-    /// A revision as a zip that can be imported again.
+    /// Exports a revision as a zip that can be imported again.
     async fn export(
         &self,
         kind: &str,
@@ -198,6 +202,7 @@ impl ManagementApi<'_> {
             zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let zip =
             zip.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+
         let mut response = Response::new(Body::full(zip));
         response
             .headers_mut()
@@ -205,6 +210,7 @@ impl ManagementApi<'_> {
         Ok(response)
     }
 
+    /// Routes a request about bundles or deployments to its handler.
     async fn dispatch(&self, call: &ManagementCall<'_>) -> ManagementResult {
         let not_found = || {
             refuse(
@@ -270,7 +276,7 @@ impl ManagementApi<'_> {
         }
     }
 
-    /// `None`: there is no such endpoint.
+    /// Routes a request below `apis` or `sharedflows`. Returns `None` if there is no such endpoint.
     async fn dispatch_bundle_request(
         &self,
         call: &ManagementCall<'_>,
@@ -351,6 +357,7 @@ impl ManagementApi<'_> {
         } else {
             local_name
         });
+
         names.sort();
         names.dedup();
         names
@@ -367,6 +374,7 @@ impl ManagementApi<'_> {
         if revisions.is_empty() {
             return Err(refuse(StatusCode::NOT_FOUND, format!("there is no {name}")));
         }
+
         Ok(revisions
             .iter()
             .map(|(number, _)| number.to_string())
@@ -391,6 +399,7 @@ impl ManagementApi<'_> {
         .await
     }
 
+    /// Sends a request to the registry, and turns an unsuccessful status into an error.
     pub async fn commit(
         &self,
         request: RegistryRequest,
@@ -410,6 +419,7 @@ impl ManagementApi<'_> {
         }
     }
 
+    /// Imports a zip as the next revision of a bundle.
     async fn import(&self, call: &ManagementCall<'_>, kind: BundleKind) -> ManagementResult {
         let zip = read_zip(call).await?;
         let files = tokio::task::spawn_blocking(move || BundleFiles::from_zip(&zip)).await;
@@ -424,12 +434,14 @@ impl ManagementApi<'_> {
             );
             return Err(refuse(StatusCode::BAD_REQUEST, reason));
         }
+
         let name = call
             .parameter("name")
             .map(str::to_owned)
             .or_else(|| super::sources::declared_name(&files));
         let name =
             name.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the bundle needs a name"))?;
+
         let revision = self.add_revision(&files, &name).await?;
         Ok(json!({ "name": name, "revision": revision.to_string(), "type": "Application" }))
     }
@@ -441,6 +453,7 @@ impl ManagementApi<'_> {
             .store(Verb::Post, &["bundles", kind, name], &[], Bytes::new())
             .await?;
         let revision: String = serde_json::from_slice(&created.body).unwrap_or_default();
+
         let path = ["bundles", kind, name, &revision];
         let writes = files.files.iter().map(|(file, content)| async {
             self.store(Verb::Put, &path, &[("path", file)], content.clone())
@@ -451,6 +464,7 @@ impl ManagementApi<'_> {
             .buffer_unordered(MAX_CONCURRENT_WRITES)
             .try_collect::<Vec<_>>()
             .await?;
+
         parse_revision(&revision)
     }
 
@@ -470,6 +484,7 @@ impl ManagementApi<'_> {
             part_name.filter(|name| !name.is_empty() && !name.split('/').any(|part| part == ".."));
         let part_name =
             part_name.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the part needs a name"))?;
+
         let path = match part {
             "policies" | "proxies" | "targets" | "sharedflows" => format!("{part}/{part_name}.xml"),
             "resources" | "resourcefiles" => {
@@ -486,13 +501,14 @@ impl ManagementApi<'_> {
                 ));
             }
         };
+
         let bundle = ["bundles", kind_name(kind), name, revision];
         self.store(Verb::Put, &bundle, &[("path", &path)], call.body.clone())
             .await?;
         Ok(json!({ "name": part_name }))
     }
 
-    /// What a revision has, or one of its proxy endpoints.
+    /// Describes the contents of a revision, or one of its proxy endpoints.
     async fn describe(
         &self,
         kind: BundleKind,
@@ -510,6 +526,7 @@ impl ManagementApi<'_> {
             });
             documents.collect()
         };
+
         match path {
             [] => Ok(json!({
                 "name": name, "revision": revision.to_string(), "policies": names("policies"),
@@ -530,6 +547,7 @@ impl ManagementApi<'_> {
                         format!("there is no endpoint {endpoint}"),
                     )
                 })?;
+
                 let path = endpoint_root
                     .child("HTTPProxyConnection")
                     .and_then(|connection| connection.child_text("BasePath"));
@@ -544,7 +562,7 @@ impl ManagementApi<'_> {
         }
     }
 
-    /// Deploys a revision in place of another one, if it has no errors. Answers when this node
+    /// Deploys a revision in place of another one, if it has no errors. Returns once this node
     /// serves it.
     async fn deploy(
         &self,
@@ -564,6 +582,7 @@ impl ManagementApi<'_> {
             Bytes::new(),
         )
         .await?;
+
         if self.serves_environment(environment_name) {
             let is_this_revision = |bundle: &DeployedBundle| {
                 (
@@ -580,6 +599,7 @@ impl ManagementApi<'_> {
             });
             // The deployment is in the log, so it will be served, even if this takes longer.
             let _ = tokio::time::timeout(SERVE_TIMEOUT, is_served).await;
+
             let served = self.deployments.served();
             let deployed = served
                 .deployed
@@ -592,6 +612,7 @@ impl ManagementApi<'_> {
                 ));
             }
         }
+
         let mut response = deployment_json(kind, environment_name, name, revision, "deployed");
         response["warnings"] = warnings.into();
         Ok(response)
@@ -630,6 +651,7 @@ impl ManagementApi<'_> {
             ..found
         };
         let deployments = self.load_deployments().await?;
+
         // A node without an environment of its own serves the deployments of all environments.
         let local_name = self.deployments.served().environment.settings.name.clone();
         let peer_environment = if self.serves_environment(environment_name) {
@@ -643,12 +665,14 @@ impl ManagementApi<'_> {
             .read_bundles(&deployments, peer_environment, &[])
             .await
             .bundles;
+
         let environment = self.load_environment(&deployments).await?;
         let local = local_proxies(
             &self.deployments.served(),
             &self.deployments.config,
             &environment,
         );
+
         let check_result =
             tokio::task::spawn_blocking(move || check(bundle, &others, &environment, local));
         let check_result = check_result
@@ -716,7 +740,9 @@ impl ManagementApi<'_> {
         self.deployments.is_serving() && (local_name.is_empty() || local_name == environment_name)
     }
 
-    /// `revision`: only if this one is deployed.
+    /// Undeploys a bundle. If `revision` is given, it must be the deployed one.
+    ///
+    /// Refuses to undeploy a shared flow that a hook runs.
     async fn undeploy(
         &self,
         environment_name: &str,
@@ -739,6 +765,7 @@ impl ManagementApi<'_> {
                 ));
             }
         }
+
         let path = ["deployments", environment_name, kind_name(kind), name];
         let revision = revision.map(|revision| revision.to_string());
         let query: Vec<_> = revision
@@ -748,6 +775,7 @@ impl ManagementApi<'_> {
         let response = self
             .store(Verb::Delete, &path, &query, Bytes::new())
             .await?;
+
         let before: Option<BundleDeployment> = serde_json::from_slice(&response.body).ok();
         let revision = before.map_or(0, |deployment| deployment.revision);
         Ok(deployment_json(
@@ -776,6 +804,7 @@ impl ManagementApi<'_> {
                 .find(|(key, _)| key == name)
                 .map(|(_, value)| &**value)
         };
+
         let environment_name = field("env").unwrap_or(DEFAULT_ENVIRONMENT);
         match field("action") {
             Some("undeploy") => {
@@ -853,6 +882,7 @@ impl ManagementApi<'_> {
                 })
                 .collect::<Vec<_>>()
         });
+
         let entry = |(deployed, environment_name): (
             Vec<(String, String, BundleDeployment)>,
             String,
@@ -864,6 +894,7 @@ impl ManagementApi<'_> {
                 json!({ "name": environment_name, "revision": [revision_entry(deployment.revision)] }),
             )
         };
+
         let environments: Vec<Value> = by_environment
             .await?
             .into_iter()
@@ -881,6 +912,7 @@ impl ManagementApi<'_> {
         for (path, route) in &environment.settings.routes {
             compile_route(path, route, &environment.settings).map_err(bad_request)?;
         }
+
         let document = ClusterEnvironment::document(text, &environment.settings);
         let deployments = self.load_deployments().await?;
         let bundles = self
@@ -897,12 +929,14 @@ impl ManagementApi<'_> {
             before.with_managed(&managed.content),
             environment.with_managed(&managed.content),
         );
+
         let check_result =
             tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
         let check_result = check_result
             .await
             .map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         check_result.map_err(bad_request)?;
+
         let request = put_request(DEFAULT_ENVIRONMENT, document, clock::wall().as_secs());
         self.commit(request).await.map(|_| ())
     }
@@ -923,6 +957,7 @@ fn deployment_json(
         BundleKind::Proxy => "aPIProxy",
         BundleKind::SharedFlow => "sharedFlow",
     };
+
     json!({
         title: name, "name": revision.to_string(), "environment": environment_name, "revision": revision.to_string(), "state": state,
         "configuration": { "basePath": "/" }, "server": [{ "status": state, "type": ["message-processor"] }],
@@ -939,6 +974,7 @@ async fn read_zip(call: &ManagementCall<'_>) -> Result<Bytes, ManagementError> {
     let Ok(boundary) = multer::parse_boundary(content_type) else {
         return Ok(call.body.clone());
     };
+
     let body = call.body.clone();
     let mut form = multer::Multipart::new(
         stream::once(async move { Ok::<_, std::convert::Infallible>(body) }),

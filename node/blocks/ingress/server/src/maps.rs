@@ -3,7 +3,7 @@
 //!
 //! The built-in store has one bucket for each map. A node reads a value at most once in
 //! [`CACHE_TTL`], so that flows can read their settings from a map. If the map's owner does not
-//! answer, the last known value counts.
+//! respond, the last known value is used.
 
 use std::time::Duration;
 
@@ -29,10 +29,11 @@ const MAX_CACHE_BYTES: u64 = 16 << 20;
 
 const OWNER_UNRESPONSIVE: &str = "the owner of the map does not answer";
 
-/// What a flow has written under a key. `None`: it has deleted the value of the environment or of
-/// the bundle.
+/// The value that a flow has written under a key, or `None` if it has deleted the value from the
+/// environment or the bundle.
 type WrittenValue = Option<String>;
 
+/// The cluster's key value maps, with a short-lived local cache.
 pub struct KeyValueMaps {
     actors: Actors,
     cache: Cache<(String, ScopedKey), CachedMapValue>,
@@ -40,8 +41,8 @@ pub struct KeyValueMaps {
 
 #[derive(Clone)]
 struct CachedMapValue {
-    /// The last value that was read or written; `None`: no flow has changed the key. Or why it was
-    /// never read.
+    /// The last value that was read or written, or the error if no read has succeeded. `Ok(None)`
+    /// means that no flow has changed the key.
     last: Result<Option<WrittenValue>, String>,
     cached_at: Instant,
 }
@@ -69,6 +70,7 @@ impl KeyValueMaps {
                 + 100;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
+
         Self {
             actors,
             cache: Cache::builder()
@@ -78,11 +80,11 @@ impl KeyValueMaps {
         }
     }
 
-    /// `None`: no flow has changed this key.
+    /// Reads the value that flows have written, or `None` if no flow has changed this key.
     ///
     /// # Errors
     ///
-    /// The owner of the map does not answer, and this node has never read the value.
+    /// The owner of the map does not respond, and this node has never read the value.
     pub async fn read(
         &self,
         environment: &str,
@@ -96,6 +98,7 @@ impl KeyValueMaps {
         {
             return cached.last.clone();
         }
+
         let stored =
             tokio::time::timeout(READ_TIMEOUT, self.read_from_store(environment, key)).await;
         let read = stored
@@ -109,6 +112,7 @@ impl KeyValueMaps {
                 );
                 cached.and_then(|cached| cached.last.ok()).ok_or(why)
             });
+
         // A flow of this node may have written the key meanwhile.
         let entry = self.cache.entry(cache_key).or_insert_with_if(
             || CachedMapValue::new(read),
@@ -134,11 +138,11 @@ impl KeyValueMaps {
         read.map_err(|error| error.to_string())
     }
 
-    /// All that flows have written into the map of this key.
+    /// Lists all entries that flows have written to a map.
     ///
     /// # Errors
     ///
-    /// The owner of the map does not answer, or the map is too large to be listed.
+    /// The owner of the map does not respond, or the map is too large to be listed.
     pub async fn list_written(
         &self,
         environment: &str,
@@ -158,6 +162,7 @@ impl KeyValueMaps {
                     serde_json::from_slice(&row.value.value).map_err(|error| error.to_string())?,
                 );
             }
+
             if bytes > MAX_CACHE_BYTES {
                 return Err(format!(
                     "flows have written more than {} MiB into this map",
@@ -170,11 +175,11 @@ impl KeyValueMaps {
         }
     }
 
-    /// `None`: the key counts as one that no flow has changed.
+    /// Stores a value. `None` resets the key, as if no flow had changed it.
     ///
     /// # Errors
     ///
-    /// The value is too large, or the owner of the map does not answer.
+    /// The value is too large, or the owner of the map does not respond.
     pub async fn write(
         &self,
         environment: &str,
@@ -197,6 +202,7 @@ impl KeyValueMaps {
         };
         let ops = vec![op];
         check_ops(&ops).map_err(|exceeded| exceeded.to_string())?;
+
         let written = tokio::time::timeout(
             WRITE_TIMEOUT,
             self.actors.write(&bucket, ops, clock::wall()),
@@ -205,6 +211,7 @@ impl KeyValueMaps {
         written
             .map_err(|_| OWNER_UNRESPONSIVE.to_owned())?
             .map_err(|error| error.to_string())?;
+
         self.cache.insert(
             (environment.to_owned(), key),
             CachedMapValue::new(Ok(value)),

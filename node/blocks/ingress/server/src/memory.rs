@@ -9,7 +9,7 @@ use callboard_ingress_core::variable::FlowValue;
 use moka::Expiry;
 use moka::sync::Cache;
 
-/// Bytes of all cached values together.
+/// The maximum total size of the cached values.
 const CACHE_BYTES: u64 = 64 << 20;
 
 #[derive(Clone)]
@@ -42,6 +42,7 @@ impl Expiry<CacheEntryId, CachedValue> for PerEntryExpiry {
     }
 }
 
+/// This node's in-memory cache of responses.
 pub struct FlowMemory {
     cache: Cache<CacheEntryId, CachedValue>,
 }
@@ -52,6 +53,7 @@ impl Default for FlowMemory {
             let size = key.0.len() + value.value.size() + 100;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
+
         let cache = Cache::builder()
             .max_capacity(CACHE_BYTES)
             .weigher(weight)
@@ -84,11 +86,12 @@ impl FlowMemory {
         self.cache.iter().next().is_none()
     }
 
-    /// Applies each removal to the entries that have at least its age. The oldest removal comes
-    /// first.
+    /// Applies each removal to the entries that are at least as old as it is. `removals` must be
+    /// ordered oldest first.
     pub fn remove_older(&self, removals: Vec<(CacheRemoval, Duration)>) {
         let now = clock::monotonic();
         let has_age = move |entry: &CachedValue, age| now.saturating_since(entry.stored_at) >= age;
+
         // Only a purge visits all entries.
         let mut purges = HashMap::new();
         for (removal, age) in removals {
@@ -110,6 +113,7 @@ impl FlowMemory {
         if purges.is_empty() {
             return;
         }
+
         let is_removed = move |id: &CacheEntryId, entry: &CachedValue| {
             id.prefixes()
                 .filter_map(|prefix| purges.get(prefix))

@@ -3,7 +3,7 @@
 //!
 //! Each key has a bucket of its own, so the tokens are spread over all partitions. A node uses what
 //! it has read for [`CACHE_TTL`]. After that it asks the owner again, and it refuses the token if
-//! the owner does not answer.
+//! the owner does not respond.
 
 use std::time::Duration;
 
@@ -22,27 +22,28 @@ use moka::sync::Cache;
 const CACHE_TTL: Duration = Duration::from_millis(500);
 /// How long a flow waits for a read or a write. Meanwhile another node can take over the partition.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a read or a write is sent.
+/// The maximum number of attempts for a read or a write.
 const MAX_ATTEMPTS: usize = 3;
 /// The maximum size of all values that the node keeps in memory, in bytes.
 const MAX_CACHE_BYTES: u64 = 16 << 20;
 
+/// The cluster's OAuth token store, with a short-lived local cache.
 pub struct ReplicatedTokens {
     actors: Actors,
-    /// By environment and key.
+    /// The recent reads, by environment and key.
     cache: Cache<(String, String), CachedTokenRead>,
 }
 
 #[derive(Clone)]
 struct CachedTokenRead {
-    /// `None`: this node has written the key, and has not read it since.
+    /// The result of the last read, or `None` if this node has written the key since.
     read: Option<Option<StoredToken>>,
     /// When the read began, or when the write ended.
     since: Instant,
 }
 
 impl CachedTokenRead {
-    /// What was read, if a reader may use it at `now`.
+    /// Returns the cached result if it satisfies `freshness` at `now`.
     fn into_fresh(self, freshness: TokenFreshness, now: Instant) -> Option<Option<StoredToken>> {
         let read = self
             .read
@@ -67,6 +68,7 @@ impl ReplicatedTokens {
                 + 300;
             u32::try_from(size).unwrap_or(u32::MAX)
         };
+
         Self {
             actors,
             cache: Cache::builder()
@@ -76,6 +78,7 @@ impl ReplicatedTokens {
         }
     }
 
+    /// Reads a token, from the cache if `freshness` allows it.
     pub async fn read(
         &self,
         environment: &str,
@@ -90,11 +93,13 @@ impl ReplicatedTokens {
         {
             return Ok(read);
         }
+
         let bucket = self.bucket(environment, key);
         let read =
             tokio::time::timeout(STORE_TIMEOUT, Box::pin(self.read_from_store(&bucket, key))).await;
         let read = read.unwrap_or(Err(TokenStoreUnavailable))?;
-        // Tokens that a stranger invents must not take the place of real ones.
+
+        // Tokens that an unauthenticated client makes up must not evict real ones.
         if read.is_some() || freshness == TokenFreshness::Recent {
             let cached = CachedTokenRead {
                 read: Some(read.clone()),
@@ -107,6 +112,8 @@ impl ReplicatedTokens {
         Ok(read)
     }
 
+    /// Writes a token, and invalidates its cache entry. Returns `false` if the key has another
+    /// revision.
     pub async fn write(
         &self,
         environment: &str,
@@ -115,6 +122,7 @@ impl ReplicatedTokens {
         let bucket = self.bucket(environment, &write.key);
         let written =
             tokio::time::timeout(STORE_TIMEOUT, Box::pin(self.commit(&bucket, &write))).await;
+
         self.cache.insert(
             (environment.to_owned(), write.key),
             CachedTokenRead {
@@ -144,8 +152,10 @@ impl ReplicatedTokens {
         Err(TokenStoreUnavailable)
     }
 
-    /// After a failure, a read shows what has happened. The condition makes it safe to send the
-    /// write again.
+    /// Writes a token if its key has the expected revision.
+    ///
+    /// After a failure, a read shows whether the write took effect. The condition makes a retry
+    /// safe.
     async fn commit(
         &self,
         bucket: &ActorKey,
@@ -154,6 +164,7 @@ impl ReplicatedTokens {
         let expires_at = Some(Timestamp::from_micros(
             write.kept_until.saturating_mul(1_000),
         ));
+
         for _ in 0..MAX_ATTEMPTS {
             let ops = vec![
                 ActorOp::Expect {
@@ -170,6 +181,7 @@ impl ReplicatedTokens {
                 Ok(()) => return Ok(true),
                 Err(error) => tracing::debug!(%error, "the write of an OAuth token has failed"),
             }
+
             let stored = self.read_from_store(bucket, &write.key).await?;
             if stored
                 .as_ref()
@@ -181,6 +193,7 @@ impl ReplicatedTokens {
                 return Ok(false);
             }
         }
+
         Err(TokenStoreUnavailable)
     }
 

@@ -1,4 +1,4 @@
-//! Sends the calls that a flow asks for, and gives it the responses.
+//! Implements the I/O of a flow: sends its outbound calls and returns their responses.
 
 mod bodies;
 mod cache;
@@ -54,13 +54,13 @@ use super::scripts::ScriptLease;
 use super::spans::{self, TraceHeaders};
 use super::{Ingress, ServedProxies, egress};
 
-/// How deep proxies may call each other on one node.
+/// The maximum nesting depth of proxies that call each other on one node.
 const MAX_DEPTH: u8 = 3;
-/// How often a request may pass an ingress of this cluster.
+/// The maximum number of times that a request may pass an ingress of this cluster.
 pub const MAX_HOPS: u32 = 8;
-/// How often this request has passed an ingress.
+/// The header that counts how often a request has passed an ingress.
 pub const HOPS: HeaderName = HeaderName::from_static("x-callboard-hops");
-/// How much of an unused answer is read, so that its connection can be used again.
+/// The maximum number of bytes drained from an unused response in order to reuse its connection.
 const MAX_DRAIN_BYTES: usize = 1 << 20;
 
 /// The node's services for one request.
@@ -68,8 +68,8 @@ pub struct RequestOutside {
     pub ingress: Arc<Ingress>,
     pub served: Arc<ServedProxies>,
     pub client: ClientFacts,
-    /// Whose share of the compute pool this request takes: `proxy/` and the proxy that the client
-    /// has called.
+    /// The share of the compute pool that this request uses: `proxy/`, followed by the name of the
+    /// proxy that the client called.
     pub user: String,
     /// How many proxies have called each other for this request.
     pub depth: u8,
@@ -85,9 +85,9 @@ pub struct RequestOutside {
     pub websocket: Mutex<Option<OnUpgrade>>,
     /// The memory for the bodies that the flow has read.
     pub memory: Mutex<Vec<Arc<HeldMemory>>>,
-    /// The same for what these bodies have gained when they were unpacked.
+    /// The additional memory that those bodies need after decompression.
     pub decompression_memory: Mutex<Vec<WorkMemory>>,
-    /// The process that has the objects which scripts have stored for later steps.
+    /// The process that holds the objects which scripts have stored for later steps.
     pub script: Mutex<Option<ScriptLease>>,
 }
 
@@ -98,6 +98,7 @@ impl Outside for RequestOutside {
             ResponseUse::Whole(limit) => {
                 let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
                 let progress = self.watch_upload(&call);
+
                 let whole = async {
                     let (head, body) = progress
                         .wait(idle_timeout, self.exchange(&mut call))
@@ -107,6 +108,7 @@ impl Outside for RequestOutside {
                         Some(_) => body,
                         None => IdleLimit::wrap(body, idle_timeout),
                     };
+
                     let mut message = message_from_head(head, call.message.verb == "HEAD");
                     let body = self
                         .read_body(body, &mut message.headers, limit)
@@ -117,6 +119,7 @@ impl Outside for RequestOutside {
                     }
                     Ok(message)
                 };
+
                 tokio::time::timeout(timeout, whole)
                     .await
                     .unwrap_or_else(|_| Err(progress.timeout_error()))
@@ -124,11 +127,13 @@ impl Outside for RequestOutside {
             ResponseUse::Streamed => {
                 let progress = self.watch_upload(&call);
                 let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
+
                 let waiting = progress.wait(idle_timeout, self.exchange(&mut call));
                 let response = tokio::time::timeout(timeout, waiting).await;
                 let (head, body) = response
                     .unwrap_or_else(|_| Err(progress.timeout_error()))?
                     .into_parts();
+
                 let mut message = message_from_head(head, call.message.verb == "HEAD");
                 match body.as_full() {
                     Some(whole) if whole.is_empty() => {}
@@ -257,8 +262,9 @@ impl RequestOutside {
         self.ingress.context.tasks.compute()
     }
 
-    /// What a map has under a key that no flow has written. It fails if this node lacks the named
-    /// secret.
+    /// Returns the value of a map entry that no flow has written.
+    ///
+    /// Fails if the value refers to a secret that this node does not have.
     fn initial_map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
         let settings = &self.served.environment.settings;
         if let Some(value) = self
@@ -269,6 +275,7 @@ impl RequestOutside {
         {
             return Ok(Some(value.to_owned()));
         }
+
         let maps = &settings.key_value_maps;
         let configured = maps
             .get(&entry.key.store)
@@ -276,6 +283,7 @@ impl RequestOutside {
         let Some(configured) = configured else {
             return Ok(entry.initial.clone());
         };
+
         let text = configured
             .text()
             .ok_or("the node lacks the secret of this key")?;
@@ -308,9 +316,10 @@ impl RequestOutside {
         }
     }
 
-    /// Connects with the callee, and sends it nothing.
+    /// Connects to the callee without sending a request.
     async fn check_reachable(&self, call: &OutboundCall) -> Result<(), CallError> {
         self.check_destination(call)?;
+
         match &call.destination {
             CallDestination::Http { .. } => {
                 let server = self
@@ -336,6 +345,7 @@ impl RequestOutside {
     /// Sends the request, and waits for the head of the response.
     async fn exchange(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         self.check_destination(call)?;
+
         match &call.destination {
             CallDestination::Http { .. } => self.call_server(call).await,
             CallDestination::App(_) | CallDestination::Service(_) => self.call_cluster(call).await,
@@ -354,6 +364,7 @@ impl RequestOutside {
                         .headers_mut()
                         .insert(internal_headers::CLOSED, HeaderValue::from_static("1"));
                 }
+
                 Ok(actors(kind, id, request).await)
             }
             CallDestination::Proxy(choice) => {
@@ -363,6 +374,7 @@ impl RequestOutside {
         }
     }
 
+    /// Calls an HTTP server, or opens a websocket to it.
     async fn call_server(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         let client = &self.ingress.client;
         let server = client.server(call, &self.served.environment).await?;
@@ -375,6 +387,7 @@ impl RequestOutside {
                 .await
                 .map_err(map_send_error)?;
         }
+
         let mut request = self.build_request(&mut call.message)?;
         let headers = request.headers_mut();
         if !headers.contains_key(HOST) {
@@ -385,6 +398,7 @@ impl RequestOutside {
             );
         }
         headers.insert(HOPS, self.ingress.write_hops(self.hops + 1));
+
         let mut span = spans::begin_call_span(&mut request, &server.authority);
         if let Some(websocket) = self.begin_websocket(call, &mut request)? {
             let opened =
@@ -392,6 +406,7 @@ impl RequestOutside {
             span.set_outcome(&opened);
             return Ok(self.join_websocket(websocket, opened.map_err(map_send_error)?));
         }
+
         let sent = server.pool.send(request, OPEN).await;
         span.set_outcome(&sent);
         let (head, exchange) = sent.map_err(map_send_error)?.into_parts();
@@ -410,16 +425,19 @@ impl RequestOutside {
         if call.response != ResponseUse::Streamed || self.websocket.lock().is_none() {
             return Ok(None);
         }
-        // This is no failure of the server: otherwise a load balancer would leave out all its
-        // servers.
+
+        // An error here must not count as a failure of the server, or a load balancer would exclude
+        // all its servers.
         let begun = ClientTunnel::begin(request, tunnel::TunnelEntry::Ingress, &self.client.ip);
         begun
             .map(Some)
             .map_err(|error| CallError::Refused(error.to_string()))
     }
 
-    /// The client's connection is taken only when a server accepts: a load balancer may have to try
-    /// several.
+    /// Connects the client to the server's websocket if `response` accepts the upgrade.
+    ///
+    /// The client's connection is taken only then, because a load balancer may have to try several
+    /// servers.
     fn join_websocket(&self, websocket: ClientTunnel, response: Response<Body>) -> Response<Body> {
         let client = self
             .websocket
@@ -436,6 +454,7 @@ impl RequestOutside {
         // The invoker would refuse this path, too. But that would look like a failure of the app.
         InvokedMethod::parse(RequestedMethod::Path(&call.message.path))
             .map_err(|_| CallError::Path(AmbiguousPath))?;
+
         let mut request = self.build_request(&mut call.message)?;
         // An app that no node serves may have these paths, too. The node of an app knows its other
         // callbacks.
@@ -450,6 +469,7 @@ impl RequestOutside {
         {
             return Ok(closed_path_response());
         }
+
         if call.opens_callback {
             request.extensions_mut().insert(callbacks::OpenedCallback);
         }
@@ -457,12 +477,14 @@ impl RequestOutside {
         request
             .headers_mut()
             .insert(HOPS, self.ingress.write_hops(self.hops + 1));
+
         let (CallDestination::App(name) | CallDestination::Service(name)) = &call.destination
         else {
             return Err(CallError::Refused(
                 "this is neither an app nor a service".to_owned(),
             ));
         };
+
         let websocket = self.begin_websocket(call, &mut request)?;
         let invocation = self.ingress.context.invoker.invoke(
             name,
@@ -477,8 +499,8 @@ impl RequestOutside {
                     None => response,
                 })
             }
-            // An access list denies the call, or it is a callback. This is a response, and no
-            // failed call.
+            // An access list denies the call, or it is a callback. This is a response, not a failed
+            // call.
             Err(error) if error.status == StatusCode::FORBIDDEN => Ok(error.into_response()),
             Err(ApiError {
                 message,
@@ -499,6 +521,7 @@ impl RequestOutside {
             if self.depth >= MAX_DEPTH {
                 return Ok(fault_response(&circular_reference_fault()));
             }
+
             let (table, path) = (&self.served.table, call.message.path.clone());
             let found = match choice {
                 ProxyChoice::Named { proxy, endpoint } => table
@@ -524,6 +547,7 @@ impl RequestOutside {
                     "this ingress has no proxy {name}"
                 )));
             };
+
             let mut message = call.message.clone();
             let inner = Self {
                 depth: self.depth + 1,
@@ -533,6 +557,7 @@ impl RequestOutside {
                 // The client gets the response of this proxy, so a websocket is for it, too.
                 *inner.websocket.lock() = self.websocket.lock().take();
             }
+
             let is_streamed = message.content == MessageContent::Streamed;
             let body = if is_streamed {
                 self.request_body.lock().take()
@@ -548,12 +573,14 @@ impl RequestOutside {
                     Err(fault) => return Ok(fault_response(&fault)),
                 };
             }
+
             if *choice != ProxyChoice::ByPath {
                 let base = routed.entry().identity.base_path.trim_end_matches('/');
                 message.path = format!("{base}{suffix}");
             }
             message.suffix = PathSuffix::OfClient(suffix.clone());
             message.own_query.clear();
+
             let client = ClientFacts {
                 ip: "127.0.0.1".to_owned(),
                 ..self.client.clone()
@@ -564,12 +591,14 @@ impl RequestOutside {
                 path_suffix: suffix,
                 is_traced: false,
             };
+
             Ok(Arc::new(inner).run_flow(&routed, request).await)
         })
     }
 
-    /// Waits only until the server is reached. Boxed, because the task that it starts sends a call,
-    /// too.
+    /// Sends a call in the background, and waits only until the server is reached.
+    ///
+    /// The future is boxed because the task that it spawns also sends a call.
     fn send_detached(
         &self,
         mut call: OutboundCall,
@@ -580,16 +609,18 @@ impl RequestOutside {
                 clock::runtime() + call.timeout,
             );
             let Some(slot) = self.ingress.detached.begin(&server) else {
-                // The flow does not need the response. So it goes on, although too many callouts
-                // are in progress.
+                // Too many callouts are in flight. The flow does not need the response, so it
+                // continues.
                 return Ok(HttpMessage::response(StatusCode::OK));
             };
+
             let reached = tokio::time::timeout(
                 call.connect_timeout.min(call.timeout),
                 self.check_reachable(&call),
             )
             .await;
             reached.unwrap_or_else(|_| Err(CallError::Unreachable("timeout".to_owned())))?;
+
             let outside = self.without_bodies();
             // The request may end before this call, which still has its body.
             let memory =
@@ -614,17 +645,19 @@ impl RequestOutside {
                         }
                         Ok::<_, CallError>(())
                     });
+
                     let sent = tokio::time::timeout_at(deadline, sent).await;
                     if let Err(error) = sent.unwrap_or(Err(CallError::Timeout)) {
                         tracing::debug!(%error, "a callout without a response has failed");
                         outside.ingress.detached.record_failure();
                     }
                 });
+
             Ok(HttpMessage::response(StatusCode::OK))
         })
     }
 
-    /// The same without the bodies, for another call of this request.
+    /// Returns a clone without the bodies, for another call of this request.
     pub fn without_bodies(&self) -> Self {
         let Self {
             ingress,
@@ -643,6 +676,7 @@ impl RequestOutside {
             user.clone(),
             *hops,
         );
+
         Self {
             depth: *depth,
             trace: trace.clone(),
@@ -650,11 +684,12 @@ impl RequestOutside {
         }
     }
 
-    /// The request with its body. The headers are moved out of the message.
+    /// Builds the HTTP request for `message`, moving the headers out of it.
     fn build_request(&self, message: &mut HttpMessage) -> Result<Request<Body>, CallError> {
         let invalid = |part: &str| CallError::Refused(format!("{part} is not valid"));
         let separator = if message.query.is_empty() { "" } else { "?" };
         let target = format!("{}{separator}{}", message.path, message.query);
+
         let mut request = Request::new(match &message.content {
             MessageContent::Absent => Body::empty(),
             MessageContent::Whole(bytes) => Body::full(bytes.clone()),
@@ -669,10 +704,12 @@ impl RequestOutside {
                     .counted(memory)
             }
         });
+
         *request.method_mut() = Method::from_bytes(message.verb.as_bytes())
             .map_err(|_| invalid(&format!("the verb {:?}", message.verb)))?;
-        // The client gets this text, and the path may have keys.
+        // The error omits the path: the client sees this text, and the path may contain keys.
         *request.uri_mut() = Uri::try_from(target).map_err(|_| invalid("the path"))?;
+
         *request.headers_mut() = std::mem::take(&mut message.headers);
         self.trace.add_to(request.headers_mut());
         if message.content == MessageContent::Absent
@@ -686,7 +723,7 @@ impl RequestOutside {
         Ok(request)
     }
 
-    /// The response with its body. `is_head`: the request was a HEAD.
+    /// Builds the HTTP response for `message`. `is_head` says whether the request was a HEAD.
     pub fn build_response(&self, mut message: HttpMessage, is_head: bool) -> Response<Body> {
         // A copied header must not give the length of another message.
         strip_connection_headers(
@@ -695,16 +732,18 @@ impl RequestOutside {
         );
         let mut response = Response::new(match message.content {
             MessageContent::Absent => Body::empty(),
-            // A slow client keeps it after the flow has ended.
+            // A slow client keeps the body in memory after the flow has ended.
             MessageContent::Whole(bytes) => Body::full(HeldResponse::hold(bytes, None)),
             MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         });
+
         *response.status_mut() = message.status;
         if !message.reason.is_empty()
             && let Ok(reason) = hyper::ext::ReasonPhrase::try_from(message.reason)
         {
             response.extensions_mut().insert(reason);
         }
+
         *response.headers_mut() = message.headers;
         if message.status == StatusCode::SWITCHING_PROTOCOLS {
             tunnel::add_upgrade_headers(response.headers_mut());
@@ -713,6 +752,7 @@ impl RequestOutside {
     }
 }
 
+/// Returns the 403 response for a path of an app that only its node may call.
 fn closed_path_response() -> Response<Body> {
     let text = "this path of an app is only for its node";
     fault_response(
@@ -720,6 +760,7 @@ fn closed_path_response() -> Response<Body> {
     )
 }
 
+/// Returns the fault for a request that has passed through too many proxies.
 pub fn circular_reference_fault() -> FlowFault {
     FlowFault::new(
         StatusCode::INTERNAL_SERVER_ERROR,
@@ -728,7 +769,7 @@ pub fn circular_reference_fault() -> FlowFault {
     )
 }
 
-/// A fault as a response.
+/// Converts a fault to an HTTP response.
 pub fn fault_response(fault: &FlowFault) -> Response<Body> {
     let HttpMessage {
         status,
@@ -736,6 +777,7 @@ pub fn fault_response(fault: &FlowFault) -> Response<Body> {
         content,
         ..
     } = fault.message();
+
     let mut response = Response::new(match content {
         MessageContent::Whole(bytes) => Body::full(bytes),
         MessageContent::Absent | MessageContent::Streamed => Body::empty(),
@@ -744,7 +786,9 @@ pub fn fault_response(fault: &FlowFault) -> Response<Body> {
     response
 }
 
-/// Removes the headers of a connection. `keeps_length`: a HEAD gets the length of the response to a
+/// Removes the connection-specific headers.
+///
+/// `keeps_length` retains `Content-Length`, because a HEAD reports the length of the response to a
 /// GET.
 fn strip_connection_headers(headers: &mut HeaderMap, keeps_length: bool) {
     let length = headers
@@ -757,6 +801,7 @@ fn strip_connection_headers(headers: &mut HeaderMap, keeps_length: bool) {
 
 fn message_from_head(mut head: http::response::Parts, is_head: bool) -> HttpMessage {
     strip_connection_headers(&mut head.headers, is_head);
+
     let reason = head.extensions.get::<hyper::ext::ReasonPhrase>();
     let reason = reason.map(|reason| String::from_utf8_lossy(reason.as_bytes()).into_owned());
     HttpMessage {

@@ -19,14 +19,14 @@ pub struct UploadProgress(Arc<Mutex<UploadState>>);
 
 #[derive(Default)]
 struct UploadState {
-    /// When its last part was sent.
+    /// When the last frame of the body was sent.
     last_frame_at: Option<Instant>,
-    /// The server is ready for more, but the client does not send it.
+    /// Whether the server is ready for more data that the client has not sent yet.
     waits_for_client: bool,
 }
 
 impl UploadProgress {
-    /// Why a call has taken too long.
+    /// Returns the error for a call that has timed out, depending on which side has stalled.
     pub fn timeout_error(&self) -> CallError {
         match self.0.lock().waits_for_client {
             true => CallError::Refused("the client has stopped sending its request".to_owned()),
@@ -55,6 +55,7 @@ impl UploadProgress {
     }
 }
 
+/// A request body that records its progress as it is sent.
 pub struct WatchedUpload {
     pub body: Body,
     pub progress: UploadProgress,
@@ -69,12 +70,14 @@ impl HttpBody for WatchedUpload {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
+
         let mut state = self.progress.0.lock();
         state.waits_for_client = frame.is_pending();
         if frame.is_ready() {
             state.last_frame_at = Some(callboard_base::clock::runtime());
         }
         drop(state);
+
         frame
     }
 
@@ -87,7 +90,7 @@ impl HttpBody for WatchedUpload {
     }
 }
 
-/// A body that may not pause for too long.
+/// A body that fails if no frame arrives within a time limit.
 pub struct IdleLimit {
     body: Body,
     limit: Duration,
@@ -117,6 +120,7 @@ impl HttpBody for IdleLimit {
             self.timer.as_mut().reset(deadline);
             return Poll::Ready(frame);
         }
+
         std::task::ready!(self.timer.as_mut().poll(cx));
         self.body = Body::empty();
         Poll::Ready(Some(Err(body::Error::Stalled)))

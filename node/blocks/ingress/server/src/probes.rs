@@ -1,4 +1,4 @@
-//! Checks the health of target servers, as the load balancers of bundles say.
+//! Checks the health of target servers, as configured in the load balancers of bundles.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use http::{Method, Request};
 use super::environment::LoadedEnvironment;
 use super::{ServedProxies, client};
 
-/// A probe has a connection of its own.
+/// Pool limits that give each probe its own connection.
 const LIMITS: PoolLimits = PoolLimits {
     connections: 1,
     idle: 0,
@@ -49,6 +49,7 @@ async fn probe_periodically(
     while let Some(proxies) = served.upgrade() {
         let environment = proxies.environment.clone();
         drop(proxies);
+
         let result = tokio::time::timeout(
             monitor.timeout,
             probe(&environment, balancer, monitor, server_index),
@@ -59,6 +60,7 @@ async fn probe_periodically(
     }
 }
 
+/// Probes one server of `balancer`, and returns whether it is healthy.
 async fn probe(
     environment: &LoadedEnvironment,
     balancer: &LoadBalancer,
@@ -82,6 +84,7 @@ async fn probe(
             )
         }
     };
+
     let tls = match (is_tls, &target.tls) {
         (false, _) => None,
         // The same settings as for calls: the server may need a client certificate.
@@ -99,6 +102,7 @@ async fn probe(
             })
         }
     };
+
     let address = ServerAddress {
         host,
         port,
@@ -109,10 +113,12 @@ async fn probe(
     let Some(request) = &monitor.request else {
         return address.connect().await.is_ok();
     };
+
     let host = address.authority();
     let Some(http_request) = build_probe_request(request, &host) else {
         return false;
     };
+
     match Http1Pool::new(address, LIMITS)
         .send(http_request, OPEN)
         .await
@@ -135,6 +141,7 @@ fn build_probe_request(probe: &ProbeRequest, host: &str) -> Option<Request<Body>
     let mut request = Request::new(Body::full(probe.payload.clone()));
     *request.method_mut() = Method::from_bytes(probe.verb.as_bytes()).ok()?;
     *request.uri_mut() = probe.path.parse().ok()?;
+
     request
         .headers_mut()
         .insert(HOST, HeaderValue::from_str(host).ok()?);

@@ -2,7 +2,7 @@
 //!
 //! The node is chosen by the key among those that are up. If it dies, the next one counts from
 //! zero, so clients get at most one more allowance. If it comes back, or another node joins, it
-//! first asks what the next one has counted.
+//! first fetches the count of the next one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,28 +24,28 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long another node may take to count.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Within this time after its start, a node has received gossip from all members that are up.
+/// The time after its start within which a node receives gossip from all members that are up.
 const GOSSIP_WARM_UP: Duration = Duration::from_secs(10);
-/// How many nodes are asked before this one counts by itself.
+/// The number of nodes to try before falling back to a local count.
 const MAX_ATTEMPTS: usize = 2;
 
-/// What this node counts. Clones share it.
+/// The quota counters of this node. Clones share them.
 #[derive(Clone)]
 pub struct QuotaCounts {
     book: Arc<Mutex<QuotaBook>>,
     links: Arc<dyn NodeClient>,
 }
 
-/// The quotas of this node, and through other nodes those that all nodes share.
+/// Counts requests against local and cluster-wide quotas.
 #[derive(Clone)]
 pub struct SharedQuotas {
     /// This node.
     pub node: NodeId,
-    /// Counts the keys of this node, and asks other nodes for theirs.
+    /// Counts the keys of this node, and calls other nodes for theirs.
     pub counts: QuotaCounts,
     /// Names the storage nodes, among which the keys are divided.
     pub members: MetaClient,
-    /// Says which of them are up.
+    /// The gossip view, which shows which storage nodes are up.
     pub view: watch::Receiver<Arc<ClusterView>>,
     /// When this node started. Shortly after it, a node that gossip has not reported yet counts as
     /// up.
@@ -53,7 +53,8 @@ pub struct SharedQuotas {
 }
 
 impl SharedQuotas {
-    /// Counts a request here, or where all nodes count it.
+    /// Counts a request: on the owner of its key if the quota is distributed, and otherwise
+    /// locally.
     pub async fn count(&self, request: QuotaRequest) -> QuotaResponse {
         if request.is_distributed {
             let owners = self.owners(&request.key);
@@ -62,6 +63,7 @@ impl SharedQuotas {
                 if *owner == self.node {
                     return self.counts.count_as_owner(&request, next).await;
                 }
+
                 let call = wire::QuotaCall {
                     next: next.map(|next| next.0),
                     ..encode(&request)
@@ -71,20 +73,25 @@ impl SharedQuotas {
                 }
             }
         }
+
         self.counts.book.lock().count(&request, now_millis())
     }
 
-    /// The nodes that may count for a key, the first one before the others. All nodes find the same
-    /// order: the members are agreed, and gossip only says which of them are down.
+    /// Returns the nodes that may count for a key, in order of preference.
+    ///
+    /// All nodes compute the same order: they agree on the members, and gossip only says which of
+    /// them are down.
     fn owners(&self, key: &ScopedKey) -> Vec<NodeId> {
         let hash_input = format!("{}\0{}\0{}", key.store, key.scope, key.key);
         let (view, members) = (self.view.borrow().clone(), self.members.state());
+
         // A node that has just started has no gossip from other nodes yet.
         let is_new = clock::monotonic().saturating_since(self.started) < GOSSIP_WARM_UP;
         let is_up = |node: &NodeId| match view.node(*node) {
             Some(report) => report.presence == NodePresence::Up,
             None => is_new || *node == self.node,
         };
+
         let storage_nodes = members
             .nodes
             .iter()
@@ -98,7 +105,7 @@ impl SharedQuotas {
 }
 
 impl QuotaCounts {
-    /// Without any counts. `links` reach the nodes that count other keys.
+    /// Creates empty counters. `links` reach the nodes that count other keys.
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
         Self {
             book: Arc::default(),
@@ -106,13 +113,15 @@ impl QuotaCounts {
         }
     }
 
-    /// Answers the nodes that let this one count.
+    /// Returns the handlers for quota calls from other nodes.
     pub fn handlers(&self) -> PeerHandlers {
         PeerHandlers::new().serve(self, Self::handle)
     }
 
-    /// Counts as the node that all others ask. `next`: the node that has counted while this one was
-    /// away.
+    /// Counts a request as the owner of its key.
+    ///
+    /// `next` is the node that counted while this one was away. If the key is unknown here, its
+    /// count is fetched from there first.
     async fn count_as_owner(&self, request: &QuotaRequest, next: Option<NodeId>) -> QuotaResponse {
         let is_known = self.book.lock().contains_key(&request.key);
         if let Some(next) = next.filter(|_| !is_known) {
@@ -126,10 +135,11 @@ impl QuotaCounts {
                     .take_over(request, previous.used, now_millis());
             }
         }
+
         self.book.lock().count(request, now_millis())
     }
 
-    /// `None`: the node does not answer.
+    /// Sends a quota call to `node`. Returns `None` if the call fails.
     async fn call_peer(&self, node: NodeId, call: &wire::QuotaCall) -> Option<QuotaResponse> {
         match self.links.request(node, call, COUNT_TIMEOUT).await {
             Ok(wire::QuotaResult {
@@ -148,13 +158,14 @@ impl QuotaCounts {
         }
     }
 
-    /// Counts a request that another node has taken.
+    /// Counts a request that another node has received.
     async fn handle(self, call: wire::QuotaCall) -> Result<wire::QuotaResult, PeerFailure> {
         let kind = match call.kind() {
             wire::QuotaWindowKind::Calendar => QuotaKind::Calendar { start: call.start },
             wire::QuotaWindowKind::Flexible => QuotaKind::Flexible,
             wire::QuotaWindowKind::Rolling => QuotaKind::Rolling,
         };
+
         let wire::QuotaCall {
             store,
             scope,
@@ -194,7 +205,7 @@ impl QuotaCounts {
     }
 }
 
-/// Milliseconds since 1970.
+/// Returns the current time in milliseconds since the Unix epoch.
 fn now_millis() -> i64 {
     clock::wall().as_micros() / 1_000
 }

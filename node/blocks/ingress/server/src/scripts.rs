@@ -1,13 +1,13 @@
-//! Runs scripts in child processes, because only a kill ends every script.
+//! Runs scripts in child processes, because killing a process is the only way to stop any script.
 //!
-//! Each process belongs to a thread of the node, which answers its questions and watches its limits
-//! (`step`). A request borrows both, with a realm that the process has made in advance. It keeps
-//! them only while its scripts store objects for later steps. Then the process makes the next
-//! realm, and waits. A node without scripts has no such process.
+//! Each process belongs to a thread of the node, which serves its requests and enforces its limits
+//! (`step`). A request borrows both, with a realm that the process has created in advance. It keeps
+//! them only while its scripts store objects for later steps. Then the process creates the next
+//! realm and waits. A node without scripts has no such process.
 //!
-//! A script computes with a permit of the compute pool, in the share of its proxy. One that waits
-//! for a call holds its process, but no permit. The memory of a borrowed process counts as body
-//! memory.
+//! A running script holds a permit of the compute pool, from the share of its proxy. A script that
+//! waits for a call holds its process, but no permit. The memory of a borrowed process counts as
+//! body memory.
 
 pub mod process;
 pub mod step;
@@ -31,11 +31,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use self::process::{FRESH_BYTES, ScriptProcess};
 use self::step::{AdmittedScript, RequestRealm, ScriptedRequest};
 
-/// So many processes are allowed, however small the node is.
+/// The number of processes that is allowed even on the smallest node.
 const MIN_PROCESS_LIMIT: usize = 16;
-/// Further processes end when their request does.
+/// The maximum number of idle processes. Additional ones exit when their request ends.
 const MAX_IDLE: usize = 16;
-/// So does a process that still has more bytes with its next realm.
+/// The maximum memory of an idle process. One that needs more with a fresh realm exits.
 const MAX_IDLE_BYTES: u64 = 12 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,14 +45,14 @@ type IdleScriptThreads = Mutex<Vec<(ThreadId, SyncSender<ScriptSession>)>>;
 pub struct ScriptPool {
     idle: Arc<IdleScriptThreads>,
     processes: Arc<Semaphore>,
-    /// One proxy cannot hold all processes.
+    /// Prevents one proxy from holding all processes.
     shares: PermitShares,
 }
 
 /// The process of a request. It becomes free when this is dropped.
 pub struct ScriptLease(pub SyncSender<QueuedScript>);
 
-/// What a thread gets with a request.
+/// The state that a script thread receives to serve one request.
 struct ScriptSession {
     steps: Receiver<QueuedScript>,
     outside: Arc<dyn ScriptedRequest>,
@@ -60,6 +60,7 @@ struct ScriptSession {
     _permits: [OwnedSemaphorePermit; 2],
 }
 
+/// A script step that has been sent to the thread of its process.
 pub struct QueuedScript {
     pub step: AdmittedScript,
     /// Gets the result of [`RequestRealm::run`].
@@ -76,6 +77,7 @@ impl Default for ScriptPool {
             .min(by_memory)
             .max(MIN_PROCESS_LIMIT);
         let shares = PermitShares::with_reserved(max_processes / 4 * 3, max_processes / 8);
+
         Self {
             idle: Arc::default(),
             processes: Arc::new(Semaphore::new(max_processes)),
@@ -85,6 +87,8 @@ impl Default for ScriptPool {
 }
 
 impl ScriptPool {
+    /// Waits for the two permits that a lease needs: one from the share of `user`, and one for a
+    /// process.
     pub async fn acquire_permits(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
         Some([
             self.shares.permit(user).await?,
@@ -92,7 +96,7 @@ impl ScriptPool {
         ])
     }
 
-    /// Gives the request to an idle thread, or starts one. `None`: that has failed.
+    /// Gives the request to an idle thread, or starts one. Returns `None` if that fails.
     pub fn lease(
         &self,
         outside: Arc<dyn ScriptedRequest>,
@@ -105,6 +109,7 @@ impl ScriptPool {
             runtime: Handle::current(),
             _permits: permits,
         };
+
         let idle_thread = self.idle.lock().pop();
         if let Some((_, thread)) = idle_thread {
             thread.try_send(session).ok()?;
@@ -118,14 +123,18 @@ impl ScriptPool {
                 .map_err(warn)
                 .ok()?;
         }
+
         Some(ScriptLease(lease))
     }
 }
 
-/// The life of a thread. It ends with its process, with the ingress, or when it is not needed.
+/// Runs the main loop of a script thread.
+///
+/// Returns when its process or the ingress ends, or when the thread is not needed.
 fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) -> io::Result<()> {
     lower_priority();
     let mut process = Rc::new(ScriptProcess::start()?);
+
     loop {
         let realm = RequestRealm::new(
             process.clone(),
@@ -138,6 +147,7 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
                 break;
             }
         }
+
         let is_reusable = process
             .renew()
             .and_then(|()| process.memory())
@@ -149,19 +159,22 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
             }
             Some(_) | None => return Ok(()),
         }
-        // The permits have also covered the next realm. Otherwise a busy proxy would start more and
-        // more processes.
+
+        // Release the permits only after the next realm is ready. Otherwise a busy proxy would
+        // start more and more processes.
         drop((realm, session));
         let Some(next) = next_session(&next, idle) else {
             return Ok(());
         };
         session = next;
+
         if !process.child.is_running() {
             process = Rc::new(ScriptProcess::start()?);
         }
     }
 }
 
+/// Waits for the next session. After the idle timeout, removes this thread from the idle list.
 fn next_session(
     next: &Receiver<ScriptSession>,
     idle: &Weak<IdleScriptThreads>,

@@ -12,7 +12,7 @@ use callboard_os::own_files::OwnFiles;
 
 use super::environment::{LoadedEnvironment, check_source};
 
-/// The largest file with a secret. A trust store may have many certificates.
+/// The maximum size of a file with a secret. A trust store may have many certificates.
 const MAX_SECRET_BYTES: u64 = 1 << 20;
 
 /// The variables and files of this node, without those that an environment may not read.
@@ -47,6 +47,7 @@ impl NodeSecrets {
 
     fn read(&self, source: &SecretSource) -> Result<String, String> {
         check_source(source)?;
+
         let text = match source {
             SecretSource::Env(name) => self
                 .variables
@@ -57,6 +58,7 @@ impl NodeSecrets {
                 .read_file(Path::new(path))
                 .map_err(|error| error.to_string())?,
         };
+
         if text.is_empty() {
             Err("it is empty".to_owned())
         } else {
@@ -64,9 +66,9 @@ impl NodeSecrets {
         }
     }
 
-    /// The content without the line breaks at its end, which editors and `echo` add.
+    /// Reads a file, and trims the trailing line breaks, which editors and `echo` add.
     fn read_file(&self, path: &Path) -> std::io::Result<String> {
-        // Opening a pipe would wait without an end.
+        // Check the type first, because opening a pipe could block forever.
         let metadata = path.metadata()?;
         if !metadata.is_file() || metadata.len() > MAX_SECRET_BYTES {
             return Err(std::io::Error::other(format!(
@@ -74,6 +76,7 @@ impl NodeSecrets {
                 MAX_SECRET_BYTES >> 20
             )));
         }
+
         let mut text = String::new();
         self.own_files
             .open(path)?

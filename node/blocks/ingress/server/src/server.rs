@@ -1,4 +1,4 @@
-//! Takes the requests of clients, and sends them the responses of proxies.
+//! Accepts the requests of clients, routes them to proxies, and returns the responses.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,23 +26,25 @@ use super::forwarded::IngressPeer;
 use super::outside::{HOPS, MAX_HOPS, RequestOutside, circular_reference_fault, fault_response};
 use super::spans::{self, TraceHeaders};
 
-/// The ingress port; clones share it.
+/// The request handler of the ingress port. Clones share its state.
 #[derive(Clone)]
 pub struct IngressServer {
     ingress: Arc<Ingress>,
     slots: Arc<OpenCounter>,
     /// The requests in progress, by proxy and client. If the servers of a proxy hang, other proxies
-    /// still get places.
+    /// still get slots.
     proxy_shares: RequestShares,
-    /// The same by client alone, who could otherwise take a share of each proxy.
+    /// The requests in progress, by client alone. Without this limit, one client could take a share
+    /// of each proxy.
     client_shares: RequestShares,
     client: SocketAddr,
     scheme: &'static str,
 }
 
 impl IngressServer {
-    /// For ports without TLS. `requests` and `connections`: how many all ports of the ingress may
-    /// have together.
+    /// Creates a server for ports without TLS.
+    ///
+    /// `requests` and `connections` are the limits for all ports of the ingress together.
     pub fn new(ingress: Arc<Ingress>, requests: usize, connections: usize) -> Self {
         let (slots, shares) = (
             OpenCounter::new(requests),
@@ -59,7 +61,7 @@ impl IngressServer {
         }
     }
 
-    /// The same server for ports with TLS.
+    /// Returns a clone of this server for ports with TLS.
     #[must_use]
     pub fn with_tls(&self) -> Self {
         Self {
@@ -76,16 +78,19 @@ impl RequestHandler for IngressServer {
         let (started, slot) = (clock::monotonic(), self.slots.try_acquire());
         let request_line = tracing::enabled!(target: "access", tracing::Level::DEBUG)
             .then(|| format!("{} {}", request.method(), request.uri().path()));
+
         let response = match slot {
             Some(_) => self.respond(request).await,
             None => overloaded("too many requests are in progress"),
         };
+
         let elapsed = clock::monotonic().saturating_since(started);
         self.ingress.responses.record(response.status(), elapsed);
         if let Some(request) = request_line {
             let (status, client) = (response.status().as_u16(), self.client.ip());
             tracing::debug!(target: "access", %client, request, status, ms = elapsed.as_millis() as u64);
         }
+
         response.map(|body| ServedResponse { body, slot })
     }
 
@@ -98,11 +103,13 @@ impl RequestHandler for IngressServer {
 }
 
 impl IngressServer {
+    /// Routes a request to its proxy, checks the limits, and runs the proxy's flow.
     async fn respond(&self, mut request: Request<Incoming>) -> Response<Body> {
         // A node that has just started does not know yet what the cluster has deployed.
         if !self.ingress.deployments.wait_until_complete().await {
             return overloaded("the node does not know all proxies yet");
         }
+
         let Some(host) = normalized_host(request_host(&request)) else {
             let text = "Servers may read this host in different ways";
             return fault_response(&FlowFault::new(
@@ -112,6 +119,7 @@ impl IngressServer {
             ));
         };
         let path = normalized_path(request.uri().path()).into_owned();
+
         let served = self.ingress.served();
         let found = match served.table.find(&host, &path) {
             Ok(found) => found,
@@ -126,6 +134,7 @@ impl IngressServer {
             );
             return fault_response(&fault);
         };
+
         let peer = IngressPeer::new(
             self.client.ip(),
             self.scheme,
@@ -137,6 +146,7 @@ impl IngressServer {
             let fault = FlowFault::new(StatusCode::FORBIDDEN, "ingress.TlsRequired", text);
             return fault_response(&routed.entry().refusal(fault));
         }
+
         let hops = request
             .headers_mut()
             .remove(HOPS)
@@ -155,6 +165,7 @@ impl IngressServer {
         let Some(slots) = proxy_slot.zip(self.client_shares.try_acquire(version, network)) else {
             return overloaded("too many requests to this proxy are in progress");
         };
+
         let client = ClientFacts {
             ip: self.client.ip().to_string(),
             port: self.client.port(),
@@ -173,8 +184,9 @@ impl IngressServer {
         if tunnel::is_requested(&request) {
             *outside.websocket.lock() = Some(hyper::upgrade::on(&mut request));
         }
-        // First, because the client could name headers that the node or a policy adds: the target
-        // would not get them.
+
+        // Strip these headers first. Otherwise the client could name headers that the node or a
+        // policy adds, and the target would not get them.
         strip_connection_options(request.headers_mut());
         let base_path = &routed.entry().identity.base_path;
         let mut span = spans::begin_request_span(&mut request, base_path);
@@ -182,6 +194,7 @@ impl IngressServer {
             outside.trace = TraceHeaders::from_headers(request.headers());
         }
         peer.set_forwarded_headers(request.headers_mut(), &host, base_path);
+
         let (mut head, body) = request.into_parts();
         let body = Body::incoming(body, head.version, u64::MAX);
         join_cookies(&mut head.headers);
@@ -210,6 +223,7 @@ impl IngressServer {
             content,
             ..HttpMessage::request()
         };
+
         let client_request = ClientRequest {
             message,
             client,
@@ -218,9 +232,10 @@ impl IngressServer {
         };
         let response = Arc::new(outside).run_flow(&routed, client_request).await;
         span.set_status(response.status());
+
         response.map(|body| match body.as_full() {
             Some(whole) if whole.is_empty() => body,
-            // Until its end, it is a request in progress.
+            // The request counts as in progress until the body of its response ends.
             Some(_) | None => WatchedBody::holding(body, slots),
         })
     }
@@ -232,7 +247,9 @@ fn overloaded(reason: &'static str) -> Response<Body> {
         .into_response()
 }
 
-/// HTTP/2 may send each cookie in a header of its own, which HTTP/1 does not allow.
+/// Joins all `Cookie` headers into one.
+///
+/// HTTP/2 may send each cookie in its own header, which HTTP/1 does not allow.
 fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<&[u8]> = headers
         .get_all(COOKIE)

@@ -1,5 +1,5 @@
-//! Where bundles and the environment come from: the command line, and a directory. `store` reads
-//! those of the cluster.
+//! Reads bundles and the environment from the paths on the command line. `store` reads those of the
+//! cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::environment::LoadedEnvironment;
 use super::secrets::NodeSecrets;
 use super::store::{ClusterEnvironment, ClusterOrganization};
 
-/// Why the bundle or the environment at a path cannot be used.
+/// The reason why the bundle or the environment at a path cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IngressFileError {
     /// The file or directory cannot be read.
@@ -27,9 +27,10 @@ pub enum IngressFileError {
     Environment(PathBuf, String),
 }
 
-/// The environment and the bundles of this node. `cluster`: the cluster's environment file, used if
-/// the command line names none. `last`: replaces what cannot be read now, and gives the
-/// organization.
+/// Reads the environment and the bundles of this node.
+///
+/// `cluster` is the cluster's environment file, which is used if the command line names none.
+/// `last` provides the organization, and the fallback for anything that cannot be read.
 pub(crate) fn read_local(
     config: &IngressConfig,
     cluster: Option<ClusterEnvironment>,
@@ -44,12 +45,14 @@ pub(crate) fn read_local(
         }
         (path, _) => read_environment(path.as_deref()).map_err(|error| error.to_string()),
     };
+
     let organization = last.organization.clone();
     let mut desired = DesiredDeployments {
         cluster_environment: cluster,
         organization,
         ..DesiredDeployments::default()
     };
+
     let mut environment = result.unwrap_or_else(|problem| {
         desired.problems.push(problem);
         desired.is_environment_missing = last.environment.source.is_empty();
@@ -57,6 +60,7 @@ pub(crate) fn read_local(
     });
     secrets.reload_into(&mut environment);
     environment.set_managed(&desired.organization.content);
+
     // An unchanged environment keeps its connections.
     let is_same = environment == *last.environment;
     desired.environment = if is_same {
@@ -64,6 +68,7 @@ pub(crate) fn read_local(
     } else {
         Arc::new(environment)
     };
+
     for (path, result) in config
         .proxies
         .as_deref()
@@ -83,16 +88,20 @@ pub(crate) fn read_local(
             }
         }
     }
+
     desired
 }
 
+/// Reads the environment file at `path`, or returns the default environment without a path.
+///
 /// # Errors
 ///
-/// The file cannot be read, or is no environment.
+/// The file cannot be read, or is not a valid environment.
 pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, IngressFileError> {
     let Some(path) = path else {
         return Ok(LoadedEnvironment::default());
     };
+
     let source = path.display().to_string();
     let text = std::fs::read_to_string(path)
         .map_err(|error| IngressFileError::Read(path.to_owned(), error))?;
@@ -101,16 +110,18 @@ pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, Ingres
         .map_err(|reason| IngressFileError::Environment(path.to_owned(), reason))
 }
 
-/// The bundles of a directory, by path. The directory is a bundle itself, or has bundles as
-/// directories and zips.
+/// Reads the bundles of a directory, sorted by path. The directory is a bundle itself, or has
+/// bundles as directories and zips.
 fn read_directory(directory: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileError>)> {
     let read = |path: PathBuf| {
         let bundle = read_bundle_with(&path, FollowedLinks::All);
         (path, bundle)
     };
+
     if is_bundle(directory) || inner_kind(directory).is_some() {
         return vec![read(directory.to_owned())];
     }
+
     let entries = match std::fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) => {
@@ -120,6 +131,7 @@ fn read_directory(directory: &Path) -> Vec<(PathBuf, Result<BundleSource, Ingres
             )];
         }
     };
+
     let mut paths: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
         .collect();
@@ -141,13 +153,16 @@ fn is_zip(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "zip")
 }
 
-/// The zips in a directory, and the bundles at any depth below it. Links and hidden directories are
-/// not entered. Empty: the path is a bundle itself, or has none.
+/// Finds the zips in a directory, and the bundles at any depth below it.
+///
+/// Does not enter links or hidden directories. The result is empty if the path is itself a bundle
+/// or contains none.
 pub fn find_bundles(root: &Path) -> Vec<PathBuf> {
     let (mut found, mut directories) = (Vec::new(), Vec::new());
     if !is_bundle(root) && inner_kind(root).is_none() {
         directories.push(root.to_owned());
     }
+
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(&directory)
             .into_iter()
@@ -158,21 +173,24 @@ pub fn find_bundles(root: &Path) -> Vec<PathBuf> {
             if is_bundle(&path) || (directory == root && is_zip(&path)) {
                 found.push(path.clone());
             }
+
             let shared = path.join(BundleKind::SharedFlow.directory());
             if shared.is_dir() && path.join(BundleKind::Proxy.directory()).is_dir() {
                 found.push(shared);
             }
+
             let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
             if !is_hidden && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.push(path);
             }
         }
     }
+
     found.sort();
     found
 }
 
-/// The kind of a bundle whose inner directory this is: `apiproxy` or `sharedflowbundle`.
+/// Returns the kind of a bundle if `path` is its inner directory: `apiproxy` or `sharedflowbundle`.
 fn inner_kind(path: &Path) -> Option<BundleKind> {
     let name = std::path::absolute(path).ok()?.file_name()?.to_owned();
     [BundleKind::Proxy, BundleKind::SharedFlow]
@@ -183,19 +201,20 @@ fn inner_kind(path: &Path) -> Option<BundleKind> {
 /// Which symbolic links in the directory of a bundle are followed. Any other one is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FollowedLinks {
-    /// For the node's own directory. Its operator has made the links, or Kubernetes has.
+    /// All links, for the node's own directory. Its operator has made the links, or Kubernetes has.
     All,
-    /// For a bundle that is sent to the cluster. Its author must not get other files of the user
-    /// who deploys it.
+    /// Only links that stay inside the directory, for a bundle that is sent to the cluster. Its
+    /// author must not get other files of the user who deploys it.
     Inner,
 }
 
-/// Reads a bundle that is to be deployed. `path`: a zip, the directory of a bundle, or its inner
-/// directory such as `apiproxy`.
+/// Reads a bundle that is to be deployed.
+///
+/// `path` is a zip, the directory of a bundle, or its inner directory such as `apiproxy`.
 ///
 /// # Errors
 ///
-/// It is no bundle, or a symbolic link leaves its directory.
+/// The path is not a bundle, or a symbolic link leaves its directory.
 pub fn read_bundle(path: &Path) -> Result<BundleSource, IngressFileError> {
     read_bundle_with(path, FollowedLinks::Inner)
 }
@@ -205,6 +224,7 @@ fn read_bundle_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, I
     let outer = inner_kind(path)
         .and_then(|_kind| Some(std::path::absolute(path).ok()?.parent()?.to_owned()));
     let path = outer.as_deref().unwrap_or(path);
+
     let unreadable = |error| IngressFileError::Read(path.to_owned(), error);
     let files = if path.is_dir() {
         let mut found = Vec::new();
@@ -235,7 +255,7 @@ fn read_bundle_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, I
     })
 }
 
-/// The name of a directory or a zip. That of `.` is the name of the current directory.
+/// Returns the name of a directory or a zip. For `.`, this is the name of the current directory.
 fn name_from_path(path: &Path) -> String {
     let absolute = std::path::absolute(path).unwrap_or_default();
     absolute
@@ -244,7 +264,7 @@ fn name_from_path(path: &Path) -> String {
         .unwrap_or_default()
 }
 
-/// The name that the root document gives.
+/// Returns the name that the root document declares.
 pub(crate) fn declared_name(files: &BundleFiles) -> Option<String> {
     let roots = files
         .documents("")
@@ -253,6 +273,7 @@ pub(crate) fn declared_name(files: &BundleFiles) -> Option<String> {
     names.next().filter(|name| !name.is_empty())
 }
 
+/// Recursively reads the bundle files in `directory` into `found`, named relative to `root`.
 fn collect_files(
     root: &Path,
     directory: &Path,
@@ -273,18 +294,21 @@ fn collect_files(
         {
             continue;
         }
+
         let is_checked = links == FollowedLinks::Inner && path.is_symlink();
         if is_checked && !path.canonicalize()?.starts_with(root.canonicalize()?) {
             return Err(std::io::Error::other(format!(
                 "{name} is a symbolic link that leaves the folder"
             )));
         }
+
         if path.is_dir() {
             collect_files(root, &path, links, found)?;
         } else {
             found.push((name, std::fs::read(&path)?.into()));
         }
     }
+
     Ok(())
 }
 
@@ -294,11 +318,11 @@ pub(crate) struct DesiredDeployments {
     pub environment: Arc<LoadedEnvironment>,
     pub organization: Arc<ClusterOrganization>,
     pub bundles: Vec<BundleSource>,
-    /// What could not be read. The version that was read before is used instead.
+    /// The errors of sources that could not be read. Their previous version is used instead.
     pub problems: Vec<String>,
-    /// The cluster's environment file as this node has read it last. `None`: the node uses none.
+    /// The cluster's environment file as this node last read it, if the node uses it.
     pub cluster_environment: Option<ClusterEnvironment>,
-    /// As [`crate::ServedProxies::is_environment_missing`].
+    /// Whether the environment is missing. See [`crate::ServedProxies::is_environment_missing`].
     pub is_environment_missing: bool,
 }
 

@@ -1,12 +1,12 @@
-//! The traces of requests at a collector: a span for each request of a client, and one for each
-//! call of a server.
+//! Creates the spans for a trace collector: one for each client request, and one for each call to a
+//! server.
 
 use callboard_http::trace_context::{TRACEPARENT, TRACESTATE};
 use callboard_telemetry::traces::span::{Span, SpanKind};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request};
 
-/// Begins the span of a request to the proxy at this base path. The rest of the path is no part of
+/// Begins the span of a request to the proxy at this base path. The rest of the path is not part of
 /// the span's name, because there would be too many names.
 pub fn begin_request_span<B>(request: &mut Request<B>, base_path: &str) -> Span {
     let mut span = Span::received(request.headers_mut(), || format!("CallProxy{base_path}"));

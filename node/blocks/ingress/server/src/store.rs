@@ -1,5 +1,5 @@
-//! The bundles and the environment file that the cluster has: rows of the registry, and copies of
-//! their files on disk.
+//! Reads the cluster's bundles and environment file from the registry, and caches their files on
+//! disk.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -22,10 +22,10 @@ use tokio::io::AsyncWriteExt;
 use super::bundle::{BundleSource, kind_name};
 use super::environment::{DEFAULT_ENVIRONMENT, LoadedEnvironment};
 
-/// The name under which the registry has the organization, beside the environment file.
+/// The name under which the registry stores the organization, beside the environment file.
 pub const ORGANIZATION: &str = "organization";
 
-/// What the registry's rows say at one moment.
+/// A snapshot of the deployments in the registry's rows.
 pub struct ClusterDeployments {
     /// The cluster's environment file.
     pub environment: Option<DocumentSummary>,
@@ -36,14 +36,16 @@ pub struct ClusterDeployments {
 /// The cluster's environment file, as this node has read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterEnvironment {
-    /// Its digest is the name of its copy.
+    /// The summary from the registry. Its digest is the file name of the cached copy.
     pub summary: DocumentSummary,
     pub text: String,
 }
 
 impl ClusterEnvironment {
-    /// The excerpt is an environment file too. It has the name, because that decides which hooks
-    /// run.
+    /// Builds the registry document for an environment file.
+    ///
+    /// The excerpt is itself an environment file. It includes the name, because that decides which
+    /// hooks run.
     pub fn document(text: Bytes, settings: &IngressEnvironment) -> IngressDocument {
         let excerpt =
             json!({ "name": settings.name, "flowHooks": settings.flow_hooks }).to_string();
@@ -54,7 +56,7 @@ impl ClusterEnvironment {
         }
     }
 
-    /// The file, with the hooks that a restore has brought.
+    /// Parses the file, and adds the hooks from the excerpt, which a restore may have brought.
     pub fn load(&self, source: &str) -> Result<LoadedEnvironment, String> {
         let mut file = LoadedEnvironment::parse(&self.text, source, None)?;
         let excerpt = LoadedEnvironment::parse(&self.summary.excerpt, source, None)?;
@@ -63,16 +65,17 @@ impl ClusterEnvironment {
     }
 }
 
-/// What operators have made through the management API, as this node has read it.
+/// The organization that operators have configured through the management API, as this node has
+/// read it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterOrganization {
-    /// Its digest is the name of its copy.
+    /// The summary from the registry. Its digest is the file name of the cached copy.
     pub summary: DocumentSummary,
     pub content: Organization,
 }
 
 impl ClusterOrganization {
-    /// The excerpt is the list of hooks.
+    /// Builds the registry document for an organization. Its excerpt is the list of hooks.
     pub fn document(content: &Organization) -> serde_json::Result<IngressDocument> {
         let excerpt = serde_json::to_string(&content.flow_hooks)?;
         Ok(IngressDocument {
@@ -82,7 +85,8 @@ impl ClusterOrganization {
         })
     }
 
-    /// Adds the hooks that a restore has brought. `None`: they cannot be read.
+    /// Merges into `content` the hooks that a restore has brought. Returns `None` if they cannot be
+    /// parsed.
     fn new(summary: DocumentSummary, mut content: Organization) -> Option<Self> {
         if !summary.excerpt.is_empty() {
             for hook in serde_json::from_str::<Vec<AttachedHook>>(&summary.excerpt).ok()? {
@@ -116,14 +120,15 @@ pub struct ClusterBundles {
 /// disk.
 pub struct BundleStore {
     pub registry: Arc<ServiceRegistry>,
-    /// Has the copies, each named by its digest.
+    /// The directory of the cached copies, each named by its digest.
     pub directory: PathBuf,
-    /// Only a node that serves proxies makes copies.
+    /// Whether files are cached on disk. Only a node that serves proxies does so.
     pub keeps_copies: bool,
 }
 
 impl BundleStore {
-    /// What the cluster has deployed. `None`: this node has not received the registry's rows yet.
+    /// Returns the cluster's deployments, or `None` if this node has not received the registry's
+    /// rows yet.
     pub async fn deployments(&self) -> Option<ClusterDeployments> {
         let read = self.registry.read_rows(|rows| ClusterDeployments {
             environment: environment::summary(rows, DEFAULT_ENVIRONMENT),
@@ -147,8 +152,9 @@ impl BundleStore {
         read.await
     }
 
-    /// The bundles of an environment; with an empty name, those of all. `last`: what was read
-    /// before.
+    /// Reads the bundles of an environment, or of all environments if the name is empty.
+    ///
+    /// `last` is the result of the previous read.
     pub async fn read_bundles(
         &self,
         deployments: &ClusterDeployments,
@@ -159,6 +165,7 @@ impl BundleStore {
             bundles: Vec::new(),
             is_complete: true,
         };
+
         let revisions = deployments
             .deployed
             .iter()
@@ -167,6 +174,7 @@ impl BundleStore {
         // If two proxies have the same path, every node serves the one that was deployed first.
         revisions
             .sort_by_key(|deployed| (deployed.deployed_at, &deployed.name, &deployed.environment));
+
         for DeployedRevision {
             environment,
             kind,
@@ -208,11 +216,13 @@ impl BundleStore {
                 }
             }
         }
+
         result
     }
 
-    /// A revision, deployed or not. `None`: there is no such revision, or no replica of the
-    /// registry answers.
+    /// Reads a revision, whether or not it is deployed.
+    ///
+    /// Returns `None` if there is no such revision, or no replica of the registry responds.
     pub async fn read_revision(
         &self,
         kind: BundleKind,
@@ -227,6 +237,7 @@ impl BundleStore {
             is_known.then(|| bundles::files(rows, bundle, revision))
         });
         let listing = lookup.await??;
+
         let files = Arc::new(self.read_files(bundle, revision, &listing).await?);
         let (environment, origin) = (String::new(), PathBuf::new());
         Some(BundleSource {
@@ -253,6 +264,7 @@ impl BundleStore {
                 self.read_file(bundle, revision, path, file).await?,
             ))
         });
+
         for file in join_all(reads).await {
             let (path, content) = file?;
             files.files.insert(path, content);
@@ -260,8 +272,9 @@ impl BundleStore {
         Some(files)
     }
 
-    /// The cluster's environment file. `None`: this node has no copy, and no replica of the
-    /// registry answers.
+    /// Reads the cluster's environment file.
+    ///
+    /// Returns `None` if this node has no copy and no replica of the registry responds.
     pub async fn read_environment(
         &self,
         summary: &DocumentSummary,
@@ -276,6 +289,7 @@ impl BundleStore {
                 text: summary.excerpt.clone(),
             });
         }
+
         let key = environment::content_key(DEFAULT_ENVIRONMENT)
             .bytes()
             .clone();
@@ -288,8 +302,9 @@ impl BundleStore {
         })
     }
 
-    /// The cluster's organization. `None`: this node has no copy, and no replica of the registry
-    /// sends one that it can read.
+    /// Reads the cluster's organization.
+    ///
+    /// Returns `None` if this node has no copy and no replica of the registry sends a readable one.
     pub async fn read_organization(
         &self,
         deployments: &ClusterDeployments,
@@ -305,10 +320,12 @@ impl BundleStore {
             return ClusterOrganization::new(summary.clone(), Organization::default())
                 .map(Arc::new);
         }
+
         let key = environment::content_key(ORGANIZATION).bytes().clone();
         let row = self
             .read_row(key, &summary.digest, environment::digest)
             .await?;
+
         let parse =
             move || serde_json::from_str::<Organization>(environment::strip_salt(&row)?).ok();
         let content = tokio::task::spawn_blocking(parse).await.ok()??;
@@ -326,7 +343,7 @@ impl BundleStore {
         self.read_row(key, &file.digest, digest).await
     }
 
-    /// A large row with the `expected_digest` digest: from this node's disk, or from a replica of
+    /// Reads the large row with `expected_digest` from this node's disk, or else from a replica of
     /// the registry.
     async fn read_row(
         &self,
@@ -343,12 +360,14 @@ impl BundleStore {
         {
             return Some(content.into());
         }
+
         let LargeRow::Found { value, .. } = self.registry.read_large(key).await? else {
             return None;
         };
         if !has_digest(&value) {
             return None;
         }
+
         // With this copy, the node can restart without another node.
         if self.keeps_copies
             && let Err(error) = self.write_copy(&cache_path, &value).await
@@ -361,6 +380,7 @@ impl BundleStore {
     /// Writes a copy that only the node's user can read, because it may contain credentials.
     async fn write_copy(&self, path: &Path, content: &[u8]) -> std::io::Result<()> {
         private_dir::create(&self.directory)?;
+
         let mut options = tokio::fs::OpenOptions::new();
         let mut file = options
             .write(true)
@@ -369,6 +389,7 @@ impl BundleStore {
             .mode(0o600)
             .open(path)
             .await?;
+
         file.write_all(content).await?;
         file.flush().await
     }
@@ -378,6 +399,7 @@ impl BundleStore {
         let Ok(entries) = std::fs::read_dir(&self.directory) else {
             return;
         };
+
         let mut used: HashSet<String> = bundles
             .iter()
             .flat_map(|bundle| bundle.files.files.values())

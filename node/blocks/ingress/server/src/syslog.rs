@@ -1,6 +1,6 @@
 //! Delivers the lines of `MessageLogging`.
 //!
-//! Each syslog server has a queue, and a task that ends when no lines come. No request waits for a
+//! Each syslog server has a queue, and a task that ends when it is idle. No request waits for a
 //! server: if the queue is full or the server fails, lines are dropped and counted.
 
 use std::collections::HashMap;
@@ -24,10 +24,10 @@ use super::environment::LoadedEnvironment;
 
 /// The time limit for a connection, and for one line.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection without lines is closed after this time.
+/// The time after which an idle connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The lines that wait, by server.
+/// The queue of lines for each syslog server, and the counters of lost lines.
 pub struct SyslogQueues {
     pub queues: Mutex<HashMap<SyslogServer, mpsc::Sender<String>>>,
     pub dropped: IntCounter,
@@ -46,7 +46,7 @@ impl SyslogQueues {
     }
 }
 
-/// Sends lines until none has come for a while.
+/// Sends queued lines to `server` until the queue is idle.
 pub(super) async fn deliver(
     server: &SyslogServer,
     environment: &LoadedEnvironment,
@@ -58,7 +58,8 @@ pub(super) async fn deliver(
         match next {
             Ok(Some(line)) => timeout(IO_TIMEOUT, connection.send(line)).await??,
             Ok(None) => return Ok(()),
-            // A line that has just come is still delivered.
+            // Close the queue instead of returning, so that a line that has just arrived is still
+            // delivered.
             Err(_) => lines.close(),
         }
     }
@@ -84,6 +85,7 @@ impl SyslogConnection {
                 Some(client::tls_target(keys, &host, environment).map_err(io::Error::other)?)
             }
         };
+
         let address = ServerAddress {
             host,
             port,
@@ -92,6 +94,7 @@ impl SyslogConnection {
             is_external: true,
         };
         let stream = address.connect().await.map_err(io::Error::other)?;
+
         let Some(tls) = tls else {
             return Ok(Self::Stream(Box::new(stream)));
         };
@@ -104,12 +107,14 @@ impl SyslogConnection {
     async fn open_udp(host: &str, port: u16) -> io::Result<Self> {
         let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
         egress::check(&addresses)?;
+
         // UDP does not show where a server listens. IPv4 is the better guess.
         let destination = *addresses
             .iter()
             .find(|address| address.is_ipv4())
             .or(addresses.first())
             .ok_or(io::ErrorKind::NotFound)?;
+
         let local_ip = if destination.is_ipv4() {
             IpAddr::from(Ipv4Addr::UNSPECIFIED)
         } else {

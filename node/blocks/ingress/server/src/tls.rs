@@ -27,7 +27,7 @@ impl ResolvesServerCert for ServedCertificates {
     }
 }
 
-/// Accepts TLS with the certificates of the environment, also when that changes.
+/// Returns a TLS acceptor that always uses the current certificates of the environment.
 ///
 /// # Errors
 ///

@@ -9,24 +9,24 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-/// How many clients may wait for a trace at a time.
+/// The maximum number of clients that wait for a trace at the same time.
 const MAX_WAITING: usize = 100;
 
 /// One request, as a trace shows it.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RequestTrace {
-    /// The name of the proxy that has answered.
+    /// The name of the proxy that handled the request.
     pub proxy: String,
-    /// Its revision at that time.
+    /// The revision of the proxy at that time.
     pub revision: u32,
     /// The verb and the path, without the query.
     pub request: String,
-    /// That of the response to the client.
+    /// The status of the response to the client.
     pub status: u16,
-    /// Milliseconds.
+    /// The duration of the request in milliseconds.
     pub took: u64,
-    /// In their order, also those that ran after the response.
+    /// The steps in order, including those that ran after the response.
     pub steps: Vec<TracedStep>,
 }
 
@@ -38,8 +38,9 @@ pub struct TraceRequests {
 }
 
 impl TraceRequests {
-    /// Waits for the trace of a proxy's next request on this node. `None`: too many clients wait
-    /// already.
+    /// Subscribes to the trace of a proxy's next request on this node.
+    ///
+    /// Returns `None` if too many clients are already waiting.
     pub fn subscribe_next(&self, proxy: &str) -> Option<oneshot::Receiver<RequestTrace>> {
         let mut waiting = self.waiting.lock();
         waiting
@@ -48,6 +49,7 @@ impl TraceRequests {
         if waiting.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
             return None;
         }
+
         let (sender, receiver) = oneshot::channel();
         waiting.entry(proxy.to_owned()).or_default().push(sender);
         self.has_waiters.store(true, Ordering::Release);
@@ -59,7 +61,8 @@ impl TraceRequests {
         self.has_waiters.load(Ordering::Acquire) && self.waiting.lock().contains_key(proxy)
     }
 
-    /// Sends the trace to all clients that wait for it. `None`: the request was not traced.
+    /// Sends the trace to all clients that wait for it. Does nothing for `None`, which means that
+    /// the request was not traced.
     pub(crate) fn publish(&self, trace: Option<RequestTrace>) {
         let Some(trace) = trace else { return };
         let mut waiting = self.waiting.lock();

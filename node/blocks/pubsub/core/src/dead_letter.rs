@@ -3,12 +3,12 @@
 use callboard_dapr::pubsub::envelope::EventMetadata;
 use callboard_machine::partition::topic::DeadLetterRecord;
 
-/// The names of that metadata begin with this.
+/// The prefix of the names of dead-letter metadata.
 const PREFIX: &str = "callboard-dead-letter-";
 /// A value is cut after this many characters.
 const MAX_VALUE_CHARS: usize = 1_024;
 
-/// Whether the name is that of such metadata, in any case of letters.
+/// Whether `name` has the dead-letter prefix, ignoring case.
 pub(crate) fn is_label(name: &str) -> bool {
     name.get(..PREFIX.len())
         .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
@@ -27,6 +27,7 @@ pub fn label(metadata: &mut EventMetadata, letter: Option<&DeadLetterRecord>) {
     else {
         return;
     };
+
     for (name, value) in [
         ("topic", topic),
         ("group", group),
@@ -37,7 +38,8 @@ pub fn label(metadata: &mut EventMetadata, letter: Option<&DeadLetterRecord>) {
     }
 }
 
-/// gRPC allows only printable ASCII in a header.
+/// Truncates `text` and replaces all but printable ASCII, which is all that gRPC allows in a
+/// header.
 fn sanitize_header_value(text: &str) -> String {
     let printable = |character: char| {
         if character.is_ascii_graphic() || character == ' ' {
@@ -46,6 +48,7 @@ fn sanitize_header_value(text: &str) -> String {
             '?'
         }
     };
+
     text.chars()
         .take(MAX_VALUE_CHARS)
         .collect::<String>()

@@ -33,7 +33,7 @@ pub enum AppVerdict {
     /// The attempt counts as failed. The retry policy decides by the kind whether another one
     /// follows.
     Failure(FailureKind, String),
-    /// No attempt can succeed: the event is no CloudEvent, or an expression fails for it.
+    /// No attempt can succeed: the event is not a CloudEvent, or an expression fails for it.
     Unusable(String),
     /// The event is not wanted.
     Drop(DropReason),
@@ -65,8 +65,8 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// Whether the event is parked if it becomes no dead letter. A missing handler is mostly a
-    /// mistake, and no decision about the event. Rules may be meant as a filter: parking what they
+    /// Whether the event is parked unless it becomes a dead letter. A missing handler is mostly a
+    /// mistake, not a decision about the event. Rules may be meant as a filter: parking what they
     /// leave out would fill the topic.
     pub fn is_parked(self) -> bool {
         match self {
@@ -88,18 +88,18 @@ pub struct BatchEntry<'a> {
 }
 
 impl AppVerdict {
-    /// A failure without a status code. Every retry policy matches it.
+    /// Creates a failure without a status code. Every retry policy matches it.
     pub fn failure(reason: impl Into<String>) -> Self {
         Self::Failure(FailureKind::NoResponse, reason.into())
     }
 
-    /// No attempt can succeed, for this reason.
+    /// Creates the verdict for an event that no attempt can deliver.
     pub fn unusable(reason: impl Display) -> Self {
         Self::Unusable(reason.to_string())
     }
 
-    /// Why the attempt is an error in statistics and traces. `DROP` is a decision of the app, and
-    /// no error.
+    /// Returns the error text for statistics and traces. `DROP` is a decision of the app, not an
+    /// error.
     pub fn error(&self) -> Option<String> {
         match self {
             Self::Success | Self::Unavailable | Self::Drop(DropReason::Requested) => None,
@@ -171,7 +171,7 @@ impl AppVerdict {
             .collect()
     }
 
-    /// The verdict for `SUCCESS`, `RETRY` or `DROP`. Every other name is a failure.
+    /// Returns the verdict for `SUCCESS`, `RETRY` or `DROP`. Every other name is a failure.
     pub fn from_status(status: &str) -> Self {
         match status {
             "SUCCESS" => Self::Success,
@@ -196,11 +196,12 @@ impl AppVerdict {
     }
 }
 
-/// The body of a batch for an HTTP app. `head` is a JSON object with the other fields of the batch.
-/// The envelopes keep their bytes.
+/// Builds the body of a batch for an HTTP app. `head` is a JSON object with the other fields of the
+/// batch. The envelopes keep their bytes.
 pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) -> Bytes {
     let mut body = unclosed_object(head);
     body.extend_from_slice(b"\"entries\":[");
+
     for (index, entry) in entries.iter().enumerate() {
         if index > 0 {
             body.push(b',');
@@ -216,6 +217,7 @@ pub fn batch_body(head: &Value, entries: &[BatchEntry<'_>], content_type: &str) 
         }
         body.push(b'}');
     }
+
     body.extend_from_slice(b"]}");
     body.into()
 }
@@ -229,7 +231,7 @@ pub fn entry_type(subscription: &TopicSubscription) -> &'static str {
     }
 }
 
-/// The entries of an event's metadata that the app gets as headers, with names in small letters.
+/// Returns the entries of an event's metadata that the app gets as headers, with lowercase names.
 /// The publisher chooses the names, so those that change the meaning of a request, or that apps
 /// trust, are left out.
 pub fn forwarded_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String, &str)> {
@@ -249,6 +251,7 @@ pub fn forwarded_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (Str
             || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             || name.ends_with("-bin")
     };
+
     let entries = metadata
         .iter()
         .map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
@@ -257,7 +260,8 @@ pub fn forwarded_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (Str
         .take(MAX_HEADERS)
 }
 
-/// The text of a JSON object that has at least one member, ready for one more.
+/// Serializes a non-empty JSON object with a comma instead of its closing brace, so that another
+/// member can follow.
 fn unclosed_object(object: &Value) -> Vec<u8> {
     let mut text = object.to_string().into_bytes();
     text.pop();

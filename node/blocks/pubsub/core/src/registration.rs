@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 /// What a node registers for one of its groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GroupSettings {
-    /// It counts only if the group is not known yet.
+    /// Where the group begins. Ignored if the group is already registered.
     pub start: GroupStart,
     /// The component's `retention`. `None`: the default.
     pub retention: Option<Duration>,
-    /// The group ends with its node.
+    /// Whether the group ends with its node.
     pub is_ephemeral: bool,
     /// The fingerprint of its subscription for actors. Groups with the same one are names of one
     /// subscription.
@@ -26,7 +26,7 @@ pub struct GroupSettings {
 }
 
 impl GroupSettings {
-    /// The operation with which the node of `run` registers the group.
+    /// Builds the operation with which the node of `run` registers the group.
     pub fn register_op(self, topic: &str, group: &str, run: NodeRun, now: Timestamp) -> TopicOp {
         let since = match self.start {
             GroupStart::Oldest => None,
@@ -38,6 +38,7 @@ impl GroupSettings {
             ends_with: self.is_ephemeral.then_some(run),
             gets_all_if_first: self.start == GroupStart::NowUnlessFirst,
         };
+
         TopicOp::Register {
             topic: topic.to_owned(),
             group: group.to_owned(),
@@ -50,16 +51,17 @@ impl GroupSettings {
 /// Where a registered group gets its cursor in one shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CursorStart {
-    /// It wants no event that was published before this instant. `None`: it wants all that are
-    /// kept.
+    /// The earliest publish time that the group wants. With `None`, it wants all retained events.
     pub since: Option<Timestamp>,
-    /// They stay with the cursor.
+    /// The terms that are stored with the cursor.
     pub terms: CursorTerms,
 }
 
 impl CursorStart {
-    /// `registry` has all groups of the component. `None`: the group is not registered for this
-    /// topic.
+    /// Computes where the cursor of `group` begins, or returns `None` if it is not registered for
+    /// `topic`.
+    ///
+    /// `registry` has all groups of the component.
     pub fn for_group(
         registry: &[GroupRecord],
         topic: &str,
@@ -70,10 +72,12 @@ impl CursorStart {
         let registration = covering()
             .filter(|record| record.group == group)
             .min_by_key(|record| record.order)?;
+
         let is_first = !covering()
             .any(|other| other.terms.ends_with.is_none() && other.order < registration.order);
         let gets_all = is_first && registration.terms.gets_all_if_first;
         let is_late = !is_first || head.retained.events > 0;
+
         let terms = CursorTerms {
             is_ephemeral: registration.terms.ends_with.is_some(),
             skips_expired_by: is_late.then_some(registration.seen_at),

@@ -1,10 +1,10 @@
 //! The delivery of one shard: which event goes to which subscriber next, and what its outcome
 //! changes.
 //!
-//! The log has the truth: events, cursors, attempts. The owner of the partition keeps a bounded
-//! window of it for each consumer group, and loses nothing but acknowledgements of the last moment
-//! when it crashes. The model is that of a durable consumer in NATS JetStream, with an order per
-//! key as in Pulsar's `Key_Shared` subscriptions.
+//! The log is the source of truth for events, cursors and attempts. The owner of the partition
+//! keeps a bounded window of it for each consumer group, and loses nothing but acknowledgements of
+//! the last moment when it crashes. The model is that of a durable consumer in NATS JetStream, with
+//! an order per key as in Pulsar's `Key_Shared` subscriptions.
 //!
 //! ```text
 //!   classifier   whether a group wants an event, and which actor gets it

@@ -1,10 +1,10 @@
-//! Topic to actor: an event becomes an ordinary call of an actor's method, with the envelope as its
-//! body.
+//! Delivers events to actors. An event becomes an ordinary call of an actor's method, with the
+//! envelope as its body.
 //!
 //! The call carries the event's mark. The actor's owner commits the mark together with the writes
-//! of the turn, and answers a later delivery of the same event without a turn. So the event changes
-//! the actor exactly once, although its acknowledgement is a commit of its own, maybe in another
-//! partition.
+//! of the turn, and acknowledges a later delivery of the same event without a turn. So the event
+//! changes the actor exactly once, although its acknowledgement is a commit of its own, maybe in
+//! another partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,10 @@ use callboard_types::ErrorClass;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 
-/// How many bytes of the app's response the reason of a failure has.
+/// How many bytes of the app's response are quoted in the reason of a failure.
 const MAX_QUOTED_BYTES: usize = 256;
 
-/// What has become of one attempt.
+/// The outcome of one attempt to deliver an event to an actor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ActorTurnOutcome {
     /// The actor has handled the event, in this turn or in an earlier one.
@@ -58,6 +58,7 @@ pub async fn deliver(
             ));
         }
     };
+
     // The SDKs read the argument of a method as JSON, and not all of them know the media type of
     // CloudEvents.
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -66,6 +67,7 @@ pub async fn deliver(
     turn.event = mark.filter(|_| target.is_transactional).map(Box::new);
     turn.response_timeout = timeout;
     let turn = Arc::new(turn);
+
     // Boxed, because the compiler cannot handle a future that is nested so deeply.
     let response = Box::pin(actors.router().turn(&turn)).await;
     if let Err(Error::NoHost(actor, _)) = &response {
@@ -74,8 +76,8 @@ pub async fn deliver(
     classify_response(response, turn.event.is_some())
 }
 
-/// The turn that has published the event does not wait for this call, so the call must not have the
-/// mark of its trace. A recorded delivery has another one already.
+/// Replaces the publisher's turn mark in the trace context, because the publishing turn does not
+/// wait for this call. A recorded delivery already has a different mark.
 fn detach_from_publisher(headers: &mut HeaderMap) {
     if let Some(context) =
         SpanContext::from_headers(headers).filter(|_| !span::is_recorded(headers))

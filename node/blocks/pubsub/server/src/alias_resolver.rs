@@ -27,11 +27,11 @@ use crate::broker::Broker;
 
 /// How often a node that uses pub/sub reads the table without a notice.
 pub const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause after a failure.
+/// The delay after a failed read.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a request waits for the reads of other requests.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a request reads the table while notices keep coming.
+/// How many times a request reads the table while notices keep coming.
 const MAX_READS: usize = 32;
 
 /// Invalidates the cache of a node.
@@ -48,7 +48,7 @@ impl NodeQuery for AliasNotice {
     type Response = ();
 }
 
-/// What a node knows of its table. It exists before the [`AliasResolver`], because other nodes
+/// A node's cache of its alias table. It exists before the [`AliasResolver`], because other nodes
 /// invalidate it.
 #[derive(Default)]
 pub struct AliasCache {
@@ -61,11 +61,11 @@ pub struct AliasCache {
 pub(crate) struct CachedAliases {
     /// Each component as its file has it, and as the app may use it.
     components: Vec<(Arc<PubsubComponent>, Arc<PubsubComponent>)>,
-    /// How many notices have come.
+    /// The number of notices received.
     notices: u64,
-    /// How many had come before the last read.
+    /// The value of `notices` before the last read.
     notices_at_read: u64,
-    /// How many were [`AliasNotice::Restored`].
+    /// How many notices were [`AliasNotice::Restored`].
     restores: u64,
 }
 
@@ -94,6 +94,7 @@ impl AliasCache {
             if matches!(&notice, AliasNotice::Changed(changed) if *changed != namespace) {
                 return;
             }
+
             cache.state.send_modify(|state| {
                 state.notices += 1;
                 state.restores += u64::from(matches!(notice, AliasNotice::Restored));
@@ -120,12 +121,12 @@ pub struct AliasResolver {
     broker: Broker,
     queries: NodeQueryClient,
     cache: Arc<AliasCache>,
-    /// Its holder is the only one that fills the cache.
+    /// The recorded components. Only the holder of this lock fills the cache.
     declared: Mutex<DeclaredComponents>,
 }
 
 impl AliasResolver {
-    /// Follows the files and the table until the tasks stop.
+    /// Starts a resolver that follows the files and the table until the tasks stop.
     pub fn start(
         config: &Config,
         resources: Arc<LiveResources>,
@@ -143,6 +144,7 @@ impl AliasResolver {
             cache,
             declared: Mutex::default(),
         });
+
         let follower = resolver.clone();
         let stop = tasks.stop_token();
         tasks.spawn(TaskKind::Service, "pubsub-aliases", async move {
@@ -151,8 +153,8 @@ impl AliasResolver {
         resolver
     }
 
-    /// The component of a file as the app may use it. Only the first use after a change asks the
-    /// cluster.
+    /// Returns the component of a file as the app may use it. Only the first use after a change
+    /// queries the cluster.
     ///
     /// # Errors
     ///
@@ -167,25 +169,26 @@ impl AliasResolver {
         }
     }
 
-    /// Tells all nodes that a restore has written its rows. Call it before the partitions serve
+    /// Notifies all nodes that a restore has written its rows. Call it before the partitions serve
     /// again.
     pub async fn invalidate_all(&self) {
         self.queries.query_all(&AliasNotice::Restored).boxed().await;
     }
 
-    /// After a restore: a name that has events of its own in the backup is no longer an alias.
+    /// Removes, after a restore, the aliases that have events of their own in the backup.
     ///
     /// # Errors
     ///
-    /// An owner does not answer. A repeat is harmless.
+    /// An owner does not respond. A retry is harmless.
     pub async fn separate_restored(&self) -> Result<(), Error> {
         self.broker.alias_rows().separate().boxed().await?;
         self.invalidate_all().await;
         Ok(())
     }
 
-    /// The last result for a file, even if a notice has come since. `None`: [`Self::changes`] will
-    /// announce it.
+    /// Returns the last result for a file, even if it has been invalidated since.
+    ///
+    /// If there is none, this requests a refresh, and [`Self::changes`] announces the result.
     pub(crate) fn last_known(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
         let resolved = if file.is_local {
             Some(file.clone())
@@ -228,6 +231,7 @@ impl AliasResolver {
             let mut declared = tokio::time::timeout(LOCK_TIMEOUT, self.declared.lock())
                 .await
                 .map_err(|_| unavailable())?;
+
             let mut outcome: Result<(), Error> = Ok(());
             for _ in 0..MAX_READS {
                 let file = self.resources.current().pubsub(name).cloned();
@@ -236,6 +240,7 @@ impl AliasResolver {
                 if let Some(resolved) = self.get_cached(&file) {
                     return Ok(resolved);
                 }
+
                 outcome?;
                 self.cache.refresh_requested.notify_one();
                 outcome = self.refresh(&mut declared).await;
@@ -244,7 +249,8 @@ impl AliasResolver {
         })
     }
 
-    /// A node without a pub/sub file reads nothing until its first publish, subscription or notice.
+    /// Keeps the cache up to date. A node without a pub/sub file reads nothing until its first
+    /// publish, subscription or notice.
     async fn refresh_loop(&self) {
         let mut files = self.resources.changes();
         let mut is_used = false;
@@ -263,6 +269,7 @@ impl AliasResolver {
                 }
                 has_failed = outcome.is_err();
             }
+
             let delay = if has_failed {
                 RETRY_DELAY
             } else {
@@ -288,6 +295,7 @@ impl AliasResolver {
             .filter(|file| !file.is_local)
             .cloned())
         .partition(|file| declared.restores == restores && declared.files.contains(file));
+
         let outcome = if new.is_empty() {
             Ok(())
         } else {
@@ -300,6 +308,7 @@ impl AliasResolver {
         if declared.files.is_empty() && outcome.is_err() {
             return outcome;
         }
+
         let notices = self.cache.state.borrow().notices;
         let (table, _) = self.broker.alias_rows().read(&self.namespace).await?;
         let components: Vec<_> = declared
@@ -307,6 +316,7 @@ impl AliasResolver {
             .iter()
             .map(|file| (file.clone(), Arc::new(table.resolve(&self.app_id, file))))
             .collect();
+
         self.cache.state.send_if_modified(|state| {
             // A restore may have removed what was just recorded.
             if state.restores != restores {
@@ -320,14 +330,16 @@ impl AliasResolver {
         outcome
     }
 
+    /// Records the components in the table, and notifies all nodes if any of them has aliases.
     async fn declare(&self, files: &[Arc<PubsubComponent>]) -> Result<(), Error> {
         let table = self
             .broker
             .alias_rows()
             .declare(&self.namespace, &self.app_id, files)
             .await?;
-        // Also if the table has not changed: the node that has changed it may have crashed before
-        // its notice.
+
+        // Notify even if the table has not changed: the node that has changed it may have crashed
+        // before its notice.
         let has_aliases = files
             .iter()
             .any(|file| !table.aliases(&file.name).is_empty());
@@ -337,6 +349,7 @@ impl AliasResolver {
                 .boxed()
                 .await;
         }
+
         for file in files {
             log_aliases(&table, file);
         }
@@ -353,6 +366,7 @@ fn log_aliases(table: &AliasTable, component: &PubsubComponent) {
             aliases.join(", ")
         );
     }
+
     for other in table.unshared_names(component) {
         tracing::warn!(
             "pub/sub {name} names the same broker as {other}, but they share no topics, because \

@@ -1,5 +1,5 @@
-//! Lists events that are gone although neither the app, an operator nor their expiry has decided
-//! that.
+//! Reports events that were lost for a reason other than the app's decision, an operator's, or
+//! their expiry.
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_types::TopicKey;
@@ -7,7 +7,7 @@ use callboard_types::TopicKey;
 /// Why events are gone.
 #[derive(Clone, Copy)]
 pub(crate) enum DropCause<'a> {
-    /// `whenFull: dropOldest`.
+    /// The topic was full, and has `whenFull: dropOldest`.
     Overflow,
     /// No rule of this group's subscription matches, and it has no dead letter topic.
     NoRoute(&'a str),
@@ -42,6 +42,7 @@ pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause
             "if the group still needs them, publish them again",
         ),
     };
+
     let subject = format!("{}/{topic}/{subject}", topic.namespace);
     if count > 0 {
         problems.record(

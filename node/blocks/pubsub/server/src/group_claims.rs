@@ -1,9 +1,9 @@
-//! Which subscriptions the app of this node may have, if names have owners: it must own their
-//! consumer groups, and stay within its share of each Component.
+//! Decides which subscriptions the app of this node may have, if names have owners: it must own
+//! their consumer groups, and stay within its share of each Component.
 //!
 //! A Component stores one record for each topic and group, for seven days after their last use. So
 //! the share counts the stored records, and not the subscriptions that run. Instances that register
-//! at the same moment can pass it a little.
+//! at the same moment can exceed it slightly.
 //!
 //! A record counts for the apps that had its group at its last registration. So an app that loses a
 //! group does not fill the share of the next owner.
@@ -30,9 +30,9 @@ use tokio::sync::watch;
 use crate::alias_resolver::AliasResolver;
 use crate::broker::Broker;
 
-/// The most records of one app in one Component.
+/// The maximum number of records of one app in one Component.
 const MAX_APP_RECORDS: usize = 1_000;
-/// Only an app with fewer records gets one in the last quarter of a Component.
+/// The lower limit for each app once a Component is three quarters full.
 const MAX_APP_RECORDS_NEARLY_FULL: usize = 32;
 /// The subject of the problem of an app that has used its share.
 const SUBJECT: &str = "subscriptions";
@@ -47,7 +47,7 @@ pub trait GroupOwners: Send + Sync {
     /// Whether names have owners.
     fn is_enabled(&self) -> bool;
 
-    /// Changes whenever a claim may get another verdict.
+    /// Returns a receiver that is notified whenever a claim may get another verdict.
     fn changes(&self) -> watch::Receiver<()>;
 
     /// The groups that this node's app has or has had.
@@ -61,7 +61,7 @@ pub trait GroupOwners: Send + Sync {
 pub struct GroupClaims {
     /// The id of this node's app.
     pub app_id: String,
-    /// Its Components may name groups.
+    /// The node's resources, whose Components may name groups.
     pub resources: Arc<LiveResources>,
     /// Knows the stored names of those Components.
     pub aliases: Arc<AliasResolver>,
@@ -74,8 +74,8 @@ pub struct GroupClaims {
 }
 
 impl GroupClaims {
-    /// Keeps the groups that the app owns. False: the leader has not stored all claims, so call
-    /// this again.
+    /// Keeps the groups that the app owns. Returns `false` if the leader has not stored all claims,
+    /// in which case the caller must retry.
     pub(crate) async fn retain_owned(&self, groups: &mut WantedGroups) -> bool {
         let resources = self.resources.current();
         let claim = |(topic, group): &RegisteredGroup| {
@@ -92,6 +92,7 @@ impl GroupClaims {
                 is_of_component,
             }
         };
+
         let claims = groups.keys().map(claim).collect();
         let Some(preview) = self.names.claim(&claims).await else {
             return true;
@@ -101,7 +102,7 @@ impl GroupClaims {
         preview.is_stored
     }
 
-    /// Takes the next `limit` groups out of `due` that fit into the app's share. Those that do not
+    /// Takes up to `limit` groups out of `due` that fit into the app's share. Those that do not
     /// fit go to `refused`.
     pub(crate) async fn next_within_share(
         &self,
@@ -121,6 +122,7 @@ impl GroupClaims {
                     ComponentShare::new(records, self.names.owned()),
                 );
             }
+
             if shares
                 .get_mut(&topic.pubsub)
                 .is_none_or(|share| share.try_reserve(&topic.name, &group))
@@ -133,8 +135,8 @@ impl GroupClaims {
         Ok(next)
     }
 
-    /// Makes room for a refused subscription: removes the app's expired records in the Component of
-    /// `topic`. The broker does this only for topics that have events.
+    /// Frees capacity for a refused subscription: removes the app's expired records in the
+    /// Component of `topic`. The broker does this only for topics that have events.
     pub(crate) async fn remove_expired(&self, topic: &TopicKey) -> Result<(), Error> {
         let records = self.broker.registered_groups(topic).boxed().await?;
         let owned = self.names.owned();
@@ -149,12 +151,14 @@ impl GroupClaims {
         Ok(())
     }
 
-    /// Lists the subscriptions that do not fit as one problem. Without any, it clears that problem.
+    /// Reports the subscriptions that do not fit as one problem. Without any, it clears that
+    /// problem.
     pub(crate) fn report_refused(&self, refused: &[RegisteredGroup]) {
         let problems = &self.problems;
         let Some((topic, _)) = refused.first() else {
             return problems.clear(ProblemKind::AppLimitReached, SUBJECT);
         };
+
         let app_id = &self.app_id;
         let description = format!(
             "the app {app_id} has used its share of the subscriptions of {:?}, so it gets no \
@@ -168,6 +172,7 @@ impl GroupClaims {
     }
 }
 
+/// Whether the app owned the record's group when the record was last registered.
 fn is_owned(record: &GroupRecord, owned: &BTreeMap<String, OwnedPeriod>) -> bool {
     owned
         .get(&record.group)
@@ -205,6 +210,7 @@ impl ComponentShare {
             .filter(|(_, period)| period.end == i64::MAX)
             .map(|(group, _)| group)
             .collect();
+
         let mut share = Self {
             topics: BTreeMap::new(),
             own_groups,
@@ -224,6 +230,7 @@ impl ComponentShare {
         if self.own_groups.insert(group.to_owned()) {
             self.app_records += topics.len();
         }
+
         let limit = if self.total_records < MAX_GROUPS / 4 * 3 {
             MAX_APP_RECORDS
         } else {

@@ -7,7 +7,7 @@ use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use crate::broker::Broker;
 use crate::lag_trends::LagTrends;
 
-/// Brings the list up to date for the partitions that this node owns.
+/// Updates the problems for the partitions that this node owns.
 pub fn update(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
     let topics = broker.owned_topics().topics;
     problems.set(ProblemKind::EventsParked, parked_events(&topics));

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// How long a lag is watched before it is judged.
 const WINDOW: Duration = Duration::from_secs(60);
-/// A smaller lag may be only the events that the app handles at the moment.
+/// The smallest lag that is tracked. A smaller one may be only the events that the app is handling.
 const MIN_LAG: u64 = 10;
 /// A group whose oldest event is younger keeps up, whatever its lag is.
 const MIN_WAIT_SECS: i64 = 15;
@@ -31,6 +31,7 @@ impl LagTrends {
         let cutoff = rfc3339(Timestamp::from_secs(now.as_secs() - MIN_WAIT_SECS));
         let mut trends = self.0.lock();
         let mut previous = std::mem::take(&mut *trends);
+
         let mut problems = Vec::new();
         for TopicLine {
             namespace,
@@ -83,8 +84,8 @@ impl LagSamples {
         self.0.drain(..old.saturating_sub(1));
     }
 
-    /// Compares the lowest lag of the last third with the mean of the first third, so that noise is
-    /// no trend.
+    /// Whether the lag is not shrinking. Compares the lowest lag of the last third with the mean of
+    /// the first third, to ignore noise.
     fn falls_behind(&self, group: &ConsumerGroupLine, now: Timestamp) -> bool {
         if self
             .0
@@ -93,11 +94,13 @@ impl LagSamples {
         {
             return false;
         }
+
         let lags: Vec<u64> = self.0.iter().map(|(_, lag)| *lag).collect();
         let third = lags.len().div_ceil(3);
         let baseline = lags[..third].iter().sum::<u64>() / third as u64;
         let recent = &lags[lags.len() - third..];
         let catches_up = recent.iter().rev().is_sorted() && recent.last() < recent.first();
+
         // A lag may stand still while the app is stopped. If that lasts, the group is listed as
         // absent.
         let threshold = if group.subscribers == 0 {

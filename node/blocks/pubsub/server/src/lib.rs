@@ -27,13 +27,13 @@
 //! A *shard* is a part of a topic, with its own positions. A *consumer group* is the instances that
 //! share its events. A group's *cursor* is the first position that it still needs.
 //!
-//! # The way of one event
+//! # The path of one event
 //!
 //! From `POST /v1.0/publish/pubsub/orders` to the subscriber's `POST /orders`:
 //!
 //! 1. `node/interfaces/api/src/operations/publish.rs`: checks component and scopes;
 //!    `node/platform/dapr/src/pubsub/envelope.rs` makes the CloudEvent.
-//! 2. `broker/handle.rs`: the key chooses a shard. The event takes the way of a state write to its
+//! 2. `broker/handle.rs`: the key chooses a shard. The event takes the path of a state write to its
 //!    partition.
 //! 3. `broker/batcher.rs`: publishes that come while their shard commits share its next command.
 //! 4. `raft/machine/src/partition/topic_draft.rs`: checks the limit, and gives the event the next
@@ -54,7 +54,7 @@
 //! The events of an **outbox** join the command of their state
 //! (`node/interfaces/api/src/operations/state/outbox.rs`). An **event for an actor** is a turn
 //! behind an output gate: its mark, its writes and its publishes are one commit (`actor_turns.rs`).
-//! Groups that call the same actors and method share their place and marks
+//! Groups that call the same actors and method share their cursor and marks
 //! (`raft/machine/src/partition/topic_draft/bindings.rs`).
 //!
 //! A **seek** gives a group a new generation, and the log ignores outcomes of the old one

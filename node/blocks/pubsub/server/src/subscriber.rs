@@ -61,7 +61,9 @@ use local::LocalQueue;
 pub use metrics::DeliveryCounts;
 use running::{DeliveryClaim, RunningDeliveries};
 use streams::{StreamEnds, TopicStream};
-/// The most subscriptions of files and of the app's list that a node serves, and the most streams.
+
+/// The maximum number of subscriptions from files and the app's list that a node serves. The same
+/// limit applies to streams.
 const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// Events up to this size are parsed and routed on the task that has brought them, in bytes.
 const MAX_INLINE_BYTES: usize = 16 << 10;
@@ -84,16 +86,16 @@ pub enum Error {
     Stopping,
 }
 
-/// What the cluster must know of this node's subscriptions. Those of `pubsub.in-memory` are not
+/// The subscriptions that this node announces to the cluster. Those of `pubsub.in-memory` are not
 /// among them.
 #[derive(Debug, Default)]
 pub struct LocalOffers {
-    /// Rises with each change.
+    /// A number that rises with each change.
     pub version: u64,
     /// All subscriptions. Their groups must be registered, so that events are kept while the app is
     /// away.
     pub all: Vec<SubscriberOffer>,
-    /// Those that take events at the moment: one for each topic and group.
+    /// The subscriptions that take events at the moment: one for each topic and group.
     pub healthy: Vec<SubscriberOffer>,
 }
 
@@ -110,7 +112,7 @@ struct SubscriberInner {
     offers: watch::Sender<Arc<LocalOffers>>,
     /// The last version of the offers that the node has tried to register.
     announced: watch::Sender<u64>,
-    /// False while a subscription waits for the stored name of its component.
+    /// Whether all subscriptions know the stored name of their component.
     is_resolved: watch::Sender<bool>,
     /// Whether the first request for the app's subscriptions has ended, or none is made.
     has_queried_app: watch::Sender<bool>,
@@ -122,17 +124,18 @@ struct SubscriberInner {
 
 #[derive(Default)]
 struct SubscriptionTable {
-    /// What the table was built from.
+    /// The resources from which the table was built.
     resources: Weak<Resources>,
     programmatic: Vec<Arc<TopicSubscription>>,
     /// The entries of the app's list that have an error.
     invalid: Vec<Problem>,
     streams: Vec<(Arc<TopicSubscription>, Arc<TopicStream>)>,
-    /// The winners, and then the streams.
+    /// The subscriptions that take precedence among the files and the app's list, followed by the
+    /// streams.
     listed: Vec<Arc<TopicSubscription>>,
-    /// Those that a scope forbids. The log has named them.
+    /// The subscriptions that a scope forbids. They have been logged.
     forbidden: Vec<Arc<TopicSubscription>>,
-    /// Those whose component exists and allows them.
+    /// The subscriptions whose component exists and allows them.
     served: Vec<ServedSubscription>,
 }
 
@@ -151,7 +154,7 @@ pub struct StreamingSubscription {
 }
 
 impl Subscriber {
-    /// Follows the files and the app until the tasks stop.
+    /// Starts a subscriber that follows the files and the app until the tasks stop.
     pub fn start(
         config: &Config,
         app: AppChannel,
@@ -180,6 +183,7 @@ impl Subscriber {
             list_requests: reads_list.then(ListRequests::default),
             dropped_in_memory: AtomicU64::new(0),
         };
+
         let subscriber = Self(Arc::new(SubscriberInner {
             parts: Arc::new(parts),
             aliases,
@@ -194,6 +198,7 @@ impl Subscriber {
             streams_end: tasks.stop_token(),
             ended_streams: Arc::default(),
         }));
+
         subscriber.refresh();
         tasks.spawn(
             TaskKind::Service,
@@ -203,7 +208,7 @@ impl Subscriber {
         subscriber
     }
 
-    /// The subscriptions of all three kinds, also those that cannot be served.
+    /// The subscriptions of all three kinds, including those that cannot be served.
     pub fn subscriptions(&self) -> Vec<Arc<TopicSubscription>> {
         self.0.table.lock().listed.clone()
     }
@@ -224,8 +229,8 @@ impl Subscriber {
         self.0.parts.dropped_in_memory.load(Ordering::Relaxed)
     }
 
-    /// What the node must tell the cluster. The reader calls [`announced`](Self::mark_announced) for
-    /// each version.
+    /// Subscribes to the offers that the node must announce to the cluster. The reader calls
+    /// `mark_announced` for each version.
     pub fn offers(&self) -> watch::Receiver<Arc<LocalOffers>> {
         self.0.offers.subscribe()
     }
@@ -252,8 +257,8 @@ impl Subscriber {
             .await;
     }
 
-    /// `pubsub.in-memory` has no history, so its first publishers wait for the list of an app that
-    /// is slow to give it.
+    /// Waits briefly for the app's list of subscriptions. `pubsub.in-memory` has no history, so
+    /// events that are published before it would be lost.
     async fn wait_for_list(&self) {
         let has_queried_app = *self.0.has_queried_app.borrow();
         let is_awaited = !has_queried_app && self.0.parts.app.watch().borrow().healthy;
@@ -275,6 +280,7 @@ impl Subscriber {
             .subscribe()
             .wait_for(|is_resolved| *is_resolved)
             .await;
+
         let version = self.0.offers.borrow().version;
         let _ = self
             .0
@@ -288,7 +294,7 @@ impl Subscriber {
     ///
     /// # Errors
     ///
-    /// [`Error::QueueFull`] if a queue has had no room for ten seconds.
+    /// [`Error::QueueFull`] if a queue has been full for ten seconds.
     pub async fn publish(
         &self,
         component: &PubsubComponent,
@@ -308,6 +314,7 @@ impl Subscriber {
         events: Vec<OutgoingEvent>,
     ) -> Result<(), Error> {
         self.wait_for_list().await;
+
         let shard = self.0.parts.topic(component, topic).shard(0);
         for (served, queue) in self.queues_for(component, topic) {
             for event in &events {
@@ -333,6 +340,7 @@ impl Subscriber {
         Ok(())
     }
 
+    /// Returns the in-memory subscriptions that cover the topic, with their queues.
     fn queues_for(
         &self,
         component: &PubsubComponent,
@@ -344,6 +352,7 @@ impl Subscriber {
         if !is_current {
             self.refresh();
         }
+
         // As in Dapr, an app whose health checks fail has no subscriptions. One that restarts still
         // has them.
         let checks_fail = {
@@ -357,6 +366,7 @@ impl Subscriber {
                 && covers(&subscription.topic, topic)
                 && (served.is_healthy || !checks_fail)
         };
+
         let table = self.0.table.lock();
         table
             .served
@@ -379,6 +389,7 @@ impl Subscriber {
         if self.0.parts.draining.is_cancelled() {
             return Err(Error::Stopping);
         }
+
         let (stream, events) = TopicStream::new(
             self.0.streams_end.child_token(),
             self.0.ended_streams.clone(),
@@ -390,6 +401,7 @@ impl Subscriber {
             }
             table.streams.push((Arc::new(subscription), stream.clone()));
         }
+
         let opened = StreamingSubscription {
             subscriber: self.clone(),
             stream,
@@ -404,6 +416,7 @@ impl Subscriber {
         if self.0.parts.draining.is_cancelled() {
             return;
         }
+
         self.0.parts.draining.cancel();
         self.refresh();
         if !self.0.table.lock().served.is_empty() {
@@ -411,17 +424,19 @@ impl Subscriber {
         }
     }
 
-    /// After [`drain`](Self::drain): waits up to `limit` for the responses to the events at work, and
-    /// ends all streams.
+    /// Waits up to `limit` for the responses to the events in flight, and ends all streams. Call it
+    /// after [`drain`](Self::drain).
     pub async fn finish(&self, limit: Duration) {
         let _ = tokio::time::timeout(limit, self.0.parts.in_flight.wait_for_zero()).await;
         self.0.streams_end.cancel();
     }
 
+    /// Rebuilds the table whenever the files, the aliases or the app change.
     async fn watch_sources(self) {
         let parts = &self.0.parts;
         let (mut files, mut views) = (parts.resources.changes(), parts.app.watch());
         let mut aliases = self.0.aliases.changes();
+
         let changes = async {
             loop {
                 self.refresh();
@@ -433,6 +448,7 @@ impl Subscriber {
                 }
             }
         };
+
         let lists = async {
             match &parts.list_requests {
                 Some(requests) => {
@@ -444,6 +460,7 @@ impl Subscriber {
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             biased;
             () = self.0.tasks.stopping() => {}
@@ -452,7 +469,8 @@ impl Subscriber {
         }
     }
 
-    /// `None`: the app has not named its subscriptions, so the former ones stay.
+    /// Replaces the programmatic subscriptions by the app's list. With `None`, the previous ones
+    /// stay.
     fn apply_list(&self, list: Option<ListedEntries>) {
         let mut table = self.0.table.lock();
         if let Some(list) = list {
@@ -474,6 +492,7 @@ impl Subscriber {
                 }
             }
         }
+
         self.rebuild(&mut table, true);
         self.0.has_queried_app.send_replace(true);
     }
@@ -485,8 +504,8 @@ impl Subscriber {
     }
 
     /// Makes the table agree with the files, the app's list and the streams. A subscription that
-    /// has not changed keeps its handler. Until the app `has_queried_app`, files get no events: the app's
-    /// list may replace them.
+    /// has not changed keeps its handler. Until the app has been queried, subscriptions from files
+    /// get no events: the app's list may replace them.
     fn rebuild(&self, table: &mut SubscriptionTable, has_queried_app: bool) {
         let parts = &self.0.parts;
         let resources = parts.resources.current();
@@ -532,6 +551,7 @@ impl Subscriber {
             if !has_target {
                 continue;
             }
+
             let found = resources
                 .pubsubs
                 .iter()
@@ -546,6 +566,7 @@ impl Subscriber {
                 is_resolved = false;
                 continue;
             };
+
             if !component.may_subscribe(&subscription.topic) {
                 if !logged.contains(&subscription) {
                     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
@@ -560,6 +581,7 @@ impl Subscriber {
                 table.forbidden.push(subscription);
                 continue;
             }
+
             let terms = match subscription.terms(component) {
                 Ok(terms) => terms,
                 Err(reason) => {
@@ -571,6 +593,7 @@ impl Subscriber {
                     continue;
                 }
             };
+
             let subscription = subscription.with_component_defaults(component);
             let is_healthy = takes_events && (stream.is_some() || is_app_healthy);
             let served = match previous
@@ -591,6 +614,7 @@ impl Subscriber {
                 ..served
             });
         }
+
         for ended in previous {
             ended.handler.closed.cancel();
         }
@@ -601,6 +625,7 @@ impl Subscriber {
         self.0.is_resolved.send_replace(is_resolved);
     }
 
+    /// Starts serving a new subscription. One of `pubsub.in-memory` gets a queue and a task.
     fn serve(&self, handler: TopicHandler) -> ServedSubscription {
         let handler = Arc::new(handler);
         let (pubsub, topic) = (&handler.subscription.pubsub, &handler.subscription.topic);
@@ -613,6 +638,7 @@ impl Subscriber {
                  the scopes forbid it"
             );
         }
+
         let queue = handler.component.is_local.then(|| {
             let (queue, waiting) = LocalQueue::new();
             self.0.tasks.spawn(
@@ -645,6 +671,7 @@ impl Subscriber {
                 .hand_over(&handler, self.successor_queue(&handler))
                 .await;
         };
+
         tokio::select! {
             biased;
             () = self.0.tasks.stopping() => {}
@@ -652,7 +679,7 @@ impl Subscriber {
         }
     }
 
-    /// The queue of the subscription that has replaced one.
+    /// Returns the queue of the subscription that has replaced `ended`.
     fn successor_queue(&self, ended: &TopicHandler) -> Option<LocalQueue> {
         let table = self.0.table.lock();
         let next = table
@@ -662,6 +689,7 @@ impl Subscriber {
         next.queue.clone()
     }
 
+    /// Publishes the node's offers. Healthy subscriptions of the same topic and group share one.
     fn update_offers(&self, served: &[ServedSubscription]) {
         let (mut all, mut healthy) = (Vec::new(), Vec::<SubscriberOffer>::new());
         for entry in served.iter().filter(|entry| entry.queue.is_none()) {
@@ -678,6 +706,7 @@ impl Subscriber {
                 }
             }
         }
+
         self.0.offers.send_if_modified(|offers| {
             let changed = offers.all != all || offers.healthy != healthy;
             if changed {
@@ -691,7 +720,8 @@ impl Subscriber {
         });
     }
 
-    /// The handler with the most free slots, among those of the offer that the owner has used.
+    /// Chooses the handler with the most free slots, among those of the offer that the owner has
+    /// used.
     fn choose_handler(&self, request: &DeliveryRequest) -> Option<Arc<TopicHandler>> {
         let (table, topic) = (self.0.table.lock(), &request.shard.topic);
         let offers = self.0.offers.borrow().clone();
@@ -705,6 +735,7 @@ impl Subscriber {
         if offer.actor_id != request.actor_id {
             return None;
         }
+
         let handlers = table
             .served
             .iter()
@@ -715,6 +746,7 @@ impl Subscriber {
         sharing.max_by_key(|handler| handler.free_slots()).cloned()
     }
 
+    /// Delivers the events that are not in flight already, and waits for the outcomes of all.
     async fn deliver(self, request: DeliveryRequest) -> Vec<DeliveryOutcome> {
         let handler = self.choose_handler(&request);
         let (mut claims, mut events, mut awaited) = (Vec::new(), Vec::new(), Vec::new());
@@ -739,6 +771,7 @@ impl Subscriber {
             }
         }
         self.run_claimed(handler, claims, events).await;
+
         let mut outcomes = Vec::with_capacity(awaited.len());
         for outcome in awaited {
             outcomes.push(outcome.wait().await);
@@ -746,8 +779,10 @@ impl Subscriber {
         outcomes
     }
 
-    /// An event that still waits for its slot ends with the owner's request. One that is at work
-    /// outlives it.
+    /// Waits for a slot, and makes one attempt for the claimed events.
+    ///
+    /// An event that still waits for its slot is cancelled with the owner's request. One that is in
+    /// flight outlives it.
     async fn run_claimed(
         &self,
         handler: Option<Arc<TopicHandler>>,
@@ -760,6 +795,7 @@ impl Subscriber {
         let Some(slot) = handler.acquire_slot().await else {
             return;
         };
+
         // The first poll runs on the task of the link, and other calls wait for it.
         if events
             .iter()
@@ -769,6 +805,7 @@ impl Subscriber {
         {
             tokio::task::yield_now().await;
         }
+
         let work = async move {
             let outcomes = handler.attempt(&events).await;
             for (claim, outcome) in claims.into_iter().zip(outcomes) {
@@ -783,7 +820,8 @@ impl Subscriber {
             .await;
     }
 
-    /// Takes the deliveries of the broker while a clone of this subscriber exists.
+    /// Returns the receiver for the broker's deliveries. It works while a clone of this subscriber
+    /// exists.
     pub(crate) fn receiver(&self) -> Weak<dyn EventReceiver> {
         Arc::<SubscriberInner>::downgrade(&self.0)
     }

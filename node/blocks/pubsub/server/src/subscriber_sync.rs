@@ -1,9 +1,8 @@
-//! Tells the cluster which subscriptions this node serves, and tells its broker which ones all
-//! nodes serve.
+//! Announces this node's subscriptions to the cluster, and gives its broker those of all nodes.
 //!
 //! A node first registers each consumer group in the log, so that events are kept for it. Then it
 //! offers the subscription. Gossip carries only a digest of the offers, because they may be large.
-//! All other nodes then ask for them, also gateways: a node may get partitions later. Without
+//! All other nodes then fetch them, even gateways: a node may get partitions later. Without
 //! subscriptions, no timer runs here.
 
 use std::collections::BTreeMap;
@@ -32,9 +31,9 @@ use crate::subscriber::Subscriber;
 
 /// A group is registered again after this time, so that the cluster knows that it still runs.
 const REREGISTER_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
-/// How often a node with groups looks whether one of them must be registered again.
+/// How often a node with groups checks whether one of them must be registered again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The pause after a registration that has failed.
+/// The delay after a registration that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many groups are registered at a time.
 const MAX_CONCURRENT_REGISTRATIONS: usize = 32;
@@ -51,7 +50,7 @@ impl NodeQuery for OffersQuery {
 /// The offers of this node whose groups are registered.
 pub type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
 
-/// Adds the response of this node.
+/// Adds the handler that returns this node's offers.
 pub fn register_handler(
     handlers: NodeQueryHandlers,
     published: &PublishedOffers,
@@ -60,7 +59,7 @@ pub fn register_handler(
     handlers.on(move |_: OffersQuery| -> Vec<SubscriberOffer> { published.borrow().clone() })
 }
 
-/// What the loops of both directions need.
+/// Exchanges subscriber offers between this node and the cluster.
 pub struct SubscriberSync {
     /// This node.
     pub node: NodeId,
@@ -74,7 +73,8 @@ pub struct SubscriberSync {
     pub subscriber: Subscriber,
     /// Decides which of them the app may have.
     pub claims: GroupClaims,
-    /// The same that [`register_handler`] has got.
+    /// This node's published offers. It must be the channel that was passed to
+    /// [`register_handler`].
     pub published: PublishedOffers,
 }
 
@@ -93,6 +93,7 @@ impl SubscriberSync {
         });
     }
 
+    /// Keeps this node's groups registered, and its offers published.
     async fn announce(&self) {
         let (mut offers, mut registered) = (
             self.subscriber.offers(),
@@ -103,6 +104,7 @@ impl SubscriberSync {
         let mut previous_groups = WantedGroups::new();
         let mut owners = self.claims.names.changes();
         let mut files = self.claims.resources.changes();
+
         loop {
             let local_offers = offers.borrow_and_update().clone();
             let mut groups: WantedGroups = local_offers
@@ -111,10 +113,12 @@ impl SubscriberSync {
                 .map(|offer| (group_key(offer), offer.group_settings))
                 .collect();
             let is_claimed = self.claims.retain_owned(&mut groups).await;
+
             // A group with other settings registers again.
             registered.retain(|group, _| groups.get(group) == previous_groups.get(group));
             previous_groups.clone_from(&groups);
             self.publish(&local_offers.healthy, &registered);
+
             let failure = self.register_due(groups, &mut registered, started_at).await;
             if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
                 tracing::warn!(
@@ -122,8 +126,10 @@ impl SubscriberSync {
                 );
             }
             last_failure = failure;
+
             self.publish(&local_offers.healthy, &registered);
             self.subscriber.mark_announced(local_offers.version);
+
             let delay = if last_failure.is_some() || !is_claimed {
                 RETRY_DELAY
             } else {
@@ -152,6 +158,7 @@ impl SubscriberSync {
                 .get(group)
                 .is_none_or(|at| now.saturating_since(*at) >= REREGISTER_INTERVAL)
         });
+
         let mut failure = None;
         let mut refused = Vec::new();
         while !groups.is_empty() {
@@ -163,6 +170,7 @@ impl SubscriberSync {
                 Ok(next) => next,
                 Err(error) => return Some(error.to_string()),
             };
+
             let writes: Vec<_> = next
                 .into_iter()
                 .map(|(group, settings)| self.register(group, settings))
@@ -176,6 +184,7 @@ impl SubscriberSync {
                 }
             }
         }
+
         self.claims.report_refused(&refused);
         // After a failure or a long stop, an expired record may be one that a subscriber still
         // wants.
@@ -212,11 +221,13 @@ impl SubscriberSync {
                 .node(node)
                 .map_or(0, |report| report.node_start);
             let run = NodeRun { node, node_start };
+
             let written = broker.register(&group.0, &group.1, settings, run).await;
             written.map(|()| group).map_err(|error| error.to_string())
         })
     }
 
+    /// Publishes the healthy offers whose groups are registered, and gossips their digest.
     fn publish(
         &self,
         healthy: &[SubscriberOffer],
@@ -234,12 +245,14 @@ impl SubscriberSync {
         }
     }
 
+    /// Keeps the broker's directory up to date with the offers of all nodes.
     async fn sync_directory(&self) {
         let me = self.node;
         let mut view = self.gossip.view();
         let mut local_offers = self.published.subscribe();
         let mut remote_offers = DigestCache::default();
         let mut has_changed = true;
+
         loop {
             let digests: BTreeMap<NodeId, u64> = view
                 .borrow_and_update()
@@ -252,6 +265,7 @@ impl SubscriberSync {
                 .map(|report| (report.node, report.subscriptions))
                 .collect();
             self.broker.set_nodes(&view.borrow());
+
             has_changed |= remote_offers.retain(|node| digests.contains_key(&node));
             has_changed |= remote_offers.update(digests, |node| self.fetch_offers(node));
             if has_changed {
@@ -265,6 +279,7 @@ impl SubscriberSync {
                 }
                 self.broker.set_directory(SubscriberDirectory::new(all));
             }
+
             has_changed = tokio::select! {
                 biased;
                 _ = local_offers.changed() => true,
@@ -288,7 +303,7 @@ impl SubscriberSync {
     }
 }
 
-/// 0 only if there are no offers.
+/// Hashes the offers. The result is 0 only if there are none.
 fn digest(offers: &[SubscriberOffer]) -> u64 {
     if offers.is_empty() {
         0

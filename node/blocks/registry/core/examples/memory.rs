@@ -1,5 +1,5 @@
-//! Serves the registry from memory, to try requests without a cluster and without websockets. Start
-//! it by
+//! Serves the registry from memory, to try requests without a cluster and without websockets. Run
+//! it with
 //! `cargo run -p callboard-registry-core --example memory --features testing -- 127.0.0.1:30100`
 //!
 //! `SC_INIT_ROOT_PASSWORD` turns accounts on; `QUOTA_SERVICE`, `QUOTA_INSTANCE`, `QUOTA_SCHEMA` and
@@ -21,6 +21,7 @@ fn main() -> std::io::Result<()> {
         .unwrap_or_else(|| "127.0.0.1:30100".to_owned());
     let listener = TcpListener::bind(address)?;
     eprintln!("listening on {}", listener.local_addr()?);
+
     let mut registry = with_settings(MemoryRegistry::default());
     let url = format!("http://{}", listener.local_addr()?);
     registry.settings.cluster.registry_url = url.clone();
@@ -32,6 +33,7 @@ fn main() -> std::io::Result<()> {
         endpoints: vec![format!("rest://{}/", listener.local_addr()?)],
         version: registry.settings.version.clone(),
     };
+
     for (seed, stream) in listener.incoming().enumerate() {
         registry.run(&self_registration(&node, now()));
         if let Err(error) = serve_connection(stream?, &mut registry, seed as u64) {
@@ -41,6 +43,7 @@ fn main() -> std::io::Result<()> {
     Ok(())
 }
 
+/// Applies the quotas and the root password from environment variables.
 fn with_settings(mut registry: MemoryRegistry) -> MemoryRegistry {
     let quotas = &mut registry.settings.quotas;
     let variables = [
@@ -56,13 +59,14 @@ fn with_settings(mut registry: MemoryRegistry) -> MemoryRegistry {
                 .unwrap_or_else(|_| panic!("{name} is not a number"));
         }
     }
+
     match std::env::var("SC_INIT_ROOT_PASSWORD") {
         Ok(password) => registry.with_root(&password, now()),
         Err(_) => registry,
     }
 }
 
-/// In seconds since the Unix epoch.
+/// Returns the current time in seconds since the Unix epoch.
 #[allow(clippy::disallowed_methods)] // this program has no clock of a node
 fn now() -> i64 {
     SystemTime::now()
@@ -70,6 +74,7 @@ fn now() -> i64 {
         .map_or(0, |since| since.as_secs() as i64)
 }
 
+/// Reads one HTTP/1.1 request from `stream`, runs it, and writes the response.
 fn serve_connection(
     mut stream: TcpStream,
     registry: &mut MemoryRegistry,
@@ -83,6 +88,7 @@ fn serve_connection(
         parts.next().unwrap_or("GET").to_owned(),
         parts.next().unwrap_or("/").to_owned(),
     );
+
     let mut headers = HeaderMap::new();
     loop {
         let mut line = String::new();
@@ -96,12 +102,14 @@ fn serve_connection(
             HeaderValue::from_str(value.trim()).map_err(std::io::Error::other)?,
         );
     }
+
     let length = headers
         .get("content-length")
         .and_then(|length| length.to_str().ok()?.parse().ok())
         .unwrap_or(0);
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
+
     let method = method.parse().map_err(std::io::Error::other)?;
     let uri = uri.parse().map_err(std::io::Error::other)?;
     let client = client_address(stream.peer_addr()?.ip(), &headers, 0);
@@ -110,6 +118,7 @@ fn serve_connection(
         ..RegistryRequest::new(&method, &uri, headers, body.into(), now(), seed)
     };
     let (response, _changes) = registry.run(&request);
+
     write!(
         stream,
         "HTTP/1.1 {}\r\nconnection: close\r\ncontent-length: {}\r\n",

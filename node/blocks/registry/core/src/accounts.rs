@@ -1,9 +1,9 @@
-//! Accounts, roles and permissions, below `/v4`. They are off unless [`RegistrySettings::accounts`]
+//! Accounts, roles and permissions, under `/v4`. They are off unless [`RegistrySettings::accounts`]
 //! is set.
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
-//! | `login`, [`password`], [`guard`] | from a name and a password to a token |
+//! | `login`, [`password`], [`guard`] | exchanges a name and a password for a token |
 //! | `access`, `scope` | the check before every handler, also those of other APIs |
 //! | `users`, `roles` | the endpoints that change accounts and roles |
 //! | `access_keys`, `signature` | keys of accounts, and the requests to the catalogue that they sign |

@@ -37,8 +37,8 @@ impl Application {
         }
     }
 
-    /// The application that a client names by its AppId or, in the project `default` of `domain`,
-    /// by its name.
+    /// Finds an application by its AppId or, in the project `default` of `domain`, by its name. An
+    /// application without services is not found.
     pub fn find(app_id: &str, domain: &str, draft: &Draft<'_>) -> Result<Option<Self>, Failure> {
         let stored = match Uuid::try_parse(app_id) {
             Ok(id) => draft.peek(&application_key(&id.to_string()))?,
@@ -63,8 +63,8 @@ impl Application {
     }
 
     pub fn app_id(&self) -> String {
-        // Only the text in the middle can contain a line feed. So different applications never have
-        // the same name.
+        // Only the middle part can contain a line feed, so different applications never hash the
+        // same input.
         let Self {
             domain,
             project,
@@ -84,13 +84,14 @@ impl Application {
     }
 }
 
-/// Call this whenever a service is created.
+/// Writes the row of a service's application. Call this whenever a service is created.
 pub fn record_application(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) {
     let application = Application::new(tenant, &service.app_id);
     draft.put(&application_key(&application.app_id()), &application);
 }
 
-/// Call this whenever a service has been deleted.
+/// Deletes the row of a service's application if no service remains. Call this after a service is
+/// deleted.
 pub fn remove_unused_application(
     tenant: &Tenant,
     service: &MicroService,
@@ -98,7 +99,9 @@ pub fn remove_unused_application(
 ) -> Result<(), Failure> {
     let application = Application::new(tenant, &service.app_id);
     let row = application_key(&application.app_id());
+    // Reading the row makes the commit conflict with a concurrent creation of a service.
     draft.get(&row)?;
+
     let is_used = |environment| {
         draft.has_prefix_after_writes(&application_services_prefix(&application, environment))
     };
@@ -108,7 +111,7 @@ pub fn remove_unused_application(
     Ok(())
 }
 
-/// Call this before all services of a domain are deleted.
+/// Deletes the application rows of a domain. Call this before all its services are deleted.
 pub fn remove_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let services = draft.scan_with_keys(&domain_services_prefix(domain))?;
     let to_app_id = |key_parts: Vec<String>| {
@@ -133,17 +136,17 @@ pub fn remove_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Fa
     Ok(())
 }
 
-/// The application with this AppId, a UUID in lower case.
+/// Returns the key of the application with this AppId, a UUID in lower case.
 fn application_key(app_id: &str) -> RowKey<Application> {
     RowKey::new(RegistryTable::Application, &[app_id])
 }
 
-/// All services of all tenants in a domain.
+/// Returns the key prefix of all services of all tenants in a domain.
 fn domain_services_prefix(domain: &str) -> RowKey<IgnoredAny> {
     RowKey::new(RegistryTable::ServiceName, &[domain])
 }
 
-/// The ids of all services that an application has in an environment.
+/// Returns the key prefix for the ids of all services that an application has in an environment.
 pub fn application_services_prefix(application: &Application, environment: &str) -> RowKey<String> {
     let Application {
         domain,

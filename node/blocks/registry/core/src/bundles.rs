@@ -16,7 +16,7 @@ use crate::request::{RegistryRequest, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
-/// Bytes of all files of a revision together.
+/// The maximum total size of the files of a revision.
 pub(crate) const MAX_REVISION_BYTES: u64 = 15 << 20;
 const MAX_FILES: usize = 5_000;
 /// The maximum number of revisions of all proxies and shared flows together.
@@ -36,30 +36,30 @@ pub struct BundleRevision {
 /// A file of a revision. Its content is a row of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleFile {
-    /// Of the content, as [`digest`] makes it.
+    /// The [`digest`] of the content.
     pub digest: String,
-    /// Of the content, in bytes.
+    /// The size of the content, in bytes.
     pub size: u64,
 }
 
 /// Which revision of a bundle an environment serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleDeployment {
-    /// Revisions of a bundle count from 1.
+    /// The revision number, starting at 1.
     pub revision: u32,
     /// Seconds since the Unix epoch.
     pub deployed_at: i64,
 }
 
-/// The digest of a file's content. Nodes use it as the name of their copies.
+/// Computes the digest of a file's content. Nodes name their local copies after it.
 pub fn digest(content: &[u8]) -> String {
     format!("{:032x}", xxh3_128(content))
 }
 
-/// `proxy` or `sharedflow`, and a name.
+/// A bundle's kind (`proxy` or `sharedflow`) and its name.
 pub type BundleName<'a> = (&'a str, &'a str);
 
-/// The methods below `/internal`, which only nodes call.
+/// Returns the bundle routes under `/internal`, which only nodes call.
 pub(crate) fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
         ["bundles", _, _] => &[
@@ -102,7 +102,8 @@ pub(crate) fn refuse(status: StatusCode, reason: &str) -> Failure {
     Failure::Response(Box::new(HandlerResponse::text(status, reason.to_owned())))
 }
 
-/// Kind and name in the path.
+/// Reads a bundle's kind and name from the path, starting at segment `index`, and validates the
+/// name.
 fn bundle_from_path<'a>(call: &'a Call<'_>, index: usize) -> Result<BundleName<'a>, Failure> {
     let (kind, name) = (call.parameter(index), call.parameter(index + 1));
     let is_allowed = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
@@ -130,6 +131,7 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "there are too many bundles: delete some",
         ));
     }
+
     let mut numbers: Vec<u32> = existing
         .iter()
         .filter_map(|(key_parts, _)| key_parts.last()?.parse().ok())
@@ -144,7 +146,9 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             removed += 1;
         }
     }
+
     let revision = (last + 1).to_string();
+    // Reading the key makes two concurrent creations of this revision conflict.
     draft.get(&revision_key(bundle, &revision))?;
     draft.put(
         &revision_key(bundle, &revision),
@@ -170,6 +174,7 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the revision is deployed: import another one",
         ));
     }
+
     let files = draft.scan_with_keys(&RowKey::<BundleFile>::new(
         RegistryTable::BundleFile,
         &[bundle.0, bundle.1, revision],
@@ -185,6 +190,7 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         );
         return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &reason));
     }
+
     let file = BundleFile {
         digest: digest(&content),
         size: content.len() as u64,
@@ -200,6 +206,7 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&file))
 }
 
+/// Returns whether any environment serves `revision` of the bundle. `None` matches every revision.
 fn is_deployed(
     draft: &Draft<'_>,
     bundle: BundleName<'_>,
@@ -238,6 +245,7 @@ fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the bundle is deployed: undeploy it first",
         ));
     }
+
     for (key_parts, _) in existing {
         remove_revision(bundle, key_parts.last().map_or("", String::as_str), draft);
     }
@@ -255,19 +263,22 @@ fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the revision is deployed: undeploy it first",
         ));
     }
+
     remove_revision(bundle, revision, draft);
     Ok(HandlerResponse::empty())
 }
 
-/// Deploys the revision in the query, in place of another one.
+/// Deploys the revision named in the query, replacing any deployed one.
 fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (environment, bundle) = (call.parameter(1), bundle_from_path(call, 2)?);
     let revision = call.request.query("revision").unwrap_or_default();
+
     let key = revision_key(bundle, revision);
     let (Ok(number), Some(_)) = (revision.parse(), draft.peek(&key)?) else {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     };
     draft.expect_present(&key);
+
     let deployment = BundleDeployment {
         revision: number,
         deployed_at: call.request.now,
@@ -294,7 +305,7 @@ fn undeploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
 }
 
-/// A request of a node for one of these endpoints.
+/// Builds an internal request to one of these endpoints.
 pub fn request(
     verb: Verb,
     path: &[&str],
@@ -312,7 +323,8 @@ pub fn request(
     }
 }
 
-/// Rows of a table, with the texts of their keys. Rows that cannot be read are left out.
+/// Returns the rows of `table` under a key prefix, each with the parts of its key. Unreadable rows
+/// are skipped.
 fn rows<T: serde::de::DeserializeOwned>(
     rows: &RowStore,
     table: RegistryTable,
@@ -330,7 +342,7 @@ fn rows<T: serde::de::DeserializeOwned>(
         .collect()
 }
 
-/// What is deployed in an environment: kind, name, deployment.
+/// Lists the deployments of an environment as `(kind, name, deployment)`.
 pub fn deployed(store: &RowStore, environment: &str) -> Vec<(String, String, BundleDeployment)> {
     let entries = rows(store, RegistryTable::BundleDeployment, &[environment]);
     entries
@@ -345,7 +357,7 @@ pub fn deployed(store: &RowStore, environment: &str) -> Vec<(String, String, Bun
         .collect()
 }
 
-/// All environments in which something is deployed.
+/// Lists the environments that have a deployment.
 pub fn environments(store: &RowStore) -> Vec<String> {
     let entries = rows::<BundleDeployment>(store, RegistryTable::BundleDeployment, &[]);
     let mut names: Vec<String> = entries
@@ -356,7 +368,7 @@ pub fn environments(store: &RowStore) -> Vec<String> {
     names
 }
 
-/// The files of a revision, by path.
+/// Lists the files of a revision with their paths.
 pub fn files(
     store: &RowStore,
     (kind, name): BundleName<'_>,
@@ -373,7 +385,7 @@ pub fn files(
         .collect()
 }
 
-/// The revisions of a bundle, in their order.
+/// Lists the revisions of a bundle in ascending order.
 pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, BundleRevision)> {
     let entries = rows(store, RegistryTable::BundleRevision, &[kind, name]);
     let numbered = entries
@@ -384,7 +396,7 @@ pub fn revisions(store: &RowStore, (kind, name): BundleName<'_>) -> Vec<(u32, Bu
     revisions
 }
 
-/// The names of all bundles of a kind.
+/// Lists the names of all bundles of a kind.
 pub fn names(store: &RowStore, kind: &str) -> Vec<String> {
     let entries = rows::<BundleRevision>(store, RegistryTable::BundleRevision, &[kind]);
     let mut names: Vec<String> = entries

@@ -1,4 +1,4 @@
-//! What a handler is given, and how an API declares its handlers.
+//! The input of a handler, and the types with which an API declares its handlers.
 
 use crate::caller::CallerAccess;
 use crate::draft::Draft;
@@ -9,25 +9,25 @@ use crate::tenant::Tenant;
 
 /// A request, with everything that its handler needs.
 pub struct Call<'a> {
-    /// With its whole path. `path` has only the part that the API reads.
+    /// The request, with its full path.
     pub request: &'a RegistryRequest,
-    /// As they were when the handler began.
+    /// The settings at the time the handler started.
     pub settings: &'a RegistrySettings,
-    /// From the path and the headers, by the rules of the API.
+    /// The tenant, derived from the path and the headers by the rules of the API.
     pub tenant: Tenant,
-    /// The path below the root of the API.
+    /// The path relative to the root of the API.
     pub path: Vec<&'a str>,
     /// The account that calls, and the services that it sees.
     pub access: CallerAccess,
 }
 
 impl Call<'_> {
-    /// The path segment at this place.
+    /// Returns the path segment at `index`, or an empty string if there is none.
     pub fn parameter(&self, index: usize) -> &str {
         self.path.get(index).copied().unwrap_or_default()
     }
 
-    /// The service that calls.
+    /// Returns the id of the calling service.
     pub(crate) fn consumer(&self) -> Option<&str> {
         self.request.header("x-consumerid")
     }
@@ -42,8 +42,8 @@ pub enum RunsAt {
     Leader,
 }
 
-/// Reads and writes only through the draft. It runs again if its commit is refused, so it has no
-/// other effect.
+/// The handler of a route. It runs again if its commit is refused, so it must read and write only
+/// through the draft.
 pub type RouteHandler = fn(&Call<'_>, &mut Draft<'_>) -> Handled;
 
 /// A method of an endpoint.

@@ -1,5 +1,5 @@
-//! The account that calls, and the services that it sees. The check of permissions finds both
-//! before a handler runs.
+//! The calling account and the services that it may see. Authorization determines both before a
+//! handler runs.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ pub struct CallerAccess {
     pub(crate) grant: ServiceGrant,
     /// The services that its roles may create or update.
     pub(crate) changeable: ServiceGrant,
-    /// The namespace of an app that asks through its sidecar, or the engine at whose port a client
-    /// asks. The caller has no other domain, even with an account.
+    /// The only domain that the caller may use, even with an account: the namespace of an app that
+    /// calls through its sidecar, or the engine whose port a client uses.
     pub(crate) namespace: Option<String>,
 }
 
@@ -62,7 +62,7 @@ impl CallerAccess {
         })
     }
 
-    /// The domain that the caller means by this name: `default` is its namespace, if it has one.
+    /// Resolves a domain name for this caller: `default` means its namespace, if it has one.
     pub(crate) fn resolve_domain<'a>(&'a self, name: &'a str) -> &'a str {
         self.namespace
             .as_deref()
@@ -124,7 +124,7 @@ impl ServiceLabels {
     }
 }
 
-/// On which resources of a type a caller may use a verb.
+/// The resources of one type on which a caller may use a verb.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ServiceGrant {
     #[default]

@@ -1,4 +1,4 @@
-//! The service catalogue: what services the registry has, in the shape of the API of Alibaba
+//! The service catalogue: lists the registry's services, in the shape of the API of Alibaba
 //! Cloud's Serverless App Engine (SAE), version 2019-05-06, below `/pop/v1/sam`.
 //!
 //! This API only reads. Its rows are written with services ([`crate::applications`]) and contracts

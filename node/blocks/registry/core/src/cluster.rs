@@ -1,4 +1,5 @@
-//! What the engine API shows of the cluster. The node keeps it up to date in the settings.
+//! The view of the cluster that the engine API reports. The node keeps it up to date in the
+//! settings.
 
 /// The cluster as this node sees it. The default is that of a registry in memory, without nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,7 +12,7 @@ pub struct EngineCluster {
     pub kie_url: String,
     /// Every node that gossip knows, also those that are not alive.
     pub nodes: Vec<EngineNode>,
-    /// The registry's group has a leader, so that clients can register.
+    /// Whether the registry's group has a leader, so that clients can register.
     pub writable: bool,
 }
 
@@ -22,9 +23,9 @@ pub struct EngineNode {
     pub name: String,
     /// A host name or an IP address, as in a URL.
     pub host: String,
-    /// Empty: the node has none.
+    /// The node's zone, or empty if it has none.
     pub zone: String,
-    /// By gossip, so it may be wrong for a short time.
+    /// Whether gossip considers the node alive. This may be briefly wrong.
     pub alive: bool,
 }
 

@@ -21,7 +21,8 @@ use crate::settings::RegistrySettings;
 use crate::tenant::{MAX_TENANT_NAME, Tenant};
 use crate::{accounts, bundles, catalogue, document, engines, kie, nacos, names, v4};
 
-/// The endpoint of a request: its tenant, its path below the root of the API, its methods.
+/// Finds the endpoint of a request. Returns its tenant, its path relative to the API's root, and
+/// its routes.
 fn find_endpoint<'a>(
     request: &'a RegistryRequest,
     settings: &RegistrySettings,
@@ -40,12 +41,14 @@ fn find_endpoint<'a>(
             project: project.to_owned(),
         }
     };
+
     if let ["v4", rest @ ..] = &*path
         && settings.accounts.is_some()
         && let Some(routes) = accounts::routes(rest)
     {
         return Some((v4_tenant(""), rest.to_vec(), routes));
     }
+
     match &*path {
         ["v4", project, "registry", rest @ ..] => {
             Some((v4_tenant(project), rest.to_vec(), v4::routes(rest)?))
@@ -128,7 +131,7 @@ fn find_endpoint<'a>(
     }
 }
 
-/// Which node must run the request.
+/// Returns which node must run the request.
 pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt {
     let routes = find_endpoint(request, settings).map_or(&[][..], |(_, _, routes)| routes);
     routes
@@ -141,7 +144,8 @@ pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt
 ///
 /// # Errors
 ///
-/// As [`admit`], or the handler's [`Failure`]. A response in it has the form of the request's API.
+/// The errors of [`admit`], or the handler's [`Failure`]. A response in it has the form of the
+/// request's API.
 pub fn handle(
     request: &RegistryRequest,
     settings: &RegistrySettings,
@@ -149,11 +153,13 @@ pub fn handle(
 ) -> Handled {
     let result = reserve_body_memory(request, draft).and_then(|()| admit(request, settings, draft));
     let result = result.and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
-    // A handler may have gone on without a row or a document.
+
+    // A handler that ran out of budget may have continued without a row or a document.
     draft
         .budget()
         .check()
         .map_err(|over| over_budget(request, over))?;
+
     if engines::has_path(request) {
         result.map_err(engines::error::convert_failure)
     } else if catalogue::has_path(request) {
@@ -163,7 +169,8 @@ pub fn handle(
     }
 }
 
-/// The bodies of nodes are files and rows, and become no trees.
+/// Reserves memory for parsing the body. Internal bodies are exempt: they are files and rows, which
+/// are not parsed into trees.
 fn reserve_body_memory(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Failure> {
     if !request.is_internal && !request.body.is_empty() {
         draft.hold_memory([document::reserve_for_body(&request.body, draft.budget())?]);
@@ -171,8 +178,8 @@ fn reserve_body_memory(request: &RegistryRequest, draft: &mut Draft<'_>) -> Resu
     Ok(())
 }
 
-/// 413 in the form of the request's API. If the request can succeed later, the registry is
-/// unavailable.
+/// Builds the failure for an exhausted budget, in the format of the request's API: 413, or
+/// "unavailable" if a retry can succeed.
 pub fn over_budget(request: &RegistryRequest, over: OverBudget) -> Failure {
     let response = if over.is_transient() {
         refusal(request, ErrorCode::Unavailable, &over.to_string())
@@ -196,7 +203,7 @@ pub fn over_budget(request: &RegistryRequest, over: OverBudget) -> Failure {
 /// # Errors
 ///
 /// The failure in `handled`. Or error 400001: the transaction is too large for one log entry, or
-/// the budget has ended.
+/// the budget is exhausted.
 pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBudget) -> Handled {
     let response = handled?;
     for (digest, text) in std::mem::take(&mut transaction.contracts) {
@@ -205,6 +212,7 @@ pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBu
             .extend(derived_rows(&digest, &text, budget));
         budget.check()?;
     }
+
     // A large log entry would delay the entries after it.
     let size = transaction.size();
     if size > MAX_COMMAND_BYTES {
@@ -217,14 +225,14 @@ pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBu
     Ok(response)
 }
 
-/// The call and its handler, if the caller may make the call. The node uses it also for websockets
-/// and long polls.
+/// Routes and authorizes a request, and returns the call and its handler. The node also uses it for
+/// websockets and long polls.
 ///
 /// # Errors
 ///
-/// A response: 404 or 405 if there is no such endpoint or method, 400 for an invalid tenant or body,
-/// 401 or 403 if the caller may not make the call. Or [`Failure::Corrupt`]: a stored row cannot be
-/// read.
+/// A response: 404 or 405 if there is no such endpoint or method, 400 for an invalid tenant or
+/// body, 401 or 403 if the caller may not make the call. Or [`Failure::Corrupt`]: a stored row
+/// cannot be read.
 pub fn admit<'a>(
     request: &'a RegistryRequest,
     settings: &'a RegistrySettings,
@@ -245,6 +253,7 @@ pub fn admit<'a>(
             response.header(ALLOW, &allowed.join(", ")),
         )));
     };
+
     // Otherwise the header would be ignored, and the request would use the default domain.
     if ["x-domain-name", "x-tenant-name"]
         .iter()
@@ -256,6 +265,7 @@ pub fn admit<'a>(
         let detail = format!("a domain and a project have {MAX_TENANT_NAME} bytes at most");
         return Err(RegistryError::invalid(detail).into());
     }
+
     let call = Call {
         request,
         settings,
@@ -266,6 +276,7 @@ pub fn admit<'a>(
     let access = authorize(&call, draft)?;
     let access = engines::ports::restrict_to_engine(request, access, draft)?;
     let access = names::restrict_to_namespace(request, access)?;
+
     if crate::restore::is_held(&call, draft) {
         let response = refusal(
             request,
@@ -277,14 +288,16 @@ pub fn admit<'a>(
             ..response
         })));
     }
+
     Ok((Call { access, ..call }, *handler))
 }
 
-/// A response of the node itself, in the form of the API that the request is for.
+/// Builds an error response of the node itself, in the format of the request's API.
 pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> HandlerResponse {
     if code == ErrorCode::Unavailable && catalogue::has_path(request) {
         return catalogue::response::unavailable(request);
     }
+
     let is_kie = request.path.first().is_some_and(|root| root == "v1");
     let failure = match is_kie {
         true if code == ErrorCode::InvalidParameters => KieError::invalid(detail).into(),

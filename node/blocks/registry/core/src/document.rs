@@ -1,4 +1,4 @@
-//! Reads texts of users within limits: the bodies of requests, and contracts and governance
+//! Parses user input within limits: request bodies, and contracts and governance
 //! policies in JSON or YAML.
 //!
 //! Each becomes one JSON value. The limits apply while the text is read. Each use of a YAML alias
@@ -14,35 +14,39 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-/// In bytes. Longer texts are stored, but not read.
+/// The maximum size of a parsed document, in bytes. Larger ones are stored, but not parsed.
 pub const MAX_DOCUMENT: usize = 1 << 20;
 const MAX_DEPTH: usize = 64;
 const MAX_VALUES: usize = 200_000;
-/// In bytes, of all texts in the document together.
+/// The maximum total size of all strings in a document.
 const MAX_STRING_BYTES: usize = 2 * MAX_DOCUMENT;
 
-/// Of the body of a request. A list or an object takes several hundred bytes of memory, even if it
-/// is empty. A body of 2 MiB with real instances has fewer.
+/// The maximum number of values in a request body.
+///
+/// A list or an object takes several hundred bytes of memory, even if it is empty. A 2 MiB body of
+/// real instances stays below these limits.
 const MAX_BODY_VALUES: usize = 300_000;
 const MAX_BODY_COLLECTIONS: usize = 50_000;
 
-/// The most memory of a body within these limits, in bytes.
+/// The maximum memory that a parsed body takes within these limits, in bytes.
 const MAX_BODY_TREE: u64 = 48 << 20;
 
-/// The steps to parse one byte of a document, and to make one byte of its tree.
+/// The budget cost of parsing one byte of a document.
 const PARSING_STEPS: u64 = 128;
+/// The budget cost of building one byte of a tree.
 const TREE_STEPS: u64 = 4;
-/// The memory of a value, and what a list or an object needs in addition, in bytes.
+/// The memory that one value takes.
 const VALUE_BYTES: usize = 96;
+/// The additional memory that a list or an object takes.
 const COLLECTION_BYTES: usize = 256;
-/// A tree asks for its memory in pieces of so many bytes.
+/// The size of the chunks in which a growing tree reserves memory.
 const RESERVATION_BYTES: usize = 4 << 10;
 
-/// A contract or a policy.
+/// A parsed contract or policy.
 #[derive(Debug)]
 pub struct DocumentTree {
     pub root: Value,
-    /// Must live as long as `root`.
+    /// The memory reserved for `root`, which must be held as long as `root` lives.
     pub memory: Vec<WorkMemory>,
 }
 
@@ -50,7 +54,7 @@ pub struct DocumentTree {
 ///
 /// # Errors
 ///
-/// Why the text cannot be read. If the cause is the budget, that keeps its error.
+/// Returns the reason why the text cannot be parsed. An exhausted budget also remembers its error.
 pub fn read(text: &str, budget: &WorkBudget) -> Result<DocumentTree, String> {
     if text.len() > MAX_DOCUMENT {
         return Err(format!(
@@ -58,10 +62,12 @@ pub fn read(text: &str, budget: &WorkBudget) -> Result<DocumentTree, String> {
             text.len()
         ));
     }
+
     let text = text.trim_start_matches('\u{feff}');
     budget
         .spend(text.len() as u64 * PARSING_STEPS)
         .map_err(|over| over.to_string())?;
+
     let limits = DocumentLimits {
         budget: Some(budget.clone()),
         ..DocumentLimits::new(MAX_VALUES, MAX_VALUES, MAX_STRING_BYTES)
@@ -73,6 +79,7 @@ pub fn read(text: &str, budget: &WorkBudget) -> Result<DocumentTree, String> {
         parse_yaml(text, &limits)
             .map_err(|error| format!("it cannot be read as YAML: {}", error_tail(&error)))?
     };
+
     Ok(DocumentTree {
         root,
         memory: limits.memory.into_inner(),
@@ -95,6 +102,7 @@ fn parse_yaml(text: &str, limits: &DocumentLimits) -> Result<Value, serde_saphyr
             max_total_scalar_bytes: 2 * MAX_STRING_BYTES,
         },
     };
+
     let seed = ValueSeed {
         limits,
         depth: MAX_DEPTH,
@@ -104,14 +112,16 @@ fn parse_yaml(text: &str, limits: &DocumentLimits) -> Result<Value, serde_saphyr
     })
 }
 
-/// Pays for [`read_body`] of the JSON in this body, which may be a form with a file.
+/// Charges the budget and reserves memory for running [`read_body`] on the JSON in this body, which
+/// may be a form with a file.
 ///
 /// # Errors
 ///
-/// The budget has ended.
+/// The budget is exhausted.
 pub fn reserve_for_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
     let length = body.len() as u64;
     budget.spend(length * TREE_STEPS)?;
+
     let shape = JsonShape::measure(body)
         .ok()
         .filter(|shape| shape.values > 1);
@@ -127,7 +137,7 @@ pub fn reserve_for_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, 
 ///
 /// # Errors
 ///
-/// The text is no JSON, or exceeds a limit. The error says what and where.
+/// The text is not JSON, or exceeds a limit. The error says what and where.
 pub fn read_body(text: &[u8]) -> serde_json::Result<Value> {
     parse_json(
         text,
@@ -145,18 +155,18 @@ fn parse_json(text: &[u8], limits: &DocumentLimits) -> serde_json::Result<Value>
     json.end().map(|()| value)
 }
 
-/// The end of an error's text. The beginning says where the error is, and can be long.
+/// Returns the end of an error message. The beginning gives the location, and can be long.
 fn error_tail(error: &impl fmt::Display) -> String {
     let text = error.to_string();
     text[text.ceil_char_boundary(text.len().saturating_sub(100))..].to_owned()
 }
 
-/// How much the rest of the document may have.
+/// The allowances that remain for the rest of a document.
 struct DocumentLimits {
     values: ReadBudget,
     collections: ReadBudget,
     texts: ReadBudget,
-    /// Pays for the tree while it grows. `None`: it is paid for.
+    /// The budget charged as the tree grows, or `None` if the tree was paid for in advance.
     budget: Option<WorkBudget>,
     /// Bytes of the tree that are not in `memory` yet.
     unpaid: Cell<usize>,
@@ -170,6 +180,7 @@ impl DocumentLimits {
             remaining: Cell::new(max),
             unit,
         };
+
         Self {
             values: allowance(values, "values"),
             collections: allowance(collections, "lists and objects"),
@@ -180,6 +191,7 @@ impl DocumentLimits {
         }
     }
 
+    /// Accounts for `bytes` more of the tree, and charges the budget once a chunk has accumulated.
     fn grow<E: Error>(&self, bytes: usize) -> Result<(), E> {
         self.unpaid.set(self.unpaid.get() + bytes);
         if let Some(budget) = self
@@ -197,6 +209,7 @@ impl DocumentLimits {
     }
 }
 
+/// A counter that fails once its limit is used up.
 struct ReadBudget {
     max: usize,
     remaining: Cell<usize>,
@@ -217,6 +230,7 @@ impl ReadBudget {
     }
 }
 
+/// Deserializes a `Value` while enforcing the limits.
 #[derive(Clone, Copy)]
 struct ValueSeed<'a> {
     limits: &'a DocumentLimits,

@@ -1,9 +1,9 @@
-//! What one request reads and writes.
+//! The reads and writes of one request.
 //!
-//! A handler works on a draft as if no other request ran. `Draft::get` remembers the revision that
-//! it saw. If that has changed, the commit is refused, and the handler runs again on the newer
-//! rows. The commit does not depend on reads with `Draft::peek` or `Draft::scan`: use them if a
-//! read only informs the response.
+//! A handler works on a draft as if no other request were running. `Draft::get` remembers the
+//! revision that it saw. If that has changed, the commit is refused, and the handler runs again on
+//! the newer rows. The commit does not depend on reads with `Draft::peek` or `Draft::scan`: use
+//! them if a read only informs the response.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -21,17 +21,17 @@ use crate::model::NewDependency;
 use crate::response::Failure;
 use crate::store::{RowStore, StoredRow};
 
-/// The steps to read one byte of a row.
+/// The budget cost of reading one byte of a row.
 const ROW_STEPS: u64 = 2;
-/// The steps for the access rules in work of the node itself, which runs on a worker. They take
-/// some milliseconds.
+/// The budget for evaluating access rules in the node's own work, which runs on a worker thread. It
+/// amounts to a few milliseconds.
 const INTERNAL_BUDGET_STEPS: u64 = 1 << 23;
 
-/// Finds a large row, which not every node holds. `None`: it is not here; the handler fails with
+/// Finds a large row, which not every node holds. If it returns `None`, the handler fails with
 /// [`Failure::NeedsRows`], and runs again when the node has fetched the row.
 pub type LargeRows<'a> = &'a dyn Fn(&Bytes) -> Option<LargeRow>;
 
-/// A large row that was looked for.
+/// The result of looking up a large row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LargeRow {
     /// The replica has the row.
@@ -59,9 +59,9 @@ pub struct Draft<'a> {
     new_dependencies: Vec<NewDependency>,
     login: Option<LoginResult>,
     contracts: BTreeMap<String, String>,
-    /// Of the request. It also pays for the rows that are read.
+    /// The request's budget, which is also charged for the rows that are read.
     request_budget: Option<WorkBudget>,
-    /// Takes its place in work of the node itself.
+    /// The budget used instead for the node's own work.
     internal_budget: OnceCell<WorkBudget>,
     memory: Vec<WorkMemory>,
 }
@@ -69,14 +69,15 @@ pub struct Draft<'a> {
 /// What a request changes, to be committed as a whole.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transaction {
-    /// What must still hold when the writes are applied. Otherwise the commit is refused.
+    /// The conditions that must still hold when the writes are applied. Otherwise the commit is
+    /// refused.
     pub checks: Vec<RowCheck>,
-    /// In the order in which the handler has made them.
+    /// The writes, in the order in which the handler made them.
     pub writes: Vec<RowWrite>,
     /// Keys of instances that are alive. The leader renews their leases.
     pub renewed: Vec<Bytes>,
-    /// What the leader stores afterwards, by `v4::dependencies::record`. The response does not wait
-    /// for it.
+    /// The dependencies that the leader stores afterwards, with `v4::dependencies::record`. The
+    /// response does not wait for them.
     pub new_dependencies: Vec<NewDependency>,
     /// Contracts that are stored, by digest. [`complete`](crate::complete) adds what is derived
     /// from them.
@@ -84,7 +85,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Bytes of all keys and values.
+    /// Returns the total size of all keys and values, in bytes.
     pub(crate) fn size(&self) -> usize {
         let written = self.writes.iter().map(|write| match write {
             RowWrite::Put { key, value } => key.len() + value.len(),
@@ -97,12 +98,13 @@ impl Transaction {
             | RowCheck::Present { key }
             | RowCheck::NoneBelow { prefix: key } => key.len(),
         });
+
         written.chain(checked).sum()
     }
 }
 
 impl<'a> Draft<'a> {
-    /// `seed`: random, and the same when a handler runs again.
+    /// Creates an empty draft. `seed` must be random, but the same when a handler runs again.
     pub fn new(stored: &'a RowStore, large: LargeRows<'a>, seed: u64) -> Self {
         Self {
             stored,
@@ -123,7 +125,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The draft of a request, whose `budget` pays for its body, and for rows, patterns and
+    /// Attaches the request's budget, which is charged for its body and for rows, patterns and
     /// documents.
     #[must_use]
     pub fn with_budget(self, budget: WorkBudget) -> Self {
@@ -133,7 +135,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Pays for work whose amount clients choose.
+    /// Returns the budget for work whose amount clients control.
     pub(crate) fn budget(&self) -> &WorkBudget {
         self.request_budget.as_ref().unwrap_or_else(|| {
             self.internal_budget
@@ -141,7 +143,7 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// This memory counts until the handler has ended.
+    /// Holds memory reservations until the handler ends.
     pub(crate) fn hold_memory(&mut self, memory: impl IntoIterator<Item = WorkMemory>) {
         self.memory.extend(memory);
     }
@@ -153,8 +155,8 @@ impl<'a> Draft<'a> {
         read(value)
     }
 
-    /// The row, with what this draft has written. The commit is refused if the stored row has
-    /// changed meanwhile.
+    /// Reads a row, including this draft's writes. The commit is refused if the stored row changes
+    /// in the meantime.
     pub(crate) fn get<T: DeserializeOwned>(
         &mut self,
         key: &RowKey<T>,
@@ -168,7 +170,7 @@ impl<'a> Draft<'a> {
         self.peek(key)
     }
 
-    /// The row, with what this draft has written. The commit does not depend on it.
+    /// Reads a row, including this draft's writes, without making the commit depend on it.
     pub(crate) fn peek<T: DeserializeOwned>(&self, key: &RowKey<T>) -> Result<Option<T>, Failure> {
         let value = match self.written.get(key.bytes()) {
             Some(written) => written.as_deref(),
@@ -184,12 +186,12 @@ impl<'a> Draft<'a> {
         value.map(|value| self.read(value)).transpose()
     }
 
-    /// The stored row's last change, without what this draft has written.
+    /// Returns the revision of the stored row, ignoring this draft's writes.
     pub fn revision<T>(&self, key: &RowKey<T>) -> Option<u64> {
         self.stored.get(key.bytes()).map(StoredRow::revision)
     }
 
-    /// A large row. The commit is refused if it has changed meanwhile.
+    /// Reads a large row. The commit is refused if it has changed meanwhile.
     pub(crate) fn get_large<T: DeserializeOwned>(
         &mut self,
         key: &RowKey<T>,
@@ -200,6 +202,7 @@ impl<'a> Draft<'a> {
             LargeRow::Found { revision, value } => (Some(revision), Some(value)),
             LargeRow::Absent => (None, None),
         };
+
         let check = RowCheck::Revision {
             key: key.bytes().clone(),
             revision,
@@ -208,8 +211,8 @@ impl<'a> Draft<'a> {
         value.map(|value| self.read(&value)).transpose()
     }
 
-    /// The stored rows whose key begins with `prefix`, in key order, without what this draft has
-    /// written.
+    /// Returns the stored rows whose keys start with `prefix`, in key order, ignoring this draft's
+    /// writes.
     pub(crate) fn scan<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<T>, Failure> {
         self.stored
             .scan(prefix.bytes())
@@ -217,7 +220,7 @@ impl<'a> Draft<'a> {
             .collect()
     }
 
-    /// As [`Draft::scan`], with the texts of each key.
+    /// Returns the stored rows under `prefix`, each with the parts of its key.
     pub(crate) fn scan_with_keys<T: DeserializeOwned>(
         &self,
         prefix: &RowKey<T>,
@@ -232,7 +235,7 @@ impl<'a> Draft<'a> {
         .collect()
     }
 
-    /// The stored rows below `prefix` as they are: JSON texts, which a response can hold unchanged.
+    /// Returns the stored rows under `prefix` as raw JSON, which a response can include unchanged.
     pub(crate) fn scan_raw<T>(
         &self,
         prefix: &'a RowKey<T>,
@@ -240,7 +243,7 @@ impl<'a> Draft<'a> {
         self.stored.scan(prefix.bytes()).map(StoredRow::value)
     }
 
-    /// As [`Draft::scan_raw`], with key and revision of each row.
+    /// Returns the key, revision and raw JSON of each stored row under `prefix`.
     pub(crate) fn scan_with_revisions<T>(
         &self,
         prefix: &'a RowKey<T>,
@@ -250,7 +253,7 @@ impl<'a> Draft<'a> {
             .map(|row| (row.key(), row.revision(), row.value()))
     }
 
-    /// As [`Draft::scan_raw`], with the keys, and without the rows before the key `first`.
+    /// Returns the key and raw JSON of each stored row under `prefix`, starting at the key `first`.
     pub(crate) fn scan_from<T>(
         &self,
         prefix: &'a RowKey<T>,
@@ -266,7 +269,7 @@ impl<'a> Draft<'a> {
         self.stored.scan(prefix.bytes()).next().is_some()
     }
 
-    /// Whether a key begins with `prefix` after what this draft has written. The commit does not
+    /// Whether a key begins with `prefix` once this draft's writes are applied. The commit does not
     /// depend on it.
     pub(crate) fn has_prefix_after_writes<T>(&self, prefix: &RowKey<T>) -> bool {
         let prefix = prefix.bytes();
@@ -281,6 +284,7 @@ impl<'a> Draft<'a> {
                     .iter()
                     .any(|cleared| key.starts_with(cleared))
         };
+
         written.any(|(_, value)| value.is_some())
             || self.stored.scan(prefix).any(|row| is_untouched(row.key()))
     }
@@ -294,7 +298,7 @@ impl<'a> Draft<'a> {
         self.write(key.bytes(), encode(value));
     }
 
-    /// Writes a large row that is no JSON.
+    /// Writes a large row that is not JSON.
     pub(crate) fn put_bytes(&mut self, key: &RowKey<Bytes>, value: Bytes) {
         self.write(key.bytes(), value);
     }
@@ -307,8 +311,8 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// The text of a contract is stored. Its methods are derived later, because this takes long and
-    /// needs no other row.
+    /// Schedules the derivation of a stored contract's methods. It runs after the handler, because
+    /// it is slow and needs no other row.
     pub(crate) fn derive_later(&mut self, digest: &str, text: &str) {
         self.contracts.insert(digest.to_owned(), text.to_owned());
     }
@@ -320,7 +324,7 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// Deletes every row whose key begins with `prefix`, also rows that are added before the
+    /// Deletes every row whose key begins with `prefix`, including rows that are added before the
     /// commit.
     pub(crate) fn delete_prefix<T>(&mut self, prefix: &RowKey<T>) {
         self.written
@@ -331,7 +335,7 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// The commit is refused if the row is gone by then.
+    /// Requires the row to still exist at commit time.
     pub(crate) fn expect_present<T>(&mut self, key: &RowKey<T>) {
         self.checks
             .entry(key.bytes().clone())
@@ -340,7 +344,7 @@ impl<'a> Draft<'a> {
             });
     }
 
-    /// The commit is refused if there is a row below `prefix` by then.
+    /// Requires that there is no row under `prefix` at commit time.
     pub(crate) fn expect_empty_prefix<T>(&mut self, prefix: &RowKey<T>) {
         let check = RowCheck::NoneBelow {
             prefix: prefix.bytes().clone(),
@@ -348,22 +352,22 @@ impl<'a> Draft<'a> {
         self.checks.insert(prefix.bytes().clone(), check);
     }
 
-    /// The instance of this key is alive.
+    /// Marks an instance as alive, so that the leader renews its lease.
     pub(crate) fn renew_lease<T>(&mut self, instance: &RowKey<T>) {
         self.renewed.push(instance.bytes().clone());
     }
 
-    /// The handler has checked or reset a password.
+    /// Records that the handler checked or reset a password.
     pub(crate) fn report_login(&mut self, result: LoginResult) {
         self.login = Some(result);
     }
 
-    /// The result of a password check. The leader counts it, even if the handler fails.
+    /// Takes the result of a password check. The leader counts it, even if the handler fails.
     pub fn take_login(&mut self) -> Option<LoginResult> {
         self.login.take()
     }
 
-    /// 32 random hexadecimal digits: the same ones when the handler runs again.
+    /// Generates 32 random hexadecimal digits. A rerun of the handler gets the same ones.
     pub(crate) fn new_id(&mut self) -> String {
         self.generated_ids += 1;
         format!(
@@ -372,7 +376,7 @@ impl<'a> Draft<'a> {
         )
     }
 
-    /// The request has shown these dependencies, which are not stored yet.
+    /// Records dependencies that the request revealed and that are not stored yet.
     pub(crate) fn record_dependencies(&mut self, dependencies: Vec<NewDependency>) {
         self.new_dependencies.extend(dependencies);
     }
@@ -392,7 +396,7 @@ impl<'a> Draft<'a> {
         std::mem::take(&mut self.renewed)
     }
 
-    /// Takes back the dependencies that were noted.
+    /// Removes and returns the recorded dependencies.
     pub(crate) fn take_dependencies(&mut self) -> Vec<NewDependency> {
         std::mem::take(&mut self.new_dependencies)
     }
@@ -417,9 +421,9 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// The value of a row.
+/// Encodes the value of a row.
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    // The rows are structs and maps with text keys, which JSON can always hold.
+    // Rows are structs and maps with string keys, so serialization cannot fail.
     serde_json::to_vec(value).expect("a row is JSON").into()
 }
 

@@ -22,34 +22,34 @@ use crate::request::{RegistryRequest, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
-/// The largest environment file.
+/// The maximum size of an environment file, in bytes.
 const MAX_ENVIRONMENT: usize = 1 << 20;
-/// The largest document of a [`replace_request`].
+/// The maximum size of the document in a [`replace_request`], in bytes.
 const MAX_REPLACED: usize = 8 << 20;
-/// The largest excerpt of a document.
+/// The maximum size of an excerpt, in bytes.
 const MAX_EXCERPT: usize = 64 << 10;
 
-/// What every node knows about a document. After a restore, the excerpt may be that of another
-/// text.
+/// The digest and excerpt of a document, which every node holds. After a restore, the excerpt may
+/// be that of another text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DocumentSummary {
-    /// The [`digest`] of the row with the [`content_key`]. Empty: there is no such row.
+    /// The [`digest`] of the row with the [`content_key`], or empty if there is no such row.
     pub digest: String,
-    /// The part that every backup has. Empty: there is none.
+    /// The part that every backup includes, or empty if there is none.
     pub excerpt: String,
 }
 
 /// A document that is to be stored.
 pub struct IngressDocument {
-    /// It may have secrets.
+    /// The content, which may contain secrets.
     pub text: Bytes,
-    /// As [`DocumentSummary::excerpt`].
+    /// The secret-free part, stored as [`DocumentSummary::excerpt`].
     pub excerpt: String,
     /// A random number.
     pub salt: u128,
 }
 
-/// What these rows say about a document. `None`: nothing.
+/// Returns the summary of a document, or `None` if neither a digest nor an excerpt is stored.
 pub fn summary(store: &RowStore, name: &str) -> Option<DocumentSummary> {
     let text = |key: RowKey<String>| {
         store
@@ -74,7 +74,7 @@ pub fn digest(content: &[u8]) -> String {
     hex::encode(Sha256::digest(content))
 }
 
-/// The file in the large row. `None`: the row has another form.
+/// Extracts the file from the large row. Returns `None` if the row is malformed.
 pub fn strip_salt(content: &[u8]) -> Option<&str> {
     std::str::from_utf8(content)
         .ok()?
@@ -82,7 +82,7 @@ pub fn strip_salt(content: &[u8]) -> Option<&str> {
         .map(|(_salt, text)| text)
 }
 
-/// Replaces the environment file.
+/// Builds the request that replaces the environment file.
 pub fn put_request(name: &str, document: IngressDocument, now: i64) -> RegistryRequest {
     let salt = format!("{:032x}", document.salt);
     let query = [("salt", salt.as_str()), ("excerpt", &document.excerpt)];
@@ -95,8 +95,8 @@ pub fn put_request(name: &str, document: IngressDocument, now: i64) -> RegistryR
     )
 }
 
-/// Replaces a document only if its row still has the [`digest`] `expected`. Otherwise the response
-/// is 412. An empty digest expects that there is no row.
+/// Builds a request that replaces a document only if its row still has the [`digest`] `expected`.
+/// Otherwise the response is 412. An empty digest expects that there is no row.
 pub fn replace_request(
     name: &str,
     expected: &str,
@@ -118,7 +118,7 @@ pub fn replace_request(
     )
 }
 
-/// The methods below `/internal/environments`, which only nodes call.
+/// Returns the routes under `/internal/environments`, which only nodes call.
 pub(crate) fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
         [_, "content"] => &[(Verb::Put, RunsAt::Leader, put)],
@@ -154,6 +154,7 @@ fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "the document has changed",
         ));
     }
+
     write(call, name, &body_text(call, MAX_REPLACED)?, draft)?;
     Ok(HandlerResponse::empty())
 }
@@ -168,6 +169,7 @@ fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Resu
         let reason = format!("the flow hooks have at most {} KiB", MAX_EXCERPT >> 10);
         return Err(refuse(StatusCode::PAYLOAD_TOO_LARGE, &reason));
     }
+
     draft.put(&excerpt_key(name), &excerpt);
     let content = format!("{salt}\n{text}");
     draft.put(&digest_key(name), &digest(content.as_bytes()));

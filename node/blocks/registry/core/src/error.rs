@@ -40,7 +40,7 @@ pub enum ErrorCode {
     RuleNotExists = 400_022,
     /// A service that others depend on is deleted only with `force`.
     HasConsumers = 400_023,
-    /// A code of the original registry. This one answers as if the provider did not exist.
+    /// A code of the original registry. This one responds as if the provider did not exist.
     AccessRefused = 400_024,
     /// The name exists, but no version of it matches.
     VersionNotExists = 400_026,
@@ -190,7 +190,7 @@ impl RegistryError {
     }
 }
 
-/// As in lists of results: `Instance does not exist(leaseId not exist)`.
+/// Formats the error as in lists of results: `Instance does not exist(leaseId not exist)`.
 impl std::fmt::Display for RegistryError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}({})", self.code.message(), self.detail)
@@ -206,8 +206,8 @@ pub struct ErrorBody<'a> {
     detail: &'a str,
 }
 
-/// Only ends the handler. The budget keeps the error, and [`over_budget`](crate::over_budget) makes
-/// the response.
+/// Ends the handler with a placeholder error. The budget remembers the real one, from which
+/// [`over_budget`](crate::over_budget) builds the response.
 impl From<OverBudget> for Failure {
     fn from(over: OverBudget) -> Self {
         RegistryError::invalid(over.to_string()).into()

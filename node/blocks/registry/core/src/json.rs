@@ -9,20 +9,21 @@ use serde_json::{Map, Value};
 
 use crate::document;
 
-/// Objects in these fields have names that the user chose, so they stay as they are.
+/// The fields whose objects have user-chosen keys, which are not normalized.
 const FREE_FORM_FIELDS: [&str; 5] = ["properties", "property", "tags", "labels", "spec"];
 
 /// Reads a `T`, whose fields have these names in camel case.
 ///
 /// # Errors
 ///
-/// The text is no JSON, has too many values, or a value has another type. The error says what and
-/// where.
+/// The text is not JSON, has too many values, or has a value of the wrong type. The error says what
+/// and where.
 pub fn read<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T, String> {
     let value = document::read_body(text).map_err(|error| error.to_string())?;
     T::deserialize(StrictValue(normalize(value, names))).map_err(|error| error.to_string())
 }
 
+/// Drops `null` fields and respells field names as in `names`, recursively.
 fn normalize(value: Value, names: &[&str]) -> Value {
     match value {
         Value::Object(fields) => {

@@ -1,8 +1,8 @@
-//! Every table of the registry, and how its keys are made.
+//! The tables of the registry, and the encoding of their keys.
 //!
-//! A key is the number of its table and then texts, each with an end mark. So keys sort by table,
-//! then text by text, and all rows of a service, or of a tenant, are one range. The number of a
-//! released table and the order of its texts never change.
+//! A key is the number of its table followed by string parts, each with a terminator. Keys
+//! therefore sort by table and then part by part, and all rows of a service or a tenant form one
+//! range. Once released, a table's number and the order of its key parts never change.
 
 use std::marker::PhantomData;
 
@@ -10,90 +10,94 @@ use bytes::{BufMut, Bytes, BytesMut};
 use callboard_machine::registry::LARGE_ROWS;
 pub use callboard_machine::registry::is_large;
 
-/// A table. Its number is the first byte of its keys.
+/// A table of the registry. Its number is the first byte of its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RegistryTable {
-    /// domain, project, service id: a service.
+    /// Services. Key: domain, project, service id.
     Service = 1,
-    /// domain, project, environment, application, name, version: the id of that service.
+    /// Service ids by name. Key: domain, project, environment, application, name, version.
     ServiceName = 2,
-    /// domain, project, environment, application, alias, version: the id of that service.
+    /// Service ids by alias. Key: domain, project, environment, application, alias, version.
     ServiceAlias = 3,
-    /// domain, project, service id, instance id: an instance.
+    /// Instances. Key: domain, project, service id, instance id.
     Instance = 4,
-    /// domain, project, service id: written whenever an instance of the service comes, goes or
-    /// changes.
+    /// A marker written whenever an instance of a service is added, removed or changed. Key:
+    /// domain, project, service id.
     InstanceChange = 5,
-    /// domain, project, service id, schema id: summary and digest of a contract.
+    /// The summary and digest of each contract. Key: domain, project, service id, schema id.
     Schema = 6,
-    /// domain, project, service id: the tags of the service.
+    /// The tags of each service. Key: domain, project, service id.
     Tags = 7,
-    /// domain, project, service id, rule id: an access rule of the service.
+    /// The access rules of services. Key: domain, project, service id, rule id.
     Rule = 8,
-    /// domain, project, consumer's id, provider's environment, application, name: the consumer uses
-    /// the provider.
+    /// The providers that each consumer uses. Key: domain, project, consumer id, and the provider's
+    /// environment, application and name.
     Provider = 9,
-    /// domain, project, provider's environment, application, name, consumer's id: the same, found
-    /// by the provider.
+    /// The consumers of each provider. Key: domain, project, the provider's environment,
+    /// application and name, and consumer id.
     Consumer = 10,
-    /// digest, domain, project, service id, schema id: that schema has the text with this digest.
+    /// The schemas that use each contract text. Key: digest, domain, project, service id, schema
+    /// id.
     ContractUser = 11,
-    /// digest: written whenever a schema begins or ends to have that text.
+    /// A marker written whenever a schema starts or stops using a contract text. Key: digest.
     ContractChange = 12,
-    /// name: an account.
+    /// Accounts. Key: name.
     Account = 20,
-    /// name: a role.
+    /// Roles. Key: name.
     Role = 21,
-    /// no text: the secret by which tokens are signed. Accounts are on as long as there is one.
+    /// The secret that signs tokens. Accounts are on as long as it exists. Its key has no parts.
     TokenSecret = 22,
-    /// domain, project, id: a configuration value.
+    /// Configuration values. Key: domain, project, id.
     Configuration = 30,
-    /// domain: how often its configuration values have changed, and how many there are.
+    /// The number of configuration values and of their changes. Key: domain.
     ConfigurationChange = 31,
-    /// id: a registry engine, which is a domain of its own.
+    /// Registry engines, each of which is a domain. Key: id.
     Engine = 40,
-    /// engine's id, job id: what was done with an engine.
+    /// The operations performed on each engine. Key: engine id, job id.
     EngineJob = 41,
-    /// One row: the port that an engine has got last.
+    /// A single row with the engine port that was allocated last.
     EnginePort = 42,
-    /// AppId: the application and its tenant.
+    /// Applications and their tenants. Key: AppId.
     Application = 50,
-    /// digest: interface, group, version and application, if the contract with this digest is one
-    /// of Dubbo.
+    /// The interface, group, version and application of each Dubbo contract. Key: digest.
     DubboService = 51,
-    /// environment: the part of its row in `IngressEnvironmentContent` that every backup has. It
-    /// guards proxies, so its number is lower than theirs: a restore stores it first.
+    /// The part of an `IngressEnvironmentContent` row that every backup includes. Key: environment.
+    ///
+    /// It guards proxies, so its number is lower than theirs: a restore stores it first.
     IngressEnvironmentExcerpt = 59,
-    /// kind, name, revision: a bundle of the HTTP ingress.
+    /// The bundles of the HTTP ingress. Key: kind, name, revision.
     BundleRevision = 60,
-    /// kind, name, revision, path: digest and size of a file of a bundle.
+    /// The digest and size of each file of a bundle. Key: kind, name, revision, path.
     BundleFile = 61,
-    /// environment, kind, name: the revision that is deployed there.
+    /// The deployed revision of each bundle. Key: environment, kind, name.
     BundleDeployment = 62,
-    /// environment: the digest of its row in `IngressEnvironmentContent`.
+    /// The digest of each `IngressEnvironmentContent` row. Key: environment.
     IngressEnvironmentDigest = 64,
-    /// `floor`: the lowest revision of configuration values since the last restore. `mark`: how far
-    /// a restore is.
+    /// The state of restores. The key `floor` holds the lowest revision of configuration values
+    /// since the last restore, and `run` holds the progress of a restore. `hold` exists while a
+    /// whole backup is being restored.
     Restore = 70,
-    /// namespace, kind, name: the apps that own this name.
+    /// The apps that own each name. Key: namespace, kind, name.
     NameOwner = 80,
-    /// namespace, app id: this app has run while names had owners. Written whenever the app uses
-    /// more of a limit.
+    /// The apps that have run while names had owners. A row is rewritten whenever its app uses more
+    /// of a limit. Key: namespace, app id.
     KnownApp = 81,
-    /// digest: the text of a contract. Rows from this table on are large: only replicas of the
-    /// registry hold them.
+    /// The text of each contract. Key: digest.
+    ///
+    /// The rows of this and all later tables are large: only replicas of the registry hold them.
     Contract = LARGE_ROWS,
-    /// domain, project, configuration id, revision: a configuration value as it was then.
+    /// Configuration values at each revision. Key: domain, project, configuration id, revision.
     ConfigurationHistory = 129,
-    /// digest: the methods that are derived from the contract with this digest.
+    /// The methods derived from each contract. Key: digest.
     ContractMethods = 130,
-    /// kind, name, revision, path: the content of a file of a bundle.
+    /// The content of each file of a bundle. Key: kind, name, revision, path.
     BundleContent = 131,
-    /// environment: a salt, a line break, and the environment file of the ingress.
+    /// The environment files of the ingress, each preceded by a salt and a line break. Key:
+    /// environment.
     IngressEnvironmentContent = 132,
-    /// a `ContractQuery` in JSON: the methods that these instances tell. No replica stores such
-    /// a row.
+    /// The methods that running instances report. No replica stores these rows. Key: a
+    /// `ContractQuery` as JSON.
     LearnedMethods = 200,
 }
 
@@ -141,12 +145,13 @@ pub struct RowKey<T> {
 }
 
 impl<T> RowKey<T> {
-    /// The key with these texts; with fewer texts than the table has, the prefix of all keys that
-    /// begin with them.
+    /// Encodes a key from its parts. With fewer parts than the table has, the result is the prefix
+    /// of all keys that start with them.
     pub fn new(table: RegistryTable, parts: &[&str]) -> Self {
         let mut key =
             BytesMut::with_capacity(1 + parts.iter().map(|part| part.len() + 1).sum::<usize>());
         key.put_u8(table as u8);
+
         for part in parts {
             for byte in part.bytes() {
                 if byte <= ESCAPE {
@@ -156,13 +161,14 @@ impl<T> RowKey<T> {
             }
             key.put_u8(END);
         }
+
         Self {
             bytes: key.freeze(),
             value_type: PhantomData,
         }
     }
 
-    /// The inverse of [`Self::bytes`].
+    /// Wraps an encoded key. This is the inverse of [`Self::bytes`].
     pub(crate) fn from_bytes(bytes: Bytes) -> Self {
         Self {
             bytes,
@@ -170,23 +176,24 @@ impl<T> RowKey<T> {
         }
     }
 
-    /// The key as the store and the log have it.
+    /// Returns the encoded key, as used in the store and the log.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 }
 
-/// The lowest count of changes that a domain of configuration values may have. Without a restore
-/// there is no such row.
+/// Returns the key of the lowest change count that a domain of configuration values may have. The
+/// row exists only after a restore.
 pub(crate) fn revision_floor_key() -> RowKey<u64> {
     RowKey::new(RegistryTable::Restore, &["floor"])
 }
 
-/// The texts of a key.
+/// Decodes the string parts of a key.
 pub(crate) fn decode_parts(key: &[u8]) -> Vec<String> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
     let mut bytes = key.iter().skip(1);
+
     while let Some(byte) = bytes.next() {
         match *byte {
             END => parts.push(String::from_utf8_lossy(&std::mem::take(&mut part)).into_owned()),
@@ -197,8 +204,8 @@ pub(crate) fn decode_parts(key: &[u8]) -> Vec<String> {
     parts
 }
 
-/// The prefix by which rows are counted: the table and two texts. In most tables these texts are
-/// the tenant.
+/// Returns the prefix by which rows are counted: the table and the first two parts. In most tables
+/// these parts are the tenant.
 pub(crate) fn count_prefix(key: &[u8]) -> &[u8] {
     let mut ends = key
         .iter()

@@ -5,7 +5,7 @@
 //! send the count that they know as `revision`, and get 304 as long as it is the same. A governance
 //! policy is a value, too, because clients read their policies from there.
 //!
-//! # What is where
+//! # Storage layout
 //!
 //! | row | on | holds |
 //! |---|---|---|
@@ -13,7 +13,7 @@
 //! | `ConfigurationHistory` | replicas, on disk | a value as it was at one revision, with its text |
 //! | `ConfigurationChange` | every node, in memory | how often the domain has changed, and how many values it has |
 //!
-//! A text is short if it has at most `edit::SHORT_TEXT` bytes. So a node answers every poll that
+//! A text is short if it has at most `edit::SHORT_TEXT` bytes. So a node serves every poll that
 //! changes nothing, and most others, from its own memory. A full domain has 10,000 values. They
 //! take about 5 MB on each node if keys and texts are of usual length, and 120 MB in the worst
 //! case: keys of 2 KiB, all labels of full length, a full history, texts of control characters.

@@ -1,19 +1,19 @@
-//! What the service registry answers. Pure: no clock, no task, no I/O, no randomness.
+//! The request handlers of the service registry. Pure: no clock, no task, no I/O, no randomness.
 //!
 //! A request comes in as a [`RegistryRequest`], with the time and a random seed in it. Its handler
 //! reads and writes rows through a [`Draft`], as if it were alone, and returns a response
-//! ([`handle`]). The node then commits the draft by the registry's Raft group: if another request
-//! has changed a row that the handler read, it runs again. This is optimistic concurrency control
-//! (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). A handler that
-//! writes nothing is a read, which every node answers from its own [`RowStore`].
+//! ([`handle`]). The node then commits the draft through the registry's Raft group: if another
+//! request has changed a row that the handler read, it runs again. This is optimistic concurrency
+//! control (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). A handler
+//! that writes nothing is a read, which every node serves from its own [`RowStore`].
 //!
 //! A module uses only modules below it:
 //!
-//! | layer | module | what |
+//! | layer | module | purpose |
 //! |---|---|---|
 //! | dispatch | [`memory`] | a whole registry in memory, for tests |
 //! | | `dispatch` | finds the handler of a request, checks the permission, and runs it |
-//! | APIs | [`listing`] | what the registry has of all tenants, for operators |
+//! | APIs | [`listing`] | the contents of all tenants, for operators |
 //! | | [`names`] | which app owns an actor type, a consumer group or a service; what an app may see and change |
 //! | | [`restore`] | stores the rows of a backup |
 //! | | `catalogue` | services and their methods, in the shape of Alibaba Cloud's SAE |
@@ -25,20 +25,20 @@
 //! | | [`accounts`] | accounts and roles, and which permission a request needs |
 //! | | [`v4`] | the registry API of ServiceComb: services, instances, contracts, tags, rules, dependencies |
 //! | derived rows | `applications`, [`contract`] | what `v4` writes for the catalogue |
-//! | a call | `call`, `caller`, `settings`, [`cluster`], `token` | what a handler is given |
+//! | a call | `call`, `caller`, `settings`, [`cluster`], `token` | the inputs of a handler |
 //! | rows | [`draft`], [`store`], [`keys`] | what one request reads and writes; the rows of a node; every table |
-//! | messages | [`request`], `error`, [`response`], `model`, `login`, `tenant` | what comes in and goes out |
-//! | texts | `json`, `document`, `wildcard` | reads texts of users, within limits |
+//! | messages | [`request`], `error`, [`response`], `model`, `login`, `tenant` | requests and responses |
+//! | texts | `json`, `document`, `wildcard` | parses user input, within limits |
 //!
 //! # Guarantees
 //!
 //! - With `--name-owners`, an app uses only names that it owns, and sees only its namespace of the
-//!   registry (`names`, asked in `node/src/boot/wiring/type_claims.rs`,
+//!   registry (`names`, called from `node/src/boot/wiring/type_claims.rs`,
 //!   `node/blocks/pubsub/server/src/group_claims.rs` and `dispatch.rs`).
 //! - The port of an engine leads only to that engine, also after a client has discovered the nodes
 //!   (`engines/ports.rs`, opened by `node/src/boot/engine_ports.rs`).
 //! - With accounts, no handler of the registry runs before the caller's permission is checked
-//!   (`accounts/access.rs`, `authorize`, asked in `dispatch.rs`).
+//!   (`accounts/access.rs`, `authorize`, called from `dispatch.rs`).
 //! - One restore at a time; only its latest run uses what it covers (`restore_mark.rs`;
 //!   `raft/machine/src/partition/hold.rs`).
 

@@ -1,4 +1,4 @@
-//! What the registry has, for operators: services, instances and contracts of all tenants, page by
+//! Lists the services, instances and contracts of all tenants for operators, page by
 //! page.
 //!
 //! Rows are in the order of domain, project, environment, application, name and version of their
@@ -19,31 +19,31 @@ use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::schemas::stored_schemas;
 
-/// Texts of the key that names a service.
+/// The number of parts in the key that names a service.
 const NAME_PARTS: usize = 6;
 
-/// The place of a row: the texts that name its service, and its own id within the service.
+/// The position of a row: the key parts that name its service, and its own id within the service.
 pub type ListingCursor = [String; NAME_PARTS + 1];
 
-/// What is asked for.
+/// The filter and the page of a listing.
 #[derive(Debug, Clone, Default)]
 pub struct RegistryListing {
-    /// Only rows of this domain. `None`: of all.
+    /// The domain to list, or `None` for all.
     pub domain: Option<String>,
-    /// Only rows of projects with this name. `None`: of all.
+    /// The project name to list, or `None` for all.
     pub project: Option<String>,
     /// The name or the id of a service.
     pub service: Option<String>,
-    /// The last row of the page before.
+    /// The last row of the previous page.
     pub after: Option<ListingCursor>,
-    /// At least 1.
+    /// The page size, at least 1.
     pub limit: usize,
 }
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListingPage<T> {
-    /// At most [`RegistryListing::limit`].
+    /// The rows, at most [`RegistryListing::limit`] of them.
     pub rows: Vec<T>,
     /// The last row, if others may follow.
     pub next: Option<ListingCursor>,
@@ -53,11 +53,11 @@ pub struct ListingPage<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceIdentity {
-    /// With `project`, the tenant.
+    /// The tenant's domain.
     pub domain: String,
-    /// A part of the domain.
+    /// The tenant's project within the domain.
     pub project: String,
-    /// Empty: the service has none.
+    /// The environment, or empty if the service has none.
     pub environment: String,
     /// `appId` in the API of ServiceComb.
     pub application: String,
@@ -65,7 +65,7 @@ pub struct ServiceIdentity {
     pub name: String,
     /// One to four numbers with dots between them.
     pub version: String,
-    /// Unique within the tenant.
+    /// The id, which is unique within the tenant.
     pub service_id: String,
 }
 
@@ -73,12 +73,12 @@ pub struct ServiceIdentity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceOverview {
-    /// In JSON, its fields are those of the row.
+    /// The service, whose fields are flattened into the row's JSON.
     #[serde(flatten)]
     pub service: ServiceIdentity,
-    /// Instances with any status.
+    /// The number of instances with any status.
     pub instances: usize,
-    /// Instances with status `UP`.
+    /// The number of instances with status `UP`.
     pub up: usize,
     /// `SDK`, `SIDECAR`, `PLATFORM`, `UNKNOWN`, or empty.
     pub registered_by: String,
@@ -93,7 +93,7 @@ pub struct InstanceOverview {
     /// The service that the instance provides.
     #[serde(flatten)]
     pub service: ServiceIdentity,
-    /// Unique within the service.
+    /// The id, which is unique within the service.
     pub instance_id: String,
     /// The host name that the instance has given. It need not resolve.
     pub host: String,
@@ -112,11 +112,12 @@ pub struct SchemaOverview {
     pub service: ServiceIdentity,
     /// The schema id, which is unique within the service.
     pub schema: String,
-    /// Bytes of its text. `None`: the service has announced the contract, and has not sent it.
+    /// The size of the text in bytes, or `None` if the service declared the contract but has not
+    /// sent it.
     pub size: Option<usize>,
-    /// The checksum that the client has sent. Empty: it has sent none.
+    /// The checksum that the client sent, or empty if it sent none.
     pub summary: String,
-    /// The digest of its text. `None`: the service has not sent it.
+    /// The digest of the text, or `None` if the service has not sent it.
     #[serde(skip)]
     pub digest: Option<String>,
 }
@@ -129,7 +130,7 @@ impl SchemaOverview {
             .map(|digest| contract::methods_key(digest).bytes().clone())
     }
 
-    /// The methods in such a row.
+    /// Decodes the methods from the row at [`Self::methods_key`].
     ///
     /// # Errors
     ///
@@ -142,7 +143,7 @@ impl SchemaOverview {
         Ok(methods)
     }
 
-    /// The place behind which the next page begins.
+    /// Returns the cursor for a page that starts after this contract.
     pub fn cursor(&self) -> ListingCursor {
         self.service.clone().cursor(self.schema.clone())
     }
@@ -156,7 +157,7 @@ struct InstanceStatusField {
 }
 
 impl RegistryListing {
-    /// One row for each version of a service.
+    /// Lists services, with one row for each version of a service.
     ///
     /// # Errors
     ///
@@ -167,6 +168,7 @@ impl RegistryListing {
             if after.is_some() {
                 return Ok(Vec::new());
             }
+
             let tenant = service.tenant();
             let row = draft
                 .peek(&tenant.service(&service.service_id))?
@@ -177,6 +179,7 @@ impl RegistryListing {
                 count += 1;
                 up += usize::from(read::<InstanceStatusField>(text)?.status == "UP");
             }
+
             let overview = ServiceOverview {
                 service: service.clone(),
                 instances: count,
@@ -188,7 +191,7 @@ impl RegistryListing {
         })
     }
 
-    /// The instances of each service, in the order of their ids.
+    /// Lists the instances of each service, in the order of their ids.
     ///
     /// # Errors
     ///
@@ -204,6 +207,7 @@ impl RegistryListing {
             let rows = store
                 .scan_from(prefix.bytes(), first.bytes())
                 .filter(|row| row.key() != first.bytes());
+
             let overview = |row: &[u8]| {
                 let instance: MicroServiceInstance = read(row)?;
                 let MicroServiceInstance {
@@ -231,7 +235,7 @@ impl RegistryListing {
         })
     }
 
-    /// The contracts of each service.
+    /// Lists the contracts of each service.
     ///
     /// # Errors
     ///
@@ -254,6 +258,7 @@ impl RegistryListing {
                     .into_iter()
                     .map(|(schema, record)| (schema, Some(record))),
             );
+
             let remaining = schemas
                 .into_iter()
                 .filter(|(schema, _)| after.is_none_or(|after| &**schema > after));
@@ -276,8 +281,10 @@ impl RegistryListing {
         })
     }
 
-    /// Collects rows, one service after the other. `service_rows` gets a service, the id of its last row
-    /// on the page before, and how many rows the page still takes. It returns rows with their ids.
+    /// Fills a page, service by service.
+    ///
+    /// `service_rows` receives a service, the id of its last row on the previous page, and the
+    /// page's remaining capacity. It returns rows with their ids.
     fn page<T>(
         &self,
         store: &RowStore,
@@ -291,6 +298,7 @@ impl RegistryListing {
             rows: Vec::new(),
             next: None,
         };
+
         let tenant: Vec<&str> = match (&self.domain, &self.project) {
             (Some(domain), Some(project)) => vec![domain, project],
             (Some(domain), None) => vec![domain],
@@ -309,6 +317,7 @@ impl RegistryListing {
                     .map_or(&[][..], |parts| &parts[..NAME_PARTS]),
             ),
         );
+
         for row in store.scan_from(prefix.bytes(), first.bytes()) {
             let Some(service) =
                 ServiceIdentity::from_key_parts(keys::decode_parts(row.key()), read(row.value())?)
@@ -318,6 +327,7 @@ impl RegistryListing {
             if !self.matches(&service) {
                 continue;
             }
+
             let after = cursor
                 .filter(|_| row.key() == first.bytes())
                 .map(|parts| parts[NAME_PARTS]);

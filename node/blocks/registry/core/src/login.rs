@@ -1,6 +1,6 @@
-//! What the leader and the handlers of accounts tell each other about wrong passwords.
+//! The login results and lockouts that the leader and the account handlers exchange.
 
-/// What a request means for the count of wrong passwords. A key is the name of the account, `::`,
+/// The effect of a request on the count of wrong passwords. A key is the name of the account, `::`,
 /// and the address of the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginResult {
@@ -13,12 +13,12 @@ pub enum LoginResult {
     Reset(String),
 }
 
-/// A name that a client may not use for now.
+/// A temporary lockout of one client from one account name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoginLock {
     /// The name of the account, `::`, and the address of the client.
     pub key: String,
-    /// In seconds since the Unix epoch.
+    /// The end of the lockout, in seconds since the Unix epoch.
     pub release_at: i64,
 }
 

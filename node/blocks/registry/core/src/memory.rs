@@ -1,4 +1,4 @@
-//! A registry of one node in memory: requests in, answers out. For tests, and for
+//! An in-memory, single-node registry for tests and for
 //! `--example memory`.
 
 use std::time::Duration;
@@ -22,30 +22,30 @@ use crate::v4::dependencies;
 use crate::v4::instances::remove_expired;
 use crate::v4::leases::LeaseTable;
 
-/// Does what the nodes and their leader do, at once and in one thread. Its time is that of the last
-/// request.
+/// A registry that does the work of the nodes and their leader synchronously, in one thread. Its
+/// clock is the time of the last request.
 #[derive(Clone, Default)]
 pub struct MemoryRegistry {
-    /// The budget of a handler. `None`: as on a node.
+    /// The budget of a handler, or `None` for a node's default.
     pub steps: Option<u64>,
-    /// A test may change them between two requests.
+    /// The settings, which a test may change between requests.
     pub settings: RegistrySettings,
     /// The rows that every node would have in memory.
     pub store: RowStore,
-    /// The replicated rows, also the large ones.
+    /// The replicated rows, including the large ones.
     pub rows: MemoryRows,
-    /// As the leader keeps them.
+    /// The leases of instances, as the leader keeps them.
     pub leases: LeaseTable,
     /// Counts wrong passwords, as the leader does.
     pub guard: LoginGuard,
-    /// The polls for configuration values that were answered.
+    /// The log of polls for configuration values.
     pub polls: PollLog,
     now: Duration,
     index: u64,
 }
 
 impl MemoryRegistry {
-    /// Turns accounts on. `now`: in seconds since the Unix epoch.
+    /// Turns accounts on. `now` is in seconds since the Unix epoch.
     pub fn with_root(mut self, password: &str, now: i64) -> Self {
         self.settings.accounts = Some(AccountSettings {
             tokens: TokenSigner::new(&[7; 32]),
@@ -54,13 +54,14 @@ impl MemoryRegistry {
         self
     }
 
-    /// Removes what has expired by the time of the request, runs it, commits what it writes, and
-    /// returns its response and what has changed.
+    /// Removes expired instances, runs the request, and commits its writes. Returns the response
+    /// and the changed rows.
     pub fn run(&mut self, request: &RegistryRequest) -> (HandlerResponse, Vec<RowChange>) {
         self.now = Duration::from_secs(request.now.unsigned_abs());
         let expired = self.leases.expired(self.now);
         let mut changes =
             self.write(|draft| remove_expired(&expired, draft).expect("every row can be read"));
+
         let mut request = request.clone();
         self.guard.add_locks(&mut request);
         let (handled, login, transaction) = self.run_handler(&request);
@@ -74,6 +75,7 @@ impl MemoryRegistry {
             }
             Err(failure) => panic!("{failure:?}"),
         };
+
         let new_dependencies = transaction.new_dependencies.clone();
         changes.extend(self.commit(transaction));
         changes.extend(self.write(|draft| dependencies::record(&new_dependencies, draft)));
@@ -100,6 +102,7 @@ impl MemoryRegistry {
         let budget = self
             .steps
             .map_or_else(WorkBudget::default, |steps| WorkBudget::new(steps, None));
+
         let mut draft = Draft::new(&self.store, &large, request.seed).with_budget(budget);
         let handled = handle(request, &self.settings, &mut draft);
         let (login, mut transaction) = (draft.take_login(), draft.finish());
@@ -126,6 +129,7 @@ impl MemoryRegistry {
         if transaction.writes.is_empty() {
             return Vec::new();
         }
+
         self.index += 1;
         let command = RegistryCommand {
             id: self.index.into(),
@@ -138,6 +142,7 @@ impl MemoryRegistry {
             matches!(response, RegistryResponse::Done { .. }),
             "with one writer, no row changes between a draft and its commit"
         );
+
         let changes = self.store.apply(self.index, &command.writes);
         changes
             .iter()

@@ -15,9 +15,9 @@ pub const SIDECAR: &str = "SIDECAR";
 pub const CALLBOARD: &str = "callboard";
 /// `framework` of a service that a client of Nacos has created.
 pub const NACOS_FRAMEWORK: &str = "nacos";
-/// Properties of instances that begin with this are set by nodes, and are no metadata of the app.
+/// The prefix of instance properties that nodes set. They are not metadata of the app.
 pub const RESERVED_PROPERTY_PREFIX: &str = "callboard.";
-/// The property of an instance with the connection of Nacos that has registered it last.
+/// The instance property that names the Nacos connection that last registered it.
 pub const CONNECTION: &str = "callboard.connection";
 
 macro_rules! model {
@@ -64,7 +64,7 @@ model! {
         timestamp: String,
         data_center_info: Option<DataCenterInfo>,
         mod_timestamp: String,
-        /// Of the service.
+        /// The version of the service.
         version: String,
     }
     HealthCheck { mode: String, port: i64, interval: i64, times: i64, url: String, }
@@ -92,10 +92,10 @@ model! {
     SchemaRecord {
         summary: String,
         digest: String,
-        /// Bytes of the text.
+        /// The size of the text, in bytes.
         size: usize,
     }
-    /// A contract as requests and answers have it.
+    /// A contract as it appears in requests and responses.
     SchemaInfo { schema_id: String, summary: String, schema: String, }
     /// A service with everything that belongs to it.
     ServiceDetail {
@@ -107,7 +107,7 @@ model! {
         consumers: Vec<MicroService>,
         tags: BTreeMap<String, String>,
         micro_service_versions: Vec<String>,
-        /// In place of the instances, if only their number is wanted.
+        /// The counts that replace the instances if only their number is requested.
         statics: Option<RegistryStatistics>,
     }
     RegistryStatistics {
@@ -145,9 +145,9 @@ pub type ProviderName = [String; 3];
 /// A provider that a consumer has found, and on which it does not depend yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDependency {
-    /// Of both services.
+    /// The tenant of both services.
     pub tenant: Tenant,
-    /// The service that has sent the find.
+    /// The id of the service that made the lookup.
     pub consumer_id: String,
     /// Environment, application and name: the consumer depends on every version.
     pub provider: ProviderName,

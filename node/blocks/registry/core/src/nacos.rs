@@ -11,7 +11,7 @@
 //! | service | all versions of that name. A client creates `1.0.0` |
 //! | data id and group of a configuration | the key of a value, and its label `group`. `DEFAULT_GROUP` has no label |
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
 //! | `messages` | reads the messages of clients |
 //! | `operation` | turns one into a request of the registry, and its response into a message |

@@ -1,4 +1,5 @@
-//! Which app owns an actor type, a consumer group or the name of a service (`--name-owners`).
+//! Decides which app owns an actor type, a consumer group or the name of a service
+//! (`--name-owners`).
 //!
 //! All three kinds have one rule. Within a namespace, a name belongs to the first of these:
 //!
@@ -11,7 +12,7 @@
 //!
 //! The owners are rows of the registry. So every node has them in memory, backups carry them, and a
 //! service gets its owner in the commit that creates it. Nodes are trusted: each one says which app
-//! it serves, and keeps that app from what is refused.
+//! it serves, and enforces refusals against that app.
 //!
 //! ```text
 //!   guard      what an app may see and change in the registry, through its sidecar
@@ -41,7 +42,7 @@ pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, free_request, list};
 use crate::call::{Route, RunsAt};
 use crate::request::Verb;
 
-/// The methods of `/internal/names`, which only nodes call.
+/// The routes of `/internal/names`, which only nodes call.
 pub(crate) const ROUTES: &[Route] = &[
     (Verb::Post, RunsAt::Leader, claims::post),
     (Verb::Put, RunsAt::Leader, operators::put),

@@ -9,12 +9,12 @@ use crate::login::LoginLock;
 
 /// The headers by which a request names its domain.
 pub(crate) const DOMAIN_HEADERS: [&str; 2] = ["x-domain-name", "x-tenant-name"];
-/// The node adds it at the port of an engine. It only takes rights away, so a client gains nothing
-/// by sending it.
+/// The header that the node adds at the port of an engine. It only takes rights away, so a client
+/// gains nothing by sending it.
 pub(crate) const ENGINE_PORT: HeaderName = HeaderName::from_static("callboard-engine-port");
 
-/// Begins the path of a request that a node makes from a message of Nacos. No path of a URL begins
-/// with an empty segment and has more, so no client can name another connection.
+/// The first path segment of a request that a node builds from a Nacos message. No path of a URL
+/// begins with an empty segment and has more, so no client can name another connection.
 pub(crate) const NACOS_CALL: &str = "";
 
 /// The headers that handlers read. Others are not passed to the node that runs the request.
@@ -34,46 +34,49 @@ pub const HEADERS: [HeaderName; 13] = [
     HOST,
 ];
 
-/// An HTTP request with its whole body. On the same rows and settings, its handler always does the
-/// same.
+/// An HTTP request with its whole body. Given the same rows and settings, its handler is
+/// deterministic.
 #[derive(Debug, Clone)]
 pub struct RegistryRequest {
-    /// `None`: no endpoint has this method.
+    /// The method, or `None` if no endpoint supports it.
     pub verb: Option<Verb>,
     /// Decoded segments of the path, without the empty ones at its ends.
     pub path: Vec<String>,
-    /// Decoded, in their order.
+    /// The decoded query parameters, in order.
     pub query: Vec<(String, String)>,
-    /// Handlers read only those in [`HEADERS`]. A signature covers others, so the node that took it
-    /// checks it.
+    /// The headers. Handlers read only those in [`HEADERS`]. A signature covers others, so the node
+    /// that received the request verifies it.
     pub headers: HeaderMap,
-    /// As the client has sent it. Each handler has its own limit.
+    /// The body as the client sent it. Each handler has its own size limit.
     pub body: Bytes,
-    /// The caller's address, for locks of failed logins.
+    /// The caller's address, for login lockouts.
     pub client: String,
-    /// Locks of failed logins: the leader adds them.
+    /// The active login lockouts, which the leader adds.
     pub locks: Vec<LoginLock>,
-    /// The request comes from a node of the cluster, not from a client. So it needs no account.
+    /// Whether the request comes from a node of the cluster rather than a client, and so needs no
+    /// account.
     pub is_internal: bool,
-    /// The app that asks through its sidecar. `None`: names have no owners, or another client asks.
+    /// The app that calls through its sidecar. It is `None` for other clients, or if names have no
+    /// owners.
     pub app: Option<SidecarCaller>,
     /// Seconds since the Unix epoch, by the clock of the node that took the request.
     pub now: i64,
-    /// Random.
+    /// The random seed for the handler.
     pub seed: u64,
 }
 
 /// An app, as the settings of its node name it. No request of the app can change them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SidecarCaller {
-    /// `NAMESPACE`. It is also the app's domain in the registry.
+    /// The app's `NAMESPACE`, which is also its domain in the registry.
     pub namespace: String,
-    /// `--app-id`.
+    /// The app's `--app-id`.
     pub app_id: String,
 }
 
 impl RegistryRequest {
-    /// `now`: in seconds since the Unix epoch; `seed`: random.
+    /// Creates a client request. `now` is in seconds since the Unix epoch, and `seed` must be
+    /// random.
     pub fn new(
         method: &Method,
         uri: &Uri,
@@ -89,6 +92,7 @@ impl RegistryRequest {
         {
             headers.entry(HOST).or_insert(host);
         }
+
         let path = uri
             .path()
             .trim_matches('/')
@@ -112,8 +116,8 @@ impl RegistryRequest {
         }
     }
 
-    /// A request of a node itself. `domain`: empty for the default one; `now`: in seconds since the
-    /// Unix epoch.
+    /// Creates a request of the node itself. An empty `domain` means the default one. `now` is in
+    /// seconds since the Unix epoch.
     pub fn internal(
         verb: Verb,
         path: &[&str],
@@ -124,6 +128,7 @@ impl RegistryRequest {
         let domain = HeaderValue::from_bytes(domain.as_bytes())
             .ok()
             .filter(|domain| !domain.is_empty());
+
         Self {
             verb: Some(verb),
             path: path.iter().map(|segment| (*segment).to_owned()).collect(),
@@ -163,7 +168,8 @@ impl RegistryRequest {
         self.headers.get(ENGINE_PORT)?.to_str().ok()?.parse().ok()
     }
 
-    /// Lets the domain `default` mean this one. So does every domain in a request of a node.
+    /// Rewrites the domain `default` to `replacement`. In an internal request, every domain is
+    /// rewritten.
     pub(crate) fn replace_default_domain(&mut self, replacement: &str) {
         for header in DOMAIN_HEADERS {
             let should_replace =
@@ -176,7 +182,7 @@ impl RegistryRequest {
         }
     }
 
-    /// Whether a header is no text in UTF-8.
+    /// Whether a header is present but not valid UTF-8.
     pub(crate) fn has_non_utf8_header(&self, name: &str) -> bool {
         self.headers
             .get(name)
@@ -198,7 +204,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// `None`: no endpoint has this method.
+    /// Converts an HTTP method. Returns `None` if no endpoint supports it.
     pub fn from_method(method: &http::Method) -> Option<Self> {
         match method.as_str() {
             "GET" => Some(Verb::Get),
@@ -209,7 +215,7 @@ impl Verb {
         }
     }
 
-    /// As in the request line, in capitals.
+    /// Returns the method's name in upper case, as in a request line.
     pub const fn name(self) -> &'static str {
         match self {
             Verb::Get => "GET",

@@ -1,4 +1,4 @@
-//! Answers of handlers, and why a handler has none.
+//! The responses and failures of handlers.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -8,14 +8,15 @@ use serde::Serialize;
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=UTF-8");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=UTF-8");
 
-/// An HTTP answer with its whole body in memory.
+/// An HTTP response with its whole body in memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandlerResponse {
-    /// Errors of the APIs have a status from 400 on, and a body in the form of their API.
+    /// The HTTP status. Errors have a status of 400 or above, and a body in the format of their
+    /// API.
     pub status: StatusCode,
-    /// `Content-Type`, and what the handler has added.
+    /// The `Content-Type` header, and any headers that the handler added.
     pub headers: HeaderMap,
-    /// Not compressed.
+    /// The uncompressed body.
     pub body: Bytes,
 }
 
@@ -32,23 +33,23 @@ impl HandlerResponse {
         }
     }
 
-    /// 200 without a body.
+    /// Creates a 200 response without a body.
     pub fn empty() -> Self {
         Self::new(StatusCode::OK, TEXT, Bytes::new())
     }
 
-    /// A response with a body of plain text.
+    /// Creates a response with a plain text body.
     pub fn text(status: StatusCode, body: impl Into<Bytes>) -> Self {
         Self::new(status, TEXT, body)
     }
 
-    /// 200 with a JSON body.
+    /// Creates a 200 response with a JSON body.
     pub fn json(body: &impl Serialize) -> Self {
         Self::json_with(StatusCode::OK, body)
     }
 
     pub(crate) fn json_with(status: StatusCode, body: &impl Serialize) -> Self {
-        // Answers are structs and maps with text keys, which JSON can always hold.
+        // Responses are structs and maps with string keys, so serialization cannot fail.
         Self::new(
             status,
             JSON,
@@ -56,12 +57,12 @@ impl HandlerResponse {
         )
     }
 
-    /// 200 with a text that is JSON already.
+    /// Creates a 200 response from a body that is already JSON.
     pub(crate) fn json_text(body: impl Into<Bytes>) -> Self {
         Self::new(StatusCode::OK, JSON, body)
     }
 
-    /// Sets a header. A value that no header can hold is left out.
+    /// Sets a header. An invalid header value is ignored.
     pub fn header(mut self, name: HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {
             self.headers.insert(name, value);
@@ -69,7 +70,7 @@ impl HandlerResponse {
         self
     }
 
-    /// The same status, headers and body, for the HTTP server.
+    /// Converts this into a response for the HTTP server.
     pub fn into_response<B: From<Bytes>>(self) -> Response<B> {
         let mut response = Response::new(B::from(self.body));
         *response.status_mut() = self.status;
@@ -84,6 +85,7 @@ pub(crate) fn write_list(body: &mut Vec<u8>, name: &str, items: &[&[u8]]) {
     if items.is_empty() {
         return;
     }
+
     if !body.ends_with(b"{") {
         body.push(b',');
     }

@@ -1,4 +1,4 @@
-//! Stores the rows of a backup, and remembers how far a restore is. Only a node can send these
+//! Stores the rows of a backup, and tracks the progress of a restore. Only a node can send these
 //! requests.
 //!
 //! Clients wait meanwhile, but nodes do not. So a row is stored only after those that it points to
@@ -29,8 +29,8 @@ use crate::tenant::Tenant;
 use crate::v4::center::is_center;
 use crate::v4::removal::restore_service;
 
-/// Whether a row is stored before all for which this is false. Both kinds are stored in the order
-/// of their keys.
+/// Whether a row belongs to the first of a restore's two passes. Each pass stores rows in key
+/// order.
 ///
 /// Contracts, histories and files come before the small rows that name them. Services come before
 /// those, because a service that is replaced takes its contracts with it.
@@ -46,8 +46,8 @@ pub fn append_row(body: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     }
 }
 
-/// Stores rows of a run, in one commit. `now`: in seconds since the Unix epoch, as in the other
-/// requests.
+/// Builds the request that stores rows of a run in one commit. `now` is in seconds since the Unix
+/// epoch, as in the other requests.
 pub fn rows_request(run: u64, body: Bytes, now: i64) -> RegistryRequest {
     request(
         Verb::Put,
@@ -58,8 +58,8 @@ pub fn rows_request(run: u64, body: Bytes, now: i64) -> RegistryRequest {
     )
 }
 
-/// Makes the revisions of configuration values higher than `floor`, from the next change of each
-/// domain on.
+/// Builds the request that makes the revisions of configuration values higher than `floor`, from
+/// the next change of each domain on.
 pub fn floor_request(floor: u64, now: i64) -> RegistryRequest {
     request(
         Verb::Put,
@@ -70,8 +70,8 @@ pub fn floor_request(floor: u64, now: i64) -> RegistryRequest {
     )
 }
 
-/// Changes the mark. The response is the changed [`RestoreMark`] as JSON, or status 400 with a
-/// [`RestoreRefusal`] as text.
+/// Builds the request that changes the mark. The response is the changed [`RestoreMark`] as JSON,
+/// or status 400 with a [`RestoreRefusal`] as text.
 pub fn mark_request(change: &MarkChange, now: i64) -> RegistryRequest {
     request(
         Verb::Put,
@@ -82,7 +82,7 @@ pub fn mark_request(change: &MarkChange, now: i64) -> RegistryRequest {
     )
 }
 
-/// The mark in these rows.
+/// Reads the restore mark from `rows`.
 pub fn mark(rows: &RowStore) -> RestoreMark {
     rows.get(mark_key().bytes())
         .and_then(|row| read(row.value()).ok())
@@ -94,7 +94,7 @@ pub fn is_mark(key: &[u8]) -> bool {
     **mark_key().bytes() == *key
 }
 
-/// [`RestoreMark::half_done`] for the mark in a backup.
+/// Returns [`RestoreMark::half_done`] for the mark in a backup.
 pub fn half_done(mark: &[u8]) -> Option<OpenRestore> {
     read::<RestoreMark>(mark).ok()?.half_done()
 }
@@ -104,18 +104,20 @@ pub fn holds_all(rows: &RowStore) -> bool {
     rows.get(hold_key().bytes()).is_some()
 }
 
-/// Whether a restore keeps this call from the registry. Nodes still register, and instances still
+/// Whether a restore blocks this call. Nodes still register, and instances still
 /// send heartbeats.
 pub(crate) fn is_held(call: &Call<'_>, draft: &Draft<'_>) -> bool {
     if draft.revision(&hold_key()).is_none() {
         return false;
     }
+
     if call.request.is_internal {
         return matches!(
             *call.path,
             ["kie" | "bundles" | "deployments" | "environments", ..] | [_, "engine-ports"]
         );
     }
+
     let is_heartbeat = matches!(
         *call.path,
         ["heartbeats"] | ["microservices", _, "instances", _, "heartbeat"]
@@ -139,7 +141,7 @@ pub fn stored_by_users(rows: &RowStore) -> Option<&'static str> {
         .find_map(|(table, name)| rows.scan(&[table as u8]).next().map(|_| name))
 }
 
-/// The methods below `/internal/restore`.
+/// Returns the routes under `/internal/restore`.
 pub(crate) fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
         ["rows"] => &[(Verb::Put, RunsAt::Leader, put_rows)],
@@ -153,7 +155,8 @@ fn mark_key() -> RowKey<RestoreMark> {
     RowKey::new(RegistryTable::Restore, &["run"])
 }
 
-/// This row exists while [`holds_all`] is true, so that a request need not read the mark.
+/// Returns the key of a row that exists while [`holds_all`] is true, so that a request need not
+/// read the mark.
 fn hold_key() -> RowKey<bool> {
     RowKey::new(RegistryTable::Restore, &["hold"])
 }
@@ -165,6 +168,7 @@ fn put_mark(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mark = stored
         .apply(read(&call.request.body)?, now, generation)
         .map_err(|refusal| refusal_failure(&refusal))?;
+
     draft.put(&mark_key(), &mark);
     if mark.open.as_ref().is_some_and(|open| open.plan.is_whole()) {
         draft.put(&hold_key(), &true);
@@ -189,6 +193,7 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let RestoreMark { run, open } = check_sending_run(call, draft)?;
     let open = open.filter(|open| open.phase == RestorePhase::Loading);
     let open = open.ok_or_else(|| refusal_failure(&RestoreRefusal::Replaced))?;
+
     let mut body = call.request.body.clone();
     while !body.is_empty() {
         let row = take_part(&mut body)
@@ -196,6 +201,7 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             .zip(take_part(&mut body));
         let (key, value) =
             row.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "a row is incomplete"))?;
+
         if is_mark(&key) {
             let open = OpenRestore {
                 inherited: half_done(&value).map(Box::new),
@@ -215,7 +221,7 @@ fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// The mark, if the run of the request may go on.
+/// Returns the mark if the request's run may continue.
 fn check_sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMark, Failure> {
     let mark = draft.get(&mark_key())?.unwrap_or_default();
     let run = call
@@ -228,11 +234,13 @@ fn check_sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMa
     Ok(mark)
 }
 
+/// Splits a length-prefixed key or value off the front of `body`.
 fn take_part(body: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(body.try_get_u64().ok()?).ok()?;
     (length <= body.len()).then(|| body.split_to(length))
 }
 
+/// Stores one row of a backup, with the exceptions that the module's documentation lists.
 fn put_row(
     call: &Call<'_>,
     key: Bytes,
@@ -246,13 +254,15 @@ fn put_row(
         domain: part(0).to_owned(),
         project: part(1).to_owned(),
     };
+
     if is_in(RegistryTable::Service) {
         return restore_service(&tenant, &read::<MicroService>(&value)?, draft);
     }
     if is_in(RegistryTable::ConfigurationChange) {
         return count_restored(call, part(0), draft);
     }
-    // Its connection has ended, or has registered it in another state since.
+    // Skip Nacos instances: their connection has ended, or has since registered them in another
+    // state.
     if is_in(RegistryTable::Instance)
         && read::<MicroServiceInstance>(&value)?
             .properties
@@ -260,6 +270,7 @@ fn put_row(
     {
         return Ok(());
     }
+
     let should_store = if is_in(RegistryTable::ServiceName) || is_in(RegistryTable::ServiceAlias) {
         draft
             .peek(&tenant.service(&read::<String>(&value)?))?
@@ -272,6 +283,7 @@ fn put_row(
     } else {
         !is_in(RegistryTable::Restore)
     };
+
     if is_in(RegistryTable::BundleRevision) {
         // The cluster may have another revision with this number. Its files must not mix with those
         // that follow.
@@ -283,6 +295,7 @@ fn put_row(
             ));
         }
     }
+
     if should_store {
         draft.put_bytes(&RowKey::from_bytes(key.clone()), value);
     }

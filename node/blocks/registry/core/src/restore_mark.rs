@@ -1,5 +1,5 @@
-//! The rule "one restore at a time". The mark is one row of the registry, so each change of it is
-//! atomic.
+//! The restore mark, which allows only one restore at a time. The mark is one row of the registry,
+//! so each change of it is atomic.
 //!
 //! ```text
 //!   Begin -> Checking -> Loading -> Completing -> Close
@@ -22,12 +22,12 @@ use std::collections::BTreeSet;
 use callboard_machine::partition::HoldScope;
 use serde::{Deserialize, Serialize};
 
-/// What the cluster knows about restores.
+/// The cluster's record of restores.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreMark {
-    /// The number of the latest run. It only rises.
+    /// The number of the latest run. It only increases.
     pub run: u64,
-    /// The restore that has not ended.
+    /// The unfinished restore, if any.
     pub open: Option<OpenRestore>,
 }
 
@@ -35,15 +35,15 @@ pub struct RestoreMark {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OpenRestore {
-    /// What it restores.
+    /// The data to restore.
     pub plan: RestorePlan,
     /// When its first run began, in microseconds since 1970.
     pub since: i64,
-    /// How far it is.
+    /// The current phase.
     pub phase: RestorePhase,
-    /// The cluster has had events before, so its topics stay as they are.
+    /// Whether the topics are left unchanged, because the cluster already had events.
     pub keeps_topics: bool,
-    /// See [`RestoreRequest::sequence`].
+    /// The identifier of the step sequence. See [`RestoreRequest::sequence`].
     pub sequence: String,
     /// How many steps of that sequence the cluster has committed.
     pub steps: u64,
@@ -56,25 +56,25 @@ pub struct OpenRestore {
     pub inherited: Option<Box<OpenRestore>>,
 }
 
-/// Which rows a restore brings. Two commands with equal plans have the same result.
+/// The selection of rows to restore. Two commands with equal plans have the same result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestorePlan {
     /// The path of the manifest. It begins with the id of the backup.
     pub manifest: String,
-    /// The moment, in microseconds since 1970.
+    /// The point in time to restore, in microseconds since 1970.
     pub time: i64,
-    /// `--at`, in the same unit.
+    /// The value of `--at`, in microseconds since 1970.
     pub at: Option<i64>,
     /// The namespace of `types`.
     pub namespace: String,
-    /// `--type`. Empty: the whole backup.
+    /// The actor types from `--type`. Empty means the whole backup.
     pub types: BTreeSet<String>,
-    /// `--id`.
+    /// The actor ids from `--id`.
     pub ids: BTreeSet<String>,
-    /// `--without-reminders`.
+    /// Whether `--without-reminders` was passed.
     pub without_reminders: bool,
-    /// `--without-topics`.
+    /// Whether `--without-topics` was passed.
     pub without_topics: bool,
 }
 
@@ -87,37 +87,38 @@ pub enum RestorePhase {
     Checking,
     /// The command sends rows.
     Loading,
-    /// All rows are there, and the partitions lose their hold.
+    /// All rows are loaded, and the partitions lose their hold.
     Completing,
     /// The restore is given up, and the partitions lose their hold.
     Abandoning,
 }
 
-/// What a command sends to begin or to continue a restore.
+/// A command's request to begin or continue a restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRequest {
-    /// What it restores.
+    /// The data to restore.
     pub plan: RestorePlan,
-    /// Two runs of a plan with the same text here take the same steps in the same order.
+    /// The identifier of the step sequence. Two runs of a plan with the same value take the same
+    /// steps in the same order.
     pub sequence: String,
-    /// `--overwrite`.
+    /// Whether `--overwrite` was passed.
     pub overwrite: bool,
     /// The highest revision that the backup proves.
     pub highest: u64,
 }
 
-/// What a command must know about the cluster before it reads a backup.
+/// The cluster state that a command needs before it reads a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
     /// The id of the cluster.
     pub cluster: String,
-    /// One kind of data that the cluster has, in words for the user. `None`: it is empty.
+    /// A user-facing name for one kind of data in the cluster, or `None` if the cluster is empty.
     pub data: Option<String>,
-    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on
-    /// it.
+    /// The maximum number of partitions that the cluster can reach. The shards of outboxes and
+    /// actors depend on it.
     pub max_partitions: u32,
-    /// The restore that has not ended.
+    /// The unfinished restore, if any.
     pub open: Option<OpenRestore>,
 }
 
@@ -128,43 +129,43 @@ pub enum MarkChange {
     Begin(Box<RestoreRequest>),
     /// A step of the run with this number.
     Of(u64, RunStep),
-    /// An operator gives up the open restore. The run rises even if there is none, because a
-    /// recovery may have lost the mark of a hold.
+    /// An operator gives up the open restore. The run number increases even if there is none,
+    /// because a recovery may have lost the mark of a hold.
     Abandon,
 }
 
-/// What a run tells the mark. Each step may be repeated.
+/// A step that a run records in the mark. Each step may be repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunStep {
-    /// The cluster may take the rows.
+    /// The cluster may accept the rows.
     Accept {
-        /// See [`OpenRestore::keeps_topics`].
+        /// The value for [`OpenRestore::keeps_topics`].
         keeps_topics: bool,
     },
-    /// It may not.
+    /// The cluster may not accept the rows.
     Refuse,
-    /// It has committed this many steps.
+    /// The cluster has committed this many steps.
     Progress(u64),
-    /// It has all rows.
+    /// The cluster has all rows.
     Complete,
     /// No partition has the hold any more.
     Close,
 }
 
-/// Why a restore may not begin or go on.
+/// Why a restore may not begin or continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RestoreRefusal {
-    /// The field describes the open restore.
+    /// Another restore is open. The field describes it.
     Other(String),
     /// A restore is in the phase `Abandoning`.
     Abandoning,
-    /// The run has ended.
+    /// The run was abandoned, or taken over by another command.
     Replaced,
     /// A recovery has ended the run.
     Recovered,
-    /// A recovery has come in the phase `Completing`, in which no row may be loaded again.
+    /// A recovery happened during the phase `Completing`, in which no row may be loaded again.
     RecoveredAtEnd,
-    /// The field names the kind of data.
+    /// The cluster is not empty. The field names the kind of data.
     HasData(String),
 }
 
@@ -204,8 +205,8 @@ impl std::fmt::Display for RestoreRefusal {
 impl std::error::Error for RestoreRefusal {}
 
 impl RestoreMark {
-    /// The mark after a change. `now` is in microseconds since 1970. `generation` is the cluster's
-    /// recovery generation.
+    /// Applies a change, and returns the new mark. `now` is in microseconds since 1970.
+    /// `generation` is the cluster's recovery generation.
     ///
     /// # Errors
     ///
@@ -216,11 +217,12 @@ impl RestoreMark {
         now: i64,
         generation: u64,
     ) -> Result<Self, RestoreRefusal> {
-        // The clock keeps it above the runs that a recovery has lost.
+        // Using the clock keeps the number above those of runs that a recovery has lost.
         let next_run = self
             .run
             .saturating_add(1)
             .max(u64::try_from(now).unwrap_or_default());
+
         match change {
             MarkChange::Begin(request) => Ok(Self {
                 run: next_run,
@@ -249,7 +251,7 @@ impl RestoreMark {
         }
     }
 
-    /// Checks that this run may go on in this recovery generation.
+    /// Checks that this run may continue in this recovery generation.
     ///
     /// # Errors
     ///
@@ -271,7 +273,7 @@ impl RestoreMark {
         }
     }
 
-    /// The restore that is open after `Close`.
+    /// Returns the inherited restore that becomes open after `Close`.
     pub fn successor(&self) -> Option<&OpenRestore> {
         self.open
             .as_ref()
@@ -280,8 +282,8 @@ impl RestoreMark {
             .as_deref()
     }
 
-    /// The restore of which a backup with this mark has only a part. None of its steps counts in
-    /// another cluster.
+    /// Returns the restore that is only partly contained in a backup with this mark. Its progress
+    /// is reset, since none of its steps counts in another cluster.
     pub fn half_done(&self) -> Option<OpenRestore> {
         let open = self
             .open
@@ -296,6 +298,7 @@ impl RestoreMark {
     }
 }
 
+/// Opens a restore, or takes over the open one if it has the same plan.
 fn begin_run(
     open: Option<OpenRestore>,
     request: RestoreRequest,
@@ -315,11 +318,13 @@ fn begin_run(
             inherited: None,
         });
     };
+
     open.check_continues(&plan)?;
     let is_recovered = open.generation < generation;
     if is_recovered && open.phase == RestorePhase::Completing {
         return Err(RestoreRefusal::RecoveredAtEnd);
     }
+
     let steps = if open.sequence == sequence && !is_recovered {
         open.steps
     } else {
@@ -338,7 +343,7 @@ impl OpenRestore {
     ///
     /// # Errors
     ///
-    /// The plan is another one, or the restore is given up.
+    /// The plan differs, or the restore is being abandoned.
     pub fn check_continues(&self, plan: &RestorePlan) -> Result<(), RestoreRefusal> {
         if self.phase == RestorePhase::Abandoning {
             return Err(RestoreRefusal::Abandoning);
@@ -350,6 +355,7 @@ impl OpenRestore {
         }
     }
 
+    /// Moves to `Abandoning`, unless all rows are loaded and no recovery has happened since.
     fn abandon(self, generation: u64) -> Self {
         let is_fully_loaded =
             self.phase == RestorePhase::Completing && self.generation >= generation;
@@ -364,7 +370,8 @@ impl OpenRestore {
         }
     }
 
-    /// A step that does not fit the phase is a late repetition, and changes nothing.
+    /// Applies a step, and returns `None` if it closes the restore. A step that does not fit the
+    /// phase is a late repetition, and changes nothing.
     fn advance(self, step: RunStep) -> Option<Self> {
         use RestorePhase::{Abandoning, Checking, Completing, Loading};
         match (self.phase, step) {
@@ -392,8 +399,8 @@ impl OpenRestore {
 }
 
 impl RestoreRequest {
-    /// The rule "a whole backup goes only into an empty cluster". `data` is as in
-    /// [`RestoreTarget`].
+    /// Checks that a whole backup goes only into an empty cluster, unless `overwrite` is set.
+    /// `data` is as in [`RestoreTarget`].
     ///
     /// # Errors
     ///
@@ -405,7 +412,7 @@ impl RestoreRequest {
 }
 
 impl RestorePlan {
-    /// Whether it names no actors.
+    /// Whether the plan restores the whole backup rather than selected actors.
     pub fn is_whole(&self) -> bool {
         self.types.is_empty()
     }
@@ -419,7 +426,7 @@ impl RestorePlan {
         self.is_whole() || other.is_whole() || (shares_type && shares_id)
     }
 
-    /// What the partitions hold for it.
+    /// Returns the data that partitions must hold during this restore.
     pub fn scope(&self) -> HoldScope {
         let Self {
             namespace,
@@ -427,6 +434,7 @@ impl RestorePlan {
             ids,
             ..
         } = self.clone();
+
         if self.is_whole() {
             HoldScope::Whole
         } else {
@@ -439,10 +447,11 @@ impl RestorePlan {
     }
 }
 
-/// The backup, and the flags of the command. Long lists are cut.
+/// Formats the backup id and the flags of the command. Long lists are truncated.
 impl std::fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         const MAX_LISTED: usize = 5;
+
         write!(
             f,
             "backup {}",
@@ -455,6 +464,7 @@ impl std::fmt::Display for RestorePlan {
                 at.to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true)
             )?;
         }
+
         for (flag, names) in [("--type", &self.types), ("--id", &self.ids)] {
             names
                 .iter()
@@ -464,6 +474,7 @@ impl std::fmt::Display for RestorePlan {
                 write!(f, " and {} more", names.len() - MAX_LISTED)?;
             }
         }
+
         let flags = [
             (" --without-reminders", self.without_reminders),
             (" --without-topics", self.without_topics),

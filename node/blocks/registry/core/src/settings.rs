@@ -1,4 +1,4 @@
-//! What handlers know besides the request and the rows.
+//! The settings that handlers read in addition to the request and the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -9,42 +9,42 @@ use callboard_types::Timestamp;
 use crate::cluster::EngineCluster;
 use crate::token::TokenSigner;
 
-/// What the operator has set, and what the node knows of its cluster.
+/// The operator's registry settings, and the node's view of its cluster.
 #[derive(Debug, Clone, Default)]
 pub struct RegistrySettings {
-    /// Only those of the leader count, because it runs all requests that write.
+    /// The quotas. Only the leader's apply, because it runs all requests that write.
     pub quotas: RegistryQuotas,
-    /// Contracts of services in production may be changed.
+    /// Whether the contracts of services in production may be changed.
     pub schemas_editable: bool,
-    /// The catalogue shows types and paths as in the SAE's manual: a list with one text, which is a
-    /// JSON list.
+    /// Whether the catalogue shows types and paths as in the SAE's manual: a list with one text,
+    /// which is a JSON list.
     pub methods_double_encoded: bool,
     /// Cluster id and recovery generation. They make the revisions of two histories different.
     pub history: String,
     /// When the cluster was last recovered after it had lost a majority, in microseconds
-    /// since 1970. 0: never.
+    /// since 1970, or 0 if it never was.
     pub recovery_generation: u64,
     /// When this node last became the leader of the registry, by its wall clock.
     pub leads_since: Timestamp,
-    /// Of this binary, as `callboard --version` prints it.
+    /// The version of this binary, as `callboard --version` prints it.
     pub version: String,
-    /// `None`: accounts are off, and every client may do everything.
+    /// The account settings. If `None`, accounts are off and every client may do everything.
     pub accounts: Option<AccountSettings>,
     /// Names or aliases of services that consumers of every tenant find. They belong to application
     /// `default` of domain and project `default`. If they are in several environments, those in
     /// `production` count.
     pub shared_services: BTreeSet<String>,
-    /// Every instance has these properties, whatever its app sends.
+    /// The properties that every instance gets, regardless of what its app sends.
     pub instance_properties: BTreeMap<String, String>,
-    /// The ports for new engines. `None`: the usual ones.
+    /// The ports for new engines, or `None` for the default range.
     pub engine_ports: Option<RangeInclusive<u16>>,
-    /// The ports of engines that this node cannot open. Another program may answer there.
+    /// The ports of engines that this node cannot open. Another program may be listening there.
     pub closed_engine_ports: BTreeSet<u16>,
-    /// The node keeps it up to date.
+    /// The view of the cluster, which the node keeps up to date.
     pub cluster: EngineCluster,
 }
 
-/// What a node needs while accounts are on.
+/// The settings that apply while accounts are on.
 #[derive(Debug, Clone)]
 pub struct AccountSettings {
     pub tokens: TokenSigner,

@@ -1,6 +1,6 @@
 //! The rows of the registry in memory, as every node has them.
 //!
-//! A row is a JSON text, in the form in which the API shows it: lists of rows become answers
+//! A row is a JSON text, in the form in which the API shows it: lists of rows become responses
 //! without being parsed. Large rows are left out ([`keys::is_large`]).
 //!
 //! Changes may arrive twice, or older than a row that was copied meanwhile; a change never replaces
@@ -17,29 +17,29 @@ use self::row::RowByKey;
 pub use self::row::StoredRow;
 use crate::keys::{self, RegistryTable};
 
-/// A new status or time enlarges a row by fewer bytes than this.
+/// An upper bound on the bytes by which a new status or timestamp enlarges a row.
 const SMALL_CHANGE: usize = 64;
 
 /// All rows but the large ones, in the order of their keys.
 #[derive(Debug, Clone, Default)]
 pub struct RowStore {
     rows: BTreeSet<RowByKey>,
-    /// Rows of each [`keys::count_prefix`].
+    /// The number of rows under each [`keys::count_prefix`].
     counts: HashMap<Box<[u8]>, usize>,
-    /// Of all keys and values.
+    /// The total size of all keys and values.
     bytes: usize,
     /// Every entry up to this log index has been applied.
     index: u64,
 }
 
-/// A row that has come, changed or gone.
+/// The insertion, update or deletion of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowChange {
-    /// As [`RowKey`](crate::keys::RowKey) makes it.
+    /// The row's key, as encoded by [`RowKey`](crate::keys::RowKey).
     pub key: Box<[u8]>,
-    /// `None`: the row is new.
+    /// The row before the change, or `None` if it is new.
     pub before: Option<StoredRow>,
-    /// `None`: the row is deleted.
+    /// The row after the change, or `None` if it was deleted.
     pub after: Option<StoredRow>,
 }
 
@@ -70,7 +70,7 @@ impl RowStore {
         }
     }
 
-    /// Rows of all tables together.
+    /// The number of rows in all tables.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
@@ -80,17 +80,21 @@ impl RowStore {
         self.rows.is_empty()
     }
 
-    /// `None` also for every large row.
+    /// Returns the row with this key.
+    ///
+    /// Returns `None` if there is no such row, or if it is a [large row](keys::is_large), which is
+    /// not kept in memory.
     pub fn get(&self, key: &[u8]) -> Option<&StoredRow> {
         self.rows.get(key).map(|RowByKey(row)| row)
     }
 
-    /// All rows whose key begins with `prefix`, in key order.
+    /// Iterates over the rows whose key begins with `prefix`, in key order.
     pub(crate) fn scan<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a StoredRow> {
         self.scan_from(prefix, prefix)
     }
 
-    /// The rows whose key begins with `prefix`, in key order, from the key `first` on.
+    /// Iterates over the rows whose key begins with `prefix`, in key order, starting at the key
+    /// `first`.
     pub fn scan_from<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -111,7 +115,7 @@ impl RowStore {
             .map(|RowByKey(row)| row)
     }
 
-    /// A copy of the rows of these tables.
+    /// Returns a copy that has only the rows of `tables`.
     pub fn clone_tables(&self, tables: &[RegistryTable]) -> Self {
         let mut copy = Self {
             index: self.index,
@@ -172,11 +176,12 @@ impl RowStore {
                 }
             }
         }
+
         self.index = self.index.max(index);
         changes
     }
 
-    /// Replaces a row, unless it is newer.
+    /// Inserts or replaces a row, unless the stored one is newer.
     pub fn put(&mut self, row: StoredRow) -> Option<RowChange> {
         if self
             .get(row.key())
@@ -184,6 +189,7 @@ impl RowStore {
         {
             return None;
         }
+
         let before = self
             .rows
             .replace(RowByKey(row.clone()))
@@ -198,6 +204,7 @@ impl RowStore {
                     .or_default() += 1
             }
         }
+
         Some(RowChange {
             key: row.key().into(),
             before,
@@ -209,6 +216,7 @@ impl RowStore {
         if self.get(key)?.revision() > index {
             return None;
         }
+
         let RowByKey(row) = self.rows.take(key)?;
         self.bytes -= row.size();
         if let Some(count) = self.counts.get_mut(keys::count_prefix(key)) {
@@ -217,6 +225,7 @@ impl RowStore {
                 self.counts.remove(keys::count_prefix(key));
             }
         }
+
         Some(RowChange {
             key: key.into(),
             before: Some(row),
@@ -224,8 +233,10 @@ impl RowStore {
         })
     }
 
-    /// Replaces a range by the copied `rows`, which are as of log `index`. A copy of all rows
-    /// arrives in several such pieces. `to`: where the range ends; `None`: it has no end.
+    /// Replaces the key range `from..to` with `rows`, which are sorted and as of log `index`.
+    ///
+    /// A full copy of the store arrives in several such pieces. If `to` is `None`, the range has no
+    /// end.
     pub fn replace_range(
         &mut self,
         index: u64,
@@ -246,6 +257,7 @@ impl RowStore {
             .iter()
             .filter_map(|key| self.delete(index, key))
             .collect();
+
         for row in rows {
             if self.get(row.key()) != Some(&row) {
                 changes.extend(self.put(row));

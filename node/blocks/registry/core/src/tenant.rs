@@ -2,20 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The longest name of a domain or a project, in bytes. Both are a part of each key.
+/// The maximum length of the name of a domain or a project, in bytes. Both are a part of each key.
 pub const MAX_TENANT_NAME: usize = 256;
 
 /// The owner of data. Requests of one tenant do not see the data of another.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tenant {
-    /// Most APIs take it from `X-Domain-Name`. Without one it is `default`.
+    /// The domain. Most APIs take it from `X-Domain-Name`, and use `default` without that header.
     pub domain: String,
-    /// A part of the domain. Most APIs take it from the path.
+    /// The project within the domain. Most APIs take it from the path.
     pub project: String,
 }
 
 impl Tenant {
-    /// As in `tenant` fields of the API.
+    /// Returns `domain/project`, as in the `tenant` fields of the API.
     pub fn name(&self) -> String {
         format!("{}/{}", self.domain, self.project)
     }

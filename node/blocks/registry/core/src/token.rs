@@ -16,9 +16,10 @@ pub struct TokenSigner(Hs512Secret);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenClaims {
     pub account: String,
-    /// Only for clients. The registry checks the current roles of the account.
+    /// The roles at login, for clients only. The registry checks the account's current roles.
     pub roles: Vec<String>,
-    /// A later account with the same name has another id, so this token is not valid for it.
+    /// The account's id. A later account with the same name has another id, so this token is not
+    /// valid for it.
     pub id: String,
     /// The stamp that the account had at the login. The token is valid only while the account has
     /// it.
@@ -35,12 +36,13 @@ struct ExpiringClaims {
 }
 
 impl TokenSigner {
-    /// `secret`: at least 32 random bytes, the same on every node.
+    /// Creates a signer. `secret` must be at least 32 random bytes, and the same on every node.
     pub fn new(secret: &[u8]) -> Self {
         Self(Hs512Secret::new(secret))
     }
 
-    /// `now`: in seconds since the Unix epoch.
+    /// Issues a token that is valid for `lifetime` from `now`, which is in seconds since the Unix
+    /// epoch.
     pub fn sign(&self, claims: TokenClaims, lifetime: Duration, now: i64) -> String {
         self.0.sign(&json!(ExpiringClaims {
             exp: now.saturating_add(lifetime.num_seconds()),
@@ -48,15 +50,17 @@ impl TokenSigner {
         }))
     }
 
-    /// A secret for this id, which only the nodes of the cluster can compute.
+    /// Derives a secret for this id, which only the nodes of the cluster can compute.
     pub fn derive_secret(&self, id: &str) -> String {
         hex::encode(Sha256::digest(self.0.sign(&json!({"secretOf": id}))))
     }
 
+    /// Verifies a token's signature and expiry, and returns its claims.
     pub fn check(&self, token: &str, now: i64) -> Result<TokenClaims, RegistryError> {
         let token = self.0.verify::<ExpiringClaims>(token);
         let token = token
             .map_err(|error| RegistryError::new(ErrorCode::Unauthorized, error.to_string()))?;
+
         if now <= token.exp {
             Ok(token.claims)
         } else {
@@ -65,11 +69,12 @@ impl TokenSigner {
     }
 }
 
-/// How long a token is valid: `15m` to `24h`, in Go's format. Empty: 12 hours.
+/// Parses a token lifetime from `15m` to `24h`, in Go's format. An empty text means 12 hours.
 pub fn parse_lifetime(text: &str) -> Result<Duration, RegistryError> {
     if text.is_empty() {
         return Ok(Duration::hours(12));
     }
+
     let valid = parse_seconds(text).filter(|seconds| (15 * 60..=24 * 3600).contains(seconds));
     let invalid = || RegistryError::invalid("tokenExpirationTime is a duration from 15m to 24h");
     valid.map(Duration::seconds).ok_or_else(invalid)

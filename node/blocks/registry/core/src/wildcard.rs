@@ -1,5 +1,5 @@
-//! Patterns of clients. They are compared part by part and not compiled: a regular expression with
-//! hundreds of `.*` takes seconds for each text.
+//! Matches wildcard patterns sent by clients. They are compared part by part and not compiled: a
+//! regular expression with hundreds of `.*` takes seconds for each text.
 
 /// Whether the whole text matches. `*` in the pattern stands for any text.
 pub fn matches_wildcard(pattern: &str, text: &str) -> bool {
@@ -13,6 +13,7 @@ pub fn matches_wildcard(pattern: &str, text: &str) -> bool {
     else {
         return false;
     };
+
     middle.split('*').all(|part| {
         let found = text.find(part);
         text = found.map_or(text, |index| &text[index + part.len()..]);

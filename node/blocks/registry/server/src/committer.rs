@@ -1,8 +1,8 @@
 //! Runs requests on the leader, and commits what they write.
 //!
-//! Requests run side by side, each on the latest rows. The group refuses a commit if a row has
-//! changed that the handler has read. Then the handler runs again. A request that was committed
-//! before gets its first response.
+//! Requests run concurrently, each on the latest rows. The group refuses a commit if a row that the
+//! handler read has changed, and the handler then runs again. A retry of a committed request gets
+//! the original response.
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ use crate::runner::{DraftedRequest, HandlerRunner};
 use crate::settings::SharedSettings;
 use crate::wire::{RequestId, decode_response, encode_response};
 
-/// How often a request runs again because others have changed what it read.
+/// The maximum number of times a request runs when it conflicts with others.
 const MAX_RUNS: usize = 32;
 
-/// What the leader has done for a request.
+/// The leader's response to a request.
 pub struct LeaderResponse {
     pub response: HandlerResponse,
-    /// The log index that a node must have reached to see what the response is about; 0: any.
+    /// The log index that a node must reach to see the state behind the response, or 0 for any.
     pub revision: u64,
 }
 
@@ -50,7 +50,7 @@ pub struct RequestCommitter {
     polls: Arc<LongPolls>,
     /// A request takes this lock after a conflict, so that such requests run one at a time.
     contended: tokio::sync::Mutex<()>,
-    /// How large the rows may be together, in bytes.
+    /// The maximum total size of the rows, in bytes.
     memory_limit: u64,
 }
 
@@ -83,7 +83,7 @@ impl RequestCommitter {
 
     /// Runs a request on the latest rows, and commits what it writes.
     ///
-    /// `sent_before`: the request was sent before, and may have been committed.
+    /// `sent_before` marks a retry, which may already have been committed.
     pub async fn run(
         &self,
         id: RequestId,
@@ -92,6 +92,7 @@ impl RequestCommitter {
     ) -> Result<LeaderResponse, NotLeading> {
         let replica = self.context.groups.registry().ok_or(NotLeading(None))?;
         self.leader.admit(&replica, &mut request)?;
+
         let original_response = || {
             if sent_before {
                 stored_response(&replica, id)
@@ -102,9 +103,11 @@ impl RequestCommitter {
         if let Some(original) = original_response() {
             return Ok(original);
         }
+
         if is_read_only(&request, &self.settings.get()) {
             replica.confirm().await.map_err(not_leading)?;
         }
+
         let mut contention_guard = None;
         for _ in 0..MAX_RUNS {
             self.rows.wait_for_index(replica.applied_index()).await;
@@ -125,6 +128,7 @@ impl RequestCommitter {
                 // A large row was replaced while the handler ran.
                 continue;
             }
+
             let (response, transaction) =
                 self.record_side_effects(&request, self.runner.finish(&request, drafted).await);
             if transaction.writes.is_empty() {
@@ -140,6 +144,7 @@ impl RequestCommitter {
                 // the first response.
                 return Ok(original_response().unwrap_or(LeaderResponse { response, revision }));
             }
+
             // A deletion is always allowed, although it may also write a small row.
             if request.verb != Some(Verb::Delete)
                 && let Some(reason) = self.capacity_refusal(&transaction.writes)
@@ -149,6 +154,7 @@ impl RequestCommitter {
                     revision: 0,
                 });
             }
+
             let response = encode_response(&response).encode_to_vec().into();
             match replica
                 .propose(command(id, transaction, response))
@@ -166,6 +172,7 @@ impl RequestCommitter {
                 RegistryResponse::Conflict => {}
             }
         }
+
         let response = unavailable(&request, "too many other requests change the same rows");
         Ok(LeaderResponse {
             response,
@@ -173,7 +180,8 @@ impl RequestCommitter {
         })
     }
 
-    /// Why these writes cannot be stored. Every node has the rows in memory.
+    /// Returns the reason if these writes exceed the disk or memory capacity. Every node holds the
+    /// rows in memory.
     fn capacity_refusal(&self, writes: &[RowWrite]) -> Option<&'static str> {
         let is_disk_low = || {
             self.context
@@ -187,14 +195,15 @@ impl RequestCommitter {
         {
             return Some("the disks that store the registry are nearly full");
         }
+
         let rows = self.rows.read();
         let is_full = rows.bytes() as u64 > self.memory_limit
             && writes.iter().any(|write| rows.is_enlarged_by(write));
         is_full.then_some("the registry has as much as a quarter of its leader's memory, or 1 GiB")
     }
 
-    /// Records leases, logins and dependencies of a request. Returns the response, and what is to be
-    /// committed.
+    /// Records leases, logins and dependencies of a request. Returns the response, and what is to
+    /// be committed.
     fn record_side_effects(
         &self,
         request: &RegistryRequest,
@@ -215,7 +224,8 @@ impl RequestCommitter {
     }
 }
 
-/// Whether no commit will prove that this node still leads. Some searches are sent with `POST`.
+/// Whether the request only reads, so that no commit will prove that this node still leads. Some
+/// searches use `POST`.
 fn is_read_only(request: &RegistryRequest, settings: &RegistrySettings) -> bool {
     request.verb == Some(Verb::Get) || runs_at(request, settings) == RunsAt::AnyNode
 }
@@ -236,7 +246,7 @@ fn stored_response(replica: &RegistryReplica, id: RequestId) -> Option<LeaderRes
 }
 
 fn committed_response(revision: u64, response: &[u8]) -> LeaderResponse {
-    // This node or another one has encoded it. Anything else becomes a response with status 500.
+    // A node encoded these bytes. If they are invalid, the response has status 500.
     let response = decode_response(wire::RegistryAnswer::decode(response).unwrap_or_default());
     LeaderResponse { response, revision }
 }

@@ -1,4 +1,4 @@
-//! What the registry uses of its node, and how long it waits for other nodes.
+//! The parts of the node that the registry depends on, and its shared timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a request waits for a leader, for a replica, or for rows.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// The pause between two attempts to reach another node.
+/// The delay between two attempts to reach another node.
 pub const ATTEMPT_DELAY: Duration = Duration::from_millis(50);
-/// The pause after a request of this node itself has failed.
+/// The delay before this node retries one of its own requests.
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Which clients a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegistryAudience {
-    /// The app of this node. Only the token of an operator shows that another client asks.
+    /// The app of this node. Every request counts as the app's unless it has an operator's token.
     OwnApp,
     /// Programs without a sidecar. Only accounts limit them.
     Clients,
@@ -39,11 +39,11 @@ pub struct RegistryContext {
     pub recovery_generation: u64,
     /// The Raft groups of this node. The registry's is among them if the node has a replica.
     pub groups: Groups,
-    /// Its placement table says which nodes have replicas.
+    /// The meta group's client, whose placement table lists the nodes with replicas.
     pub meta: MetaClient,
     /// Sends requests to other nodes.
     pub links: Arc<dyn NodeClient>,
-    /// The registry works until these stop.
+    /// The node's tasks. The registry runs until they stop.
     pub tasks: Tasks,
     /// Cancelled when the node begins to stop.
     pub shutdown: CancellationToken,
@@ -60,8 +60,8 @@ pub struct RegistryContext {
     pub is_configuration_open: bool,
     /// The app of this node.
     pub app: SidecarCaller,
-    /// This node has `--name-owners`. That counts before the cluster has committed the node's
-    /// record.
+    /// Whether this node has `--name-owners`, which applies even before the cluster has committed
+    /// the node's record.
     pub wants_name_owners: bool,
 }
 
@@ -70,14 +70,14 @@ impl RegistryContext {
         self.wants_name_owners || self.meta.state().has_name_owners()
     }
 
-    /// The only domain of this node's app and ingress. `None`: they have that of
-    /// `--registry-scope`.
+    /// Returns the domain to which this node's app and ingress are confined, or `None` if they use
+    /// that of `--registry-scope`.
     pub(crate) fn own_domain(&self) -> Option<&str> {
         self.has_name_owners().then_some(&self.app.namespace)
     }
 
-    /// Another node that may have a replica of the registry. Successive turns go through all of
-    /// them.
+    /// Picks another node that may have a replica of the registry. Successive attempts cycle
+    /// through all of them.
     pub(crate) fn replica_node(&self, attempt: usize) -> Option<NodeId> {
         let state = self.meta.state();
         let row = state.partitions.get(&PartitionId::REGISTRY);

@@ -1,6 +1,7 @@
-//! The rows on the disk of a node that has no replica of the registry. With them it can answer
-//! after a restart, before it reaches another node. If the node has a replica, the replica stores
-//! the rows.
+//! Persists the rows on a node that has no replica of the registry.
+//!
+//! With this copy, the node can serve requests after a restart before it reaches another node. A
+//! node with a replica needs no copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +17,18 @@ use callboard_util::Instant;
 
 use crate::rows::LocalRows;
 
-/// After all rows could not be written, the next attempt waits this long. Updates wait for each
-/// attempt.
+/// The delay after a failed attempt to write all rows. Each attempt blocks updates.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
+/// The on-disk copy of the rows, and the changes that are still to be written to it.
 pub struct DiskCopy {
     copy: RegistryCopy,
     disk_space: DiskMonitor,
-    /// The changes that are not on disk yet. `None`: the disk lacks more than these.
+    /// The changes that are not on disk yet, or `None` if all rows must be rewritten.
     changes: Option<Vec<CopiedChange>>,
     /// The disk is complete up to this log index.
     index: u64,
-    /// When all rows could not be written.
+    /// When writing all rows last failed.
     failed_at: Option<Instant>,
 }
 
@@ -42,7 +43,8 @@ impl DiskCopy {
         }
     }
 
-    /// About `limit` bytes of the rows from this key on. `None`: the disk has no complete copy.
+    /// Loads about `limit` bytes of rows, starting at `from`. Returns `None` if the disk has no
+    /// complete copy.
     pub fn load(
         &mut self,
         from: Option<&[u8]>,
@@ -58,7 +60,7 @@ impl DiskCopy {
         Ok(update)
     }
 
-    /// These rows have changed in memory.
+    /// Records changes of the in-memory rows for the next save.
     pub fn record(&mut self, changes: &[RowChange]) {
         if let Some(pending) = &mut self.changes {
             pending.extend(changes.iter().map(|change| match &change.after {
@@ -68,15 +70,15 @@ impl DiskCopy {
         }
     }
 
-    /// Ends the notes of changes: the next [`DiskCopy::save`] writes all rows. Until then the disk
-    /// keeps the old ones.
+    /// Stops recording changes, so that the next [`DiskCopy::save`] writes all rows. Until then the
+    /// disk keeps the old ones.
     pub fn mark_stale(&mut self) {
         self.changes = None;
     }
 
-    /// Writes what the disk lacks. The rows are complete up to log `index`.
+    /// Brings the disk up to date with `rows`, which are complete up to log `index`.
     ///
-    /// All rows need room beside the old ones. So on a disk that is nearly full, the old ones stay.
+    /// A full rewrite needs space beside the old rows, so it is skipped if the disk is nearly full.
     pub async fn save(&mut self, rows: &Arc<LocalRows>, index: u64) -> Result<(), Error> {
         let has_just_failed = |failed| clock::monotonic().saturating_since(failed) < RETRY_DELAY;
         match self.changes.take() {
@@ -94,7 +96,7 @@ impl DiskCopy {
         Ok(())
     }
 
-    /// The rows do not change meanwhile, because the task that changes them waits here.
+    /// Rewrites all rows. They cannot change meanwhile, because their only writer is waiting here.
     async fn save_all(&mut self, rows: Arc<LocalRows>, index: u64) -> Result<(), Error> {
         let old_copy = self.copy.clone();
         let saving = tokio::task::spawn_blocking(move || {

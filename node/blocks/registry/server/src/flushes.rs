@@ -1,7 +1,7 @@
 //! Flushes the first rows of a node to its disk early.
 //!
-//! After a restart, a node reads its rows from its disk, and answers finds without other nodes. But
-//! the store is flushed only once a minute, and after a crash the log counts only as far as a
+//! After a restart, a node reads its rows from its disk, and serves discovery without other nodes.
+//! But the store is flushed only once a minute, and after a crash the log counts only as far as a
 //! majority confirms it. So a node that crashes in its first minute would have no rows. During this
 //! time it flushes the store more often.
 
@@ -11,11 +11,11 @@ use callboard_raft::Groups;
 
 use crate::rows::LocalRows;
 
-/// The first pause before a flush; each further one is twice as long.
+/// The delay before the first flush. It doubles with each further one.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 const FLUSHES: u32 = 6;
 
-/// Flushes after each of the first changes of the rows, with growing pauses.
+/// Flushes after each of the first changes of the rows, with growing delays.
 pub async fn flush_first_rows(rows: &LocalRows, groups: &Groups) {
     let mut flushed_index = 0;
     for flush in 0..FLUSHES {

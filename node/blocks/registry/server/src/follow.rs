@@ -2,11 +2,11 @@
 //!
 //! A node follows its own replica of the registry's group, or that of another node. It gets the
 //! commands after its position in the log, as long as they are kept (`callboard_raft`,
-//! `registry_feed`). Otherwise it gets a copy of all rows, in pieces. Commands after a copy may be
+//! `registry_feed`). Otherwise it gets a copy of all rows, in chunks. Commands after a copy may be
 //! older than some of its rows: they never replace a newer row.
 //!
-//! A replica that is cut off from its group has no news, although others may have some. So "no
-//! news" counts only if the replica is in touch with its group. Otherwise the node asks another
+//! A replica that is cut off from its group has no new entries, although others may. So an empty
+//! update counts only if the replica is in contact with its group. Otherwise the node tries another
 //! replica.
 
 use std::sync::Arc;
@@ -32,26 +32,25 @@ use crate::settings::SharedSettings;
 use crate::subscribers::NacosSubscribers;
 use crate::watchers::WatcherTable;
 
-/// How long a replica waits for a change before it answers a follower.
+/// How long a replica waits for a change before it responds to a follower.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
-/// How much longer the follower waits for that answer.
+/// How much longer the follower waits for that response.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(3);
 /// How long a node that stops waits between two updates.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A replica that has not heard from its group for this long may lack changes.
+/// The time without contact to its group after which a replica may be missing changes.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long such a replica waits for a change.
+/// How long a replica without contact to its group waits for a change.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
-/// About how many bytes an update has. On its way into the rows, an update is in memory several
-/// times.
+/// The approximate size of an update. It is held in memory several times while it is applied.
 const UPDATE_BYTES: usize = 256 << 10;
 
-/// How far a follower is.
+/// The progress of a follower.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FollowPosition {
     /// The follower has the rows as they were at this log index.
     pub index: u64,
-    /// The follower is copying all rows, and lacks those from this key on.
+    /// The first key that is still missing, while the follower copies all rows.
     pub copy_from: Option<Bytes>,
 }
 
@@ -85,8 +84,9 @@ impl RowFollower {
         {
             warn_unusable_copy(&error);
         }
+
         loop {
-            // A stopping node asks without waiting, so that its links can close.
+            // A stopping node polls without waiting, so that its links can close.
             let is_stopping = self.context.shutdown.is_cancelled();
             let update = tokio::select! {
                 biased;
@@ -97,6 +97,7 @@ impl RowFollower {
             if is_stopping {
                 tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
             }
+
             match update {
                 Some(update) => {
                     self.apply_update(&mut position, update, disk.as_mut())
@@ -113,7 +114,7 @@ impl RowFollower {
         }
     }
 
-    /// Takes the rows that this node's disk has.
+    /// Loads the rows from this node's disk.
     async fn load(&self, disk: &mut DiskCopy, position: &mut FollowPosition) -> Result<(), Error> {
         while let Some(update) = disk.load(position.copy_from.as_deref(), UPDATE_BYTES)? {
             self.apply_update(position, update, None).await;
@@ -139,8 +140,9 @@ impl RowFollower {
         }
     }
 
-    /// `None`: neither this node's replica nor the node that was asked at this `attempt` has an
-    /// update, or can say that there is none.
+    /// Fetches the next update from the local replica, or else from the node chosen by `attempt`.
+    ///
+    /// Returns `None` if neither has an update or can confirm that there is none.
     async fn next_update(
         &self,
         position: &FollowPosition,
@@ -158,6 +160,7 @@ impl RowFollower {
         {
             return Some(update);
         }
+
         let source = self.context.replica_node(attempt)?;
         let FollowPosition {
             index,
@@ -182,6 +185,7 @@ impl RowFollower {
         }
     }
 
+    /// Applies an update to the rows, and advances `position`.
     async fn apply_update(
         &self,
         position: &mut FollowPosition,
@@ -197,6 +201,7 @@ impl RowFollower {
             }
             self.on_changes(rows, changes);
         };
+
         match update {
             RegistryUpdate::Entries { entries, upto } => {
                 for (index, command) in entries {
@@ -228,12 +233,13 @@ impl RowFollower {
                 position.copy_from = next;
             }
         }
+
         if position.copy_from.is_none() {
             self.rows.mark_complete(position.index).await;
         }
     }
 
-    /// The rows have changed. They are locked until this returns.
+    /// Notifies the parts that depend on the rows, which stay locked until this returns.
     fn on_changes(&self, rows: &RowStore, changes: Vec<RowChange>) {
         if changes.iter().any(|change| is_switch(&change.key)) {
             self.settings
@@ -241,6 +247,7 @@ impl RowFollower {
             // Clients that watch must connect again, because they may need a token now.
             self.watchers.end_all();
         }
+
         self.names.on_changes(&changes);
         self.leader.follow_leases(&changes);
         self.watchers.publish(&changes, rows);
@@ -249,8 +256,10 @@ impl RowFollower {
     }
 }
 
-/// Waits for something that the follower lacks, and returns it. After `wait` the update is empty.
-/// `None`: another replica may have more.
+/// Waits up to `wait` for changes after `position`, and returns them. On timeout, the update is
+/// empty.
+///
+/// Returns `None` if another replica may have more.
 pub async fn wait_for_update(
     replica: &RegistryReplica,
     position: &FollowPosition,
@@ -260,7 +269,8 @@ pub async fn wait_for_update(
     if !can_serve(replica, position) {
         return None;
     }
-    // On a full disk, a replica hears from its leader and takes no changes.
+
+    // With a full disk, a replica stays in contact with its leader but accepts no changes.
     let since_contact = || {
         if disk.is_full() {
             Duration::MAX
@@ -275,10 +285,11 @@ pub async fn wait_for_update(
             wait.min(SHORT_WAIT)
         };
         let mut applied = replica.watch_applied();
-        // After the time, or if the replica has ended, the update is empty.
+        // On timeout, or if the replica has ended, the update is empty.
         let _ =
             tokio::time::timeout(wait, applied.wait_for(|applied| *applied > position.index)).await;
     }
+
     match replica.update(position.index, position.copy_from.as_deref(), UPDATE_BYTES) {
         Ok(update) => is_current(&update, position, since_contact()).then_some(update),
         Err(error) => {
@@ -298,8 +309,9 @@ fn can_serve(replica: &RegistryReplica, position: &FollowPosition) -> bool {
     replica.applied_index() >= position.index.max(1)
 }
 
-/// Whether the follower needs no other replica: the update has news, or there is none. `since_contact`:
-/// for how long the replica has not heard from its group.
+/// Whether the update either has changes or reliably shows that there are none.
+///
+/// `since_contact` is the time since the replica last heard from its group.
 fn is_current(update: &RegistryUpdate, position: &FollowPosition, since_contact: Duration) -> bool {
     match update {
         RegistryUpdate::Entries { entries: _, upto } => {

@@ -1,7 +1,7 @@
-//! Stores the dependencies that finds show.
+//! Stores the dependencies that discovery requests reveal.
 //!
-//! A find runs on any node and only reads. If it shows a dependency that the registry does not know
-//! yet, the node sends this to the leader afterwards, many at once.
+//! Discovery runs on any node and only reads. The node queues new dependencies and sends them to
+//! the leader in batches.
 
 use std::time::Duration;
 
@@ -12,14 +12,15 @@ use tokio::sync::{mpsc, watch};
 
 use crate::context::RETRY_DELAY;
 
-/// How many new dependencies may wait. Others are dropped: the next find shows them again.
+/// The capacity of the queue. Excess dependencies are dropped, since the next discovery reveals
+/// them again.
 const QUEUE_CAPACITY: usize = 1_024;
-/// Dependencies that are stored by one request.
+/// The maximum number of dependencies in one request.
 const MAX_BATCH: usize = 256;
 /// How many attempts a request has.
 const MAX_ATTEMPTS: usize = 10;
 
-/// The dependencies that finds have shown on this node.
+/// The queue of dependencies discovered on this node.
 pub struct DependencyQueue {
     sender: mpsc::Sender<NewDependency>,
     /// How many of them the leader has not stored yet.
@@ -48,7 +49,7 @@ impl DependencyQueue {
         )
     }
 
-    /// Adds dependencies, as far as the queue has room.
+    /// Queues dependencies, dropping those that do not fit.
     pub fn enqueue(&self, dependencies: Vec<NewDependency>) {
         for dependency in dependencies {
             let Ok(permit) = self.sender.try_reserve() else {
@@ -60,8 +61,7 @@ impl DependencyQueue {
         }
     }
 
-    /// Waits until the dependencies that earlier finds on this node have shown are stored, at most
-    /// for `limit`.
+    /// Waits at most `limit` until all queued dependencies are stored.
     pub async fn wait_until_stored(&self, limit: Duration) {
         // The sender lives as long as `self`.
         let _ = tokio::time::timeout(
@@ -75,7 +75,7 @@ impl DependencyQueue {
 }
 
 impl DependencyWriter {
-    /// Sends its requests by `send`, until the queue is dropped.
+    /// Sends batches to the leader through `send`, until the queue is dropped.
     pub async fn run<A: Future<Output = HandlerResponse>>(
         mut self,
         send: impl Fn(RegistryRequest) -> A,

@@ -43,8 +43,9 @@ pub async fn is_healthy(probe: &InstanceProbe) -> bool {
     tokio::time::timeout(PROBE_TIMEOUT, check).await == Ok(Some(true))
 }
 
-/// Status and body of the response. A body of more than `limit` bytes counts as empty. `None`: there
-/// is no response.
+/// Sends a request and returns the status and body, or `None` if there is no response.
+///
+/// A body of more than `limit` bytes counts as empty.
 pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode, Bytes)> {
     let url: Uri = url.parse().ok()?;
     let address = server_address(&url)?;
@@ -52,6 +53,7 @@ pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode,
     request
         .headers_mut()
         .insert(HOST, address.authority().parse().ok()?);
+
     let pool = Http1Pool::new(address, LIMITS).with_shared_limit(&TO_SERVICES);
     let (head, exchange) = pool.send(request, OPEN).await.ok()?.into_parts();
     Some((
@@ -60,7 +62,7 @@ pub async fn fetch(method: Method, url: &str, limit: u64) -> Option<(StatusCode,
     ))
 }
 
-/// A request without a body that asks for JSON. `None`: the path is not valid.
+/// Builds a bodyless request that accepts JSON. Returns `None` if the path is invalid.
 pub fn json_request(method: Method, path: &str) -> Option<Request<Body>> {
     let request = Request::builder()
         .uri(path)
@@ -85,6 +87,7 @@ fn server_address(url: &Uri) -> Option<ServerAddress> {
         }
         false => None,
     };
+
     let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
     Some(ServerAddress {
         host: host.to_owned(),

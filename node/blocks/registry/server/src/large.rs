@@ -1,4 +1,4 @@
-//! Large rows: only the replicas of the registry have them, on disk.
+//! Reads large rows, which exist only on the disks of the registry's replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub const CHUNK_BYTES: usize = 16 << 20;
 /// The large rows that a request reads, by key.
 pub type FetchedRows = BTreeMap<Bytes, LargeRow>;
 
-/// Reads a large row from this node's replica. `None`: the disk cannot be read.
+/// Reads a large row from this node's replica. Returns `None` if the disk cannot be read.
 pub fn read_row(replica: &RegistryReplica, key: &Bytes) -> Option<LargeRow> {
     match replica.row(key) {
         Ok(Some(RegistryRow {
@@ -33,8 +33,8 @@ pub fn read_row(replica: &RegistryReplica, key: &Bytes) -> Option<LargeRow> {
     }
 }
 
-/// Reads the rows of the first keys, until these rows have `limit` bytes or more. `None`: as for
-/// [`read_row`].
+/// Reads the rows of `keys` in order until they total at least `limit` bytes. Returns `None` if a
+/// read fails.
 pub fn read_chunk(
     keys: &[Bytes],
     limit: usize,
@@ -65,18 +65,18 @@ impl LargeRowReader {
         Self { context, rows }
     }
 
-    /// One row, from a replica that is as new as this node. `None`: no replica answers.
+    /// Reads one row from a replica that is as recent as this node. Returns `None` if no replica
+    /// responds.
     pub async fn read(&self, key: Bytes) -> Option<LargeRow> {
         let mut fetched = FetchedRows::new();
         self.fetch(vec![key.clone()], &mut fetched).await;
         fetched.remove(&key)
     }
 
-    /// Adds the rows with these keys, from a replica that is as new as this node. `false`: no
-    /// replica answers.
+    /// Adds the rows of `keys` to `fetched`, from a replica that is as recent as this node. Returns
+    /// `false` if no replica responds.
     ///
-    /// If the rows are large, it adds only the first ones. The handler then asks for the others, or
-    /// needs no more.
+    /// Only one chunk is read. The handler requests the remaining rows if it needs them.
     pub async fn fetch(&self, keys: Vec<Bytes>, fetched: &mut FetchedRows) -> bool {
         let index = self.rows.index();
         if let Some(replica) = self
@@ -90,11 +90,13 @@ impl LargeRowReader {
             );
             return true;
         }
+
         let deadline = clock::monotonic().saturating_add(REQUEST_TIMEOUT);
         for attempt in 0.. {
             if let Some(wire::RegistryRows { rows, unread }) =
                 self.fetch_remote(&keys, index, attempt).await
             {
+                // A key that was read but has no row in the response is absent.
                 let read_count = keys.len().saturating_sub(unread as usize);
                 fetched.extend(
                     keys.into_iter()
@@ -110,6 +112,7 @@ impl LargeRowReader {
                 ));
                 return true;
             }
+
             if clock::monotonic() >= deadline {
                 break;
             }

@@ -3,7 +3,7 @@
 //! versions that have no instances.
 //!
 //! Leases and failed logins are in memory only. A leader that is new, was paused or had no quorum
-//! may have missed heartbeats. So it gives every instance its full time again.
+//! may have missed heartbeats. So it gives every instance a full lease again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,20 +35,20 @@ use crate::wire::RequestId;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader searches for old versions of services that have no instance.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
-/// The pause between two rounds of health checks. An instance in pull mode expires after 120
+/// The interval between two rounds of health checks. An instance in pull mode expires after 120
 /// seconds.
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
-/// How many health checks run at a time.
+/// The maximum number of concurrent health checks.
 const MAX_PROBES: usize = 64;
-/// After a longer pause, or without a quorum for this long, heartbeats may have been lost.
+/// How long the node may be paused or without a quorum before heartbeats count as lost.
 const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// How long the leader waits until expired instances are removed. Together with
 /// [`EXPIRY_INTERVAL`], this is shorter than [`MAX_SILENCE`]: otherwise the leader would take the
 /// wait for a pause of its node.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The request has no response, but may have been committed. Holds the node to ask next, if this node
-/// knows it.
+/// The error of a request that no leader responded to, though it may have been committed. Holds the
+/// node to try next, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotLeading(pub Option<NodeId>);
 
@@ -57,8 +57,8 @@ pub struct RegistryLeader {
     context: Arc<RegistryContext>,
     rows: Arc<LocalRows>,
     settings: Arc<SharedSettings>,
-    /// `None`: this node does not lead the registry's group. Code that also locks the rows locks
-    /// them first.
+    /// The state of the current term, or `None` if this node does not lead the registry's group.
+    /// Code that also locks the rows locks them first.
     duties: Mutex<Option<LeaderDuties>>,
 }
 
@@ -76,7 +76,7 @@ impl RegistryLeader {
         }
     }
 
-    /// Leads in every term of this node. It never returns.
+    /// Performs the leader's duties in every term that this node leads. Never returns.
     pub async fn run(&self) {
         let mut changes = self.context.groups.changes();
         loop {
@@ -107,6 +107,8 @@ impl RegistryLeader {
         *self.duties.lock() = None;
     }
 
+    /// Builds the lease table once leadership is confirmed, then periodically removes expired
+    /// instances.
     async fn maintain_leases(&self, replica: &RegistryReplica) {
         let index = loop {
             match replica.confirm().await {
@@ -118,6 +120,7 @@ impl RegistryLeader {
             }
             tokio::time::sleep(ATTEMPT_DELAY).await;
         };
+
         self.rows.wait_for_index(index).await;
         self.settings
             .change(|settings| settings.leads_since = clock::wall());
@@ -130,6 +133,7 @@ impl RegistryLeader {
                 has_quorum: true,
             });
         }
+
         let mut last_check = lease_time();
         loop {
             clock::next_beat(EXPIRY_INTERVAL).await;
@@ -139,6 +143,7 @@ impl RegistryLeader {
                 .is_some_and(|silence| silence < MAX_SILENCE);
             let was_paused = now.saturating_sub(last_check) > MAX_SILENCE;
             last_check = now;
+
             let expired = match &mut *self.duties.lock() {
                 Some(duties) => duties.poll_expired(now, has_quorum, was_paused),
                 None => return,
@@ -146,6 +151,7 @@ impl RegistryLeader {
             if expired.is_empty() {
                 continue;
             }
+
             // Without a quorum, this would wait until there is one, and heartbeats would succeed
             // meanwhile. The lease table returns instances again that are not removed now.
             let subject = "instances without heartbeats";
@@ -198,6 +204,7 @@ impl RegistryLeader {
                 0 => Vec::new(),
                 _ => idle.scan(&self.rows.read(), retained, lease_time()),
             };
+
             let subject = "versions of services without instances";
             if !expired.is_empty()
                 && self
@@ -211,6 +218,7 @@ impl RegistryLeader {
                     "{subject} have left the registry: each has {retained} newer ones, or is of Nacos"
                 );
             }
+
             tokio::time::sleep(IDLE_INTERVAL).await;
         }
     }
@@ -227,6 +235,7 @@ impl RegistryLeader {
             let mut draft = Draft::new(&rows, &no_large_rows, 0);
             change(&mut draft).map(|()| draft.finish())
         };
+
         match transaction {
             Ok(transaction) if transaction.writes.is_empty() => false,
             Ok(transaction) => match replica
@@ -256,7 +265,7 @@ impl RegistryLeader {
         }
     }
 
-    /// Lets a request in if this node leads and has a quorum, and adds the current locks of names
+    /// Admits a request if this node leads and has a quorum, and attaches the current login locks
     /// to it.
     pub fn admit(
         &self,
@@ -277,8 +286,8 @@ impl RegistryLeader {
         Ok(())
     }
 
-    /// Counts the login of a request, and renews the leases of its instances. `timestamp`: seconds since
-    /// the Unix epoch.
+    /// Records the login of a request, and renews the leases of its instances. `timestamp` is in
+    /// seconds since the Unix epoch.
     pub fn record(&self, login: Option<LoginResult>, renewed: &[Bytes], timestamp: i64) {
         if let Some(duties) = &mut *self.duties.lock() {
             if let Some(login) = login {
@@ -291,7 +300,7 @@ impl RegistryLeader {
         }
     }
 
-    /// Adds the current locks of names to a request, if this node leads.
+    /// Attaches the current login locks to a request, if this node leads.
     pub fn add_locks(&self, request: &mut RegistryRequest) {
         if let Some(duties) = &*self.duties.lock() {
             duties.logins.add_locks(request);
@@ -299,22 +308,24 @@ impl RegistryLeader {
     }
 }
 
-/// What the leader keeps during one term.
+/// The leader's in-memory state during one term.
 struct LeaderDuties {
     leases: LeaseTable,
     logins: LoginGuard,
-    /// As of the last check.
+    /// Whether the leader had a quorum at the last check.
     has_quorum: bool,
 }
 
 impl LeaderDuties {
-    /// The instances that have expired.
+    /// Returns the expired instances, or none without a quorum. Restarts all leases if heartbeats
+    /// may have been missed.
     fn poll_expired(&mut self, now: Duration, has_quorum: bool, was_paused: bool) -> Vec<Bytes> {
         let was_reachable = self.has_quorum && !was_paused;
         self.has_quorum = has_quorum;
         if !has_quorum {
             return Vec::new();
         }
+
         if !was_reachable {
             self.leases.restart(now);
         }
@@ -327,7 +338,7 @@ fn lease_time() -> Duration {
     Duration::from_micros(clock::monotonic().0)
 }
 
-/// The log entry of a transaction. `response`: what the request gets if it comes again.
+/// Builds the log entry of a transaction. `response` is stored for retries of the request.
 pub fn command(id: RequestId, transaction: Transaction, response: Bytes) -> RegistryCommand {
     let Transaction { checks, writes, .. } = transaction;
     RegistryCommand {

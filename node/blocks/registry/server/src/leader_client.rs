@@ -19,11 +19,12 @@ use crate::wire::{RequestId, decode_response, encode_request};
 /// How long a request waits for one leader. Then it goes to the next one, which may know it
 /// already.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for requests that hash passwords, which wait in a queue. A second attempt would only
-/// add work.
+/// The timeout of one attempt for requests that hash passwords. They wait in a queue, so a second
+/// attempt would only add work.
 const HASHING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Repeats a request under one id until a leader answers. So the group commits it at most once.
+/// Retries a request until a leader responds. All attempts share an id, so the group commits it at
+/// most once.
 pub struct LeaderClient {
     context: Arc<RegistryContext>,
     rows: Arc<LocalRows>,
@@ -55,8 +56,8 @@ impl LeaderClient {
         }
     }
 
-    /// Waits until this node has everything that the leader has now. `false`: this takes too long,
-    /// or no leader can be reached.
+    /// Waits until this node has everything that the leader has now. Returns `false` if this takes
+    /// too long, or no leader can be reached.
     pub async fn catch_up(&self) -> bool {
         let request = RegistryRequest::internal(
             Verb::Get,
@@ -97,6 +98,7 @@ impl LeaderClient {
                 Ok(response) => return Some(response),
                 Err(NotLeading(leader)) => hint = leader,
             }
+
             if clock::monotonic() >= deadline {
                 break;
             }
@@ -105,6 +107,7 @@ impl LeaderClient {
         None
     }
 
+    /// Tries to run the request locally, and otherwise forwards it to the most likely leader.
     async fn try_call_leader(
         &self,
         id: RequestId,
@@ -124,11 +127,13 @@ impl LeaderClient {
             Ok(response) => return Ok(response),
             Err(NotLeading(leader)) => leader,
         };
-        // What this node's replica knows may be old, so every second attempt asks another node.
+
+        // The local replica's hint may be stale, so every second attempt tries another node.
         let likely_leader = hint.or(local_hint.filter(|_| attempt.is_multiple_of(2)));
         let likely_leader = likely_leader.filter(|leader| *leader != self.context.node);
         let leader = likely_leader.or_else(|| self.context.replica_node(attempt / 2));
         let leader = leader.ok_or(NotLeading(None))?;
+
         let call = encode_request(id, request, sent_before);
         let result = self
             .context
@@ -139,6 +144,7 @@ impl LeaderClient {
                 tracing::debug!(%leader, %error, "a request to the registry has no answer yet");
                 NotLeading(None)
             })?;
+
         match result.answer {
             Some(response) => Ok(LeaderResponse {
                 response: decode_response(response),

@@ -1,9 +1,8 @@
-//! Asks instances, and the app of this node, for their contracts when the catalogue or a consumer
-//! wants one.
+//! Fetches contracts from instances and from this node's app, when the catalogue or a consumer
+//! requests one.
 //!
-//! Nothing is asked before, and nothing is stored. A response stays in memory for a short time, also
-//! the response that an instance has no contract. So clients cannot make a node flood an app with
-//! requests.
+//! Nothing is prefetched or stored. Results are cached briefly, including the absence of a
+//! contract, so that clients cannot make a node flood an app with requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -31,23 +30,22 @@ use crate::context::RegistryContext;
 use crate::instances::{fetch, json_request};
 use crate::wire::{decode_response, encode_request};
 
-/// How long the instances of one question may take together. Clients of the catalogue wait for ten
-/// seconds.
+/// The total time for all instances of one query. Clients of the catalogue wait for ten seconds.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a response is used.
+/// How long a result is cached.
 const CACHE_TTL: Duration = Duration::from_secs(30);
-/// The same if the instance has not answered every request.
+/// How long a result is cached if the instance did not respond to every request.
 const FAILURE_CACHE_TTL: Duration = Duration::from_secs(2);
-/// How many instances are asked at a time. Each may send some megabytes.
+/// The maximum number of instances queried concurrently. Each may send several megabytes.
 const MAX_CONCURRENT_FETCHES: usize = 4;
-/// With more answers, or more bytes in them, all are forgotten.
+/// The limits of the cache, which is cleared when it exceeds either.
 const MAX_CACHE_ENTRIES: usize = 1_024;
 const MAX_CACHE_BYTES: usize = 32 << 20;
-/// A node asks another one for the methods of its app at this path, followed by the names of the
-/// service.
+/// The path at which a node requests the methods of another node's app. The parts of the service's
+/// name follow it.
 const PATH: [&str; 2] = ["internal", "learned-contract"];
 
-/// Sends a request to the app of this node. `None`: the app does not answer.
+/// Sends a request to the app of this node. Resolves to `None` if the app does not respond.
 pub type OwnAppCall =
     Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Option<Response<Body>>> + Send + Sync>;
 
@@ -55,17 +53,19 @@ pub type OwnAppCall =
 pub struct DescribedApp {
     /// Domain, project, environment, application and name of its service.
     pub service: [String; 5],
-    /// The text of `--app-contract`. Consumers get it in place of what the app tells.
+    /// The text of `--app-contract`. Consumers get it in place of what the app serves.
     pub configured_contract: Option<Bytes>,
-    /// From `--app-metadata`.
+    /// The locations of the app's documents, from `--app-metadata`.
     pub locations: DocumentLocations,
-    /// The way to the app.
+    /// Sends requests to the app.
     pub call: OwnAppCall,
 }
 
 impl DescribedApp {
-    /// A client can register an instance with the id of any node. It must not get the contract of
-    /// another tenant. `domain` replaces the one of the app's settings.
+    /// Whether `service` is this app's service. `domain` overrides the one in the app's settings.
+    ///
+    /// A client can register an instance with the id of any node, and must not get another tenant's
+    /// contract that way.
     fn provides(&self, service: &[String], domain: Option<&str>) -> bool {
         let [own_domain, rest @ ..] = &self.service;
         matches!(service, [first, others @ ..] if first == domain.unwrap_or(own_domain) && others == rest)
@@ -75,9 +75,10 @@ impl DescribedApp {
 /// Where documents come from.
 #[derive(Clone, Copy)]
 enum DocumentOrigin<'a> {
-    /// With the start of the instance, as in [`ContractSource::Instance`].
+    /// A registered instance and its start, as in [`ContractSource::Instance`].
     Url(&'a DocumentLocations, &'a str),
     App(&'a DescribedApp),
+    /// The text of `--app-contract`.
     Configured(&'a DescribedApp),
 }
 
@@ -97,7 +98,8 @@ impl<'a> DocumentOrigin<'a> {
         }
     }
 
-    /// The document, or no bytes if there is no such document. `None`: there is no response.
+    /// Fetches a document. Returns empty bytes if it does not exist, and `None` if there is no
+    /// response.
     async fn fetch_document(self, kind: ContractDocument) -> Option<Bytes> {
         let (method, _) = kind.request();
         let (status, body) = match self {
@@ -125,6 +127,7 @@ impl<'a> DocumentOrigin<'a> {
                     .unwrap_or_default(),
             ),
         };
+
         Some(if status.is_success() {
             body
         } else {
@@ -133,20 +136,20 @@ impl<'a> DocumentOrigin<'a> {
     }
 }
 
-/// What an origin has told.
+/// The contract fetched from an origin.
 #[derive(Clone, Default)]
 struct FetchedContract {
     row: Option<Bytes>,
-    /// Only of this node's app.
+    /// The contract in the format of Java Chassis. Set only for this node's app.
     for_chassis: Option<Bytes>,
 }
 
-/// Learns contracts, and remembers them.
+/// Fetches and caches contracts.
 pub struct ContractLearner {
     context: Arc<RegistryContext>,
     app: OnceLock<DescribedApp>,
     fetch_permits: Semaphore,
-    /// By the key of the origin, with the time until which each is used.
+    /// Contracts and their expiry times, by the key of their origin.
     cache: Mutex<BTreeMap<String, (Instant, FetchedContract)>>,
 }
 
@@ -160,12 +163,12 @@ impl ContractLearner {
         }
     }
 
-    /// Only the first call counts.
+    /// Sets the app of this node. Only the first call has an effect.
     pub fn connect(&self, app: DescribedApp) {
         let _ = self.app.set(app);
     }
 
-    /// The row that answers a question of the catalogue.
+    /// Returns the row for a query of the catalogue, from the first source that has a contract.
     pub async fn row(&self, query: &ContractQuery) -> LargeRow {
         let deadline = clock::runtime() + FETCH_TIMEOUT;
         for source in &query.sources {
@@ -187,7 +190,7 @@ impl ContractLearner {
         LargeRow::Absent
     }
 
-    /// The contracts of this node's app, as Java Chassis 3 asks for them. `None`: the app has none.
+    /// Returns the contracts of this node's app in the format of Java Chassis 3, if it has any.
     pub async fn for_chassis(&self) -> Option<Bytes> {
         let app = self.app.get()?;
         let origin = if app.configured_contract.is_some() {
@@ -200,8 +203,8 @@ impl ContractLearner {
             .for_chassis
     }
 
-    /// Answers a node that asks for the methods of this node's app. `None`: the request is another
-    /// one.
+    /// Handles another node's request for the methods of this node's app. Returns `None` for any
+    /// other request.
     pub async fn handle_peer_request(&self, request: &RegistryRequest) -> Option<HandlerResponse> {
         let (path, service) = request.path.split_at_checked(PATH.len())?;
         if !request.is_internal || !path.iter().map(String::as_str).eq(PATH) {
@@ -239,9 +242,11 @@ impl ContractLearner {
         if node == self.context.node {
             return self.fetch_from_own_app(service, deadline).await;
         }
+
         let mut request = RegistryRequest::internal(Verb::Get, &PATH, "", "", 0);
         request.path.extend_from_slice(service);
         let call = encode_request(rand::random(), &request, false);
+
         let limit = deadline.saturating_duration_since(clock::runtime());
         let response = decode_response(
             self.context
@@ -259,13 +264,15 @@ impl ContractLearner {
         if let Some(contract) = self.cached(&key) {
             return contract;
         }
+
         let Ok(Ok(_permit)) = timeout_at(deadline, self.fetch_permits.acquire()).await else {
             return FetchedContract::default();
         };
-        // Another request may have asked meanwhile.
+        // Another request may have fetched it meanwhile.
         if let Some(contract) = self.cached(&key) {
             return contract;
         }
+
         let fetched = fetch_contract(origin, self.context.tasks.compute(), deadline).await;
         let (contract, ttl) = fetched.unwrap_or((FetchedContract::default(), FAILURE_CACHE_TTL));
         self.insert_cached(key, contract.clone(), ttl);
@@ -283,6 +290,7 @@ impl ContractLearner {
     fn insert_cached(&self, key: String, contract: FetchedContract, ttl: Duration) {
         let (mut cache, now) = (self.cache.lock(), clock::runtime());
         cache.retain(|_, (expires_at, _)| *expires_at > now);
+
         let texts = cache
             .values()
             .flat_map(|(_, contract)| contract.row.iter().chain(&contract.for_chassis));
@@ -293,12 +301,14 @@ impl ContractLearner {
         if cache.len() >= MAX_CACHE_ENTRIES || bytes > MAX_CACHE_BYTES {
             cache.clear();
         }
+
         cache.insert(key, (now + ttl, contract));
     }
 }
 
-/// Asks for one document after another, and returns how long the result may be used. Documents are
-/// read in the compute pool. `None`: one is over its budget.
+/// Fetches documents until the contract is complete, and returns it with its time to live.
+///
+/// Documents are parsed in the compute pool. Returns `None` if one exceeds its budget.
 async fn fetch_contract(
     origin: DocumentOrigin<'_>,
     pool: &ComputePool,
@@ -318,6 +328,7 @@ async fn fetch_contract(
         if body.is_empty() {
             continue;
         }
+
         learned = run_in_pool(pool, move |budget| {
             learned.read(kind, body, budget);
             learned
@@ -327,6 +338,7 @@ async fn fetch_contract(
             break;
         }
     }
+
     let name = match origin {
         DocumentOrigin::App(app) | DocumentOrigin::Configured(app) => app.service.last().cloned(),
         DocumentOrigin::Url(..) => None,

@@ -1,6 +1,6 @@
 //! The service registry on a node.
 //!
-//! The pure crate `callboard-registry-core` decides what a request answers and writes. This crate
+//! The pure crate `callboard-registry-core` decides what a request returns and writes. This crate
 //! gives it rows, a leader and time. [`ServiceRegistry`] is the interface. Each part behind it owns
 //! its state, and uses only parts below it:
 //!
@@ -11,20 +11,20 @@
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
 //!   startup        switches accounts on or off, and catches up once
-//!   requests       answers a request here, or has the leader answer it
-//!   peers          answers other nodes
+//!   requests       handles a request here, or forwards it to the leader
+//!   peers          handles requests from other nodes
 //!   learner        asks instances and this node's app for their contracts
-//!   leader_client  finds the leader, and repeats a request until it answers
+//!   leader_client  finds the leader, and retries a request until it responds
 //!   committer      on the leader: runs a request, and commits what it writes
 //!   follow         keeps the rows up to date: from this node's replica, or from another node's
 //!   leader         on the leader: leases of instances, and failed logins
 //!   instances      calls registered instances: health checks, and documents
 //!   runner         runs handlers; slow ones on other threads
-//!   readiness      whether this node may answer yet
+//!   readiness      whether this node may serve requests yet
 //!   watchers       clients that watch the providers of a service
 //!   subscribers    clients of Nacos that wait for changes
 //!   polls          long polls for configuration values
-//!   found          dependencies that finds have shown, on their way to the leader
+//!   found          discovered dependencies, queued for the leader
 //!   large          rows that only replicas have
 //!   disk_copy      the rows on the disk of a node without a replica
 //!   flushes        flushes the first rows early, so that they survive a crash
@@ -32,8 +32,8 @@
 //!   wire           the messages between nodes
 //! ```
 //!
-//! The lock of the rows comes first. While `follow` holds it, it takes those of the settings, the
-//! watchers and the leader, one after another.
+//! The lock on the rows is always taken first. While `follow` holds it, it takes those of the
+//! settings, the watchers and the leader, one after another.
 //!
 //! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a
 //! contract that was never uploaded like a large row: its key names instances, and `learner.rs`
@@ -45,7 +45,7 @@
 //! The *registry group* is the Raft group of the registry. It does not know what its rows mean. A
 //! row's *revision* is the log index of its last change.
 //!
-//! # The way of one request
+//! # The path of a request
 //!
 //! For example, `POST /v4/default/registry/microservices`:
 //!
@@ -64,7 +64,8 @@
 //!
 //! A **client of Nacos** has a session at one node (`nacos`). Each of its messages becomes such a
 //! request (`node/blocks/registry/core/src/nacos/operation.rs`). That node renews the leases of its
-//! instances. If a session cannot go on, the node ends its stream, and the client registers again.
+//! instances. If a session cannot continue, the node ends its stream, and the client registers
+//! again.
 //!
 //! **Apps and services** call each other through `node/blocks/invoke/src`.
 //! `node/src/boot/registered.rs` registers the app of a node.
@@ -72,7 +73,7 @@
 //! # Guarantees
 //!
 //! - A node shows a registry write from the moment it is acknowledged there (`leader_client.rs`,
-//!   `answer`).
+//!   `LeaderClient::execute`).
 //! - No instance expires without a quorum, or because the leader has changed (`leader.rs`,
 //!   `LeaderDuties::poll_expired`).
 

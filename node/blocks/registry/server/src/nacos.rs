@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   grpc      the two methods
-//!   calls     answers the requests of a connection
+//!   calls     handles the requests of a connection
 //!   stream    pushes changes, and notices that a client is gone
 //!   sessions  the sessions of this node; renews the leases of their instances
 //!   session   what one client has registered and subscribed to
@@ -14,8 +14,8 @@
 //! ```
 //!
 //! A client whose stream ends connects to its next node, and registers and subscribes again. The
-//! node relies on this whenever a session cannot go on: it stops, it reaches no leader, an instance
-//! is gone, or an account has lost a right.
+//! node relies on this whenever a session cannot continue: it stops, it reaches no leader, an
+//! instance is gone, or an account has lost a right.
 
 mod calls;
 pub mod envelope;

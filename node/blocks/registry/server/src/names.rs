@@ -28,7 +28,7 @@ const LISTING_TTL: Duration = Duration::from_secs(3_600);
 /// How many refused names of one kind are listed.
 const MAX_LISTED: usize = 10;
 
-/// The names of one node's app.
+/// Claims and tracks the names of this node's app.
 pub struct NameKeeper {
     context: Arc<RegistryContext>,
     rows: Arc<LocalRows>,
@@ -65,12 +65,13 @@ impl NameKeeper {
         self.context.has_name_owners()
     }
 
-    /// Wakes when a claim may get another answer: an owner has changed, or the setting.
+    /// Subscribes to changes of owners or of the setting, after which a claim may have another
+    /// result.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// A name, with what the meta group knows of its earlier use.
+    /// Builds a name, with what the meta group knows of its earlier use.
     pub fn name(&self, namespace: &str, kind: OwnedKind, text: &str) -> OwnedName {
         let first_host = match kind {
             OwnedKind::ActorType => self
@@ -90,7 +91,7 @@ impl NameKeeper {
 
     /// Claims all names of one kind that the app uses at the moment, and lists the refused ones.
     /// Without a leader this takes some seconds, and free names stay pending: call it again then.
-    /// `None`: names have no owners.
+    /// Returns `None` if names have no owners.
     pub async fn claim(
         &self,
         kind: OwnedKind,
@@ -115,7 +116,7 @@ impl NameKeeper {
         }
     }
 
-    /// Lists the name or the limit for which this response refuses the app, if it does.
+    /// Reports a problem if this response refuses the app because of a name or a limit.
     pub(crate) fn on_response(&self, response: &HandlerResponse) {
         if let Some(name) = names::refused_service(response) {
             let mut refused = self.refused_services.lock();
@@ -124,6 +125,7 @@ impl NameKeeper {
                 self.service_refused.notify_one();
             }
         }
+
         if let Some(limit) = response
             .headers
             .get(LIMIT_REACHED)
@@ -143,8 +145,7 @@ impl NameKeeper {
         }
     }
 
-    /// Stores the id of the app, so that it has this name. False: the leader has not confirmed
-    /// that.
+    /// Claims the app's id as its name. Returns `false` if the leader has not confirmed the claim.
     pub(crate) async fn claim_id(&self) -> bool {
         self.store(&BTreeSet::new())
             .await
@@ -157,8 +158,8 @@ impl NameKeeper {
         }
     }
 
-    /// Tells the users of [`Self::changes`] when the setting changes. `was_enabled`: the setting before
-    /// they have begun.
+    /// Notifies the subscribers of [`Self::changes`] when the setting changes. `was_enabled` is its
+    /// value before they started.
     pub(crate) async fn follow_setting(&self, mut was_enabled: bool, watchers: &WatcherTable) {
         let mut meta = self.context.meta.watch();
         loop {
@@ -186,6 +187,7 @@ impl NameKeeper {
                 .is_enabled()
                 .then(|| self.preview(&refused.keys().cloned().map(NameClaim::from).collect()));
             self.report_refusals(OwnedKind::Service, preview.as_ref());
+
             let next_expiry = refused.into_values().min();
             tokio::select! {
                 biased;
@@ -196,10 +198,13 @@ impl NameKeeper {
         }
     }
 
+    /// Has the leader store any claims that are not stored yet. Returns `None` if names have no
+    /// owners.
     async fn store(&self, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
         if !self.is_enabled() {
             return None;
         }
+
         // Both requests are boxed, because their futures are large and rare.
         self.caught_up
             .get_or_init(|| self.router.leader.catch_up().boxed())
@@ -208,6 +213,7 @@ impl NameKeeper {
         if preview.is_stored {
             return Some(preview);
         }
+
         let request = names::claim_request(&self.context.app, claims, clock::wall().as_secs());
         let response = self.router.dispatch(request).boxed().await;
         if !response.status.is_success() {
@@ -217,11 +223,12 @@ impl NameKeeper {
         Some(self.preview(claims))
     }
 
-    /// Decides nothing before this node has the rows.
+    /// Evaluates `claims` against the local rows. Decides nothing before this node has the rows.
     fn preview(&self, claims: &BTreeSet<NameClaim>) -> ClaimPreview {
         if self.rows.index() == 0 {
             return ClaimPreview::default();
         }
+
         names::preview(
             &self.rows.read(),
             &self.context.app,
@@ -249,14 +256,17 @@ impl NameKeeper {
             );
             Some(Problem::new(ProblemKind::NameRefused, summary, advice).with_subject(subject))
         };
+
         let verdicts = preview.into_iter().flat_map(|preview| &preview.verdicts);
         let problems: Vec<_> = verdicts.filter_map(problem).take(MAX_LISTED).collect();
+
         let mut listed = self.listed.lock();
         let current = listed.entry(kind).or_default();
         for problem in problems.iter().filter(|problem| !current.contains(problem)) {
             tracing::warn!("{problem}");
         }
         *current = problems;
+
         self.context
             .tasks
             .problems()

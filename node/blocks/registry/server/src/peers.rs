@@ -1,4 +1,4 @@
-//! Answers the requests of other nodes.
+//! Handles the requests of other nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use crate::wire::{decode_request, encode_response};
 /// The longest body of a response to a request of another node. The rest of the message is for its
 /// headers.
 const MAX_RESPONSE: usize = MAX_BODY - (64 << 10);
-/// The longest that a follower may ask to wait.
+/// The maximum wait that a follower may request.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// What this node does for the registries of other nodes.
+/// Serves the registry requests of other nodes.
 #[derive(Clone)]
 pub struct RegistryPeerService {
     context: Arc<RegistryContext>,
@@ -47,8 +47,8 @@ impl RegistryPeerService {
         }
     }
 
-    /// Runs a request that another node has sent on, if this node leads. Every node tells the
-    /// contract of its app.
+    /// Runs a forwarded request if this node leads. A request for the app's contract is served by
+    /// any node.
     pub async fn handle_call(
         self,
         call: wire::RegistryCall,
@@ -56,6 +56,7 @@ impl RegistryPeerService {
         let sent_before = call.sent_before;
         let (id, request) = decode_request(call)
             .ok_or_else(|| PeerFailure::rejected("the id of a request has 16 bytes"))?;
+
         if let Some(response) = self.learner.handle_peer_request(&request).await {
             return Ok(wire::RegistryResult {
                 answer: Some(encode_response(&response)),
@@ -63,6 +64,7 @@ impl RegistryPeerService {
                 leader: 0,
             });
         }
+
         let result = match self.committer.run(id, request.clone(), sent_before).await {
             Ok(LeaderResponse { response, revision }) => {
                 let response = encode_response(&limit_size(&request, response));
@@ -96,12 +98,13 @@ impl RegistryPeerService {
             copy_from: from,
         };
         let wait = Duration::from_millis(wait_ms).min(MAX_WAIT);
+
         let Some(replica) = self.context.groups.registry() else {
             return Err(stale_replica());
         };
         let update = tokio::select! {
             biased;
-            // A stopping node answers at once, because its links wait for its responses.
+            // A stopping node responds immediately, because its links wait for its responses.
             () = self.context.shutdown.cancelled() => None,
             update = wait_for_update(&replica, &position, wait, &self.context.disk) => update,
         };
@@ -121,6 +124,7 @@ impl RegistryPeerService {
             .registry()
             .filter(|replica| replica.applied_index() >= index);
         let replica = replica.ok_or_else(stale_replica)?;
+
         let chunk = read_chunk(&keys, CHUNK_BYTES, |key| read_row(&replica, key))
             .ok_or_else(stale_replica)?;
         let unread = (keys.len() - chunk.len()) as u64;
@@ -139,8 +143,8 @@ impl RegistryPeerService {
     }
 }
 
-/// The response, or an error if one message between nodes cannot hold it. Only a read can have such
-/// a response.
+/// Returns the response, or an error if one message between nodes cannot hold it. Only a read can
+/// have such a response.
 fn limit_size(request: &RegistryRequest, response: HandlerResponse) -> HandlerResponse {
     if response.body.len() <= MAX_RESPONSE {
         return response;
@@ -152,7 +156,7 @@ fn limit_size(request: &RegistryRequest, response: HandlerResponse) -> HandlerRe
     unavailable(request, &detail)
 }
 
-/// Another node may have what was asked for.
+/// Returns the failure that makes the caller try a more recent replica.
 fn stale_replica() -> PeerFailure {
     PeerFailure::new(
         ErrorClass::Busy,

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
-/// How many changes may wait for a poll. With more, the poll ends.
+/// The number of changes that may queue up for a poll. With more, the poll ends.
 const MAX_QUEUED_CHANGES: usize = 256;
 
 /// The polls that wait on this node.
@@ -42,7 +42,7 @@ impl LongPolls {
         }
     }
 
-    /// Tells the waiting polls about changed values.
+    /// Notifies the waiting polls about changed values.
     pub fn publish(&self, mut changes: Vec<RowChange>) {
         changes.retain(|change| change.key.first() == Some(&(RegistryTable::Configuration as u8)));
         if !changes.is_empty() && self.changes.receiver_count() > 0 {
@@ -71,6 +71,7 @@ impl LongPolls {
             plan_poll(&request, &rows).filter(|_| is_admitted())
         };
         let Some(wait) = planned else { return request };
+
         let relevant_change = async {
             // An error means that changes were missed.
             while let Ok(changes) = changes.recv().await {
@@ -84,6 +85,7 @@ impl LongPolls {
             () = self.shutdown.cancelled() => {}
             _ = tokio::time::timeout(wait.timeout, relevant_change) => {}
         }
+
         let PollWait {
             follow_up: then, ..
         } = wait;

@@ -20,11 +20,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a node that stops waits until its instance is gone.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the registry knows of the instance.
+/// The state of the instance after its last successful registration.
 struct OwnRegistration {
     service_id: String,
     status: RegisteredStatus,
-    /// The service has got the contract of this node, or has refused it.
+    /// Whether the service has accepted or refused this node's contract.
     has_contract: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct OwnInstance<F> {
     pub instance_id: String,
     /// The request that registers it with a status, at a time in seconds since the Unix epoch.
     pub registration: F,
-    /// What clients can read about the service.
+    /// The contract to publish for the service.
     pub contract: Option<SidecarContract>,
     /// What clients reach there.
     pub kind: OwnInstanceKind,
@@ -63,8 +63,8 @@ pub(crate) struct InstanceKeeper<'a> {
 }
 
 impl InstanceKeeper<'_> {
-    /// Keeps the instance registered until the node stops. `to_status` tells the instance's status
-    /// from `state`.
+    /// Keeps the instance registered until the node stops. `to_status` derives the instance's
+    /// status from `state`.
     pub async fn run<F, T>(
         &self,
         instance: OwnInstance<F>,
@@ -85,6 +85,7 @@ impl InstanceKeeper<'_> {
                 .as_ref()
                 .map_or_else(|delay| *delay, |_| HEARTBEAT_INTERVAL);
             registered = result.ok();
+
             let changed = async {
                 if state.changed().await.is_err() {
                     std::future::pending::<()>().await;
@@ -97,6 +98,7 @@ impl InstanceKeeper<'_> {
                 () = tokio::time::sleep(delay) => {}
             }
         }
+
         self.remove(&instance, registered.as_ref()).await;
     }
 
@@ -113,8 +115,10 @@ impl InstanceKeeper<'_> {
         }
     }
 
-    /// Registers the instance, or sends its heartbeat, and changes its status if that is another
-    /// one than `previous`. An error is the time until the next attempt.
+    /// Registers the instance or sends its heartbeat, and updates its status if that differs from
+    /// `previous`.
+    ///
+    /// On failure, returns the delay before the next attempt.
     async fn register<F: Fn(RegisteredStatus, i64) -> RegistryRequest>(
         &self,
         instance: &OwnInstance<F>,
@@ -125,11 +129,13 @@ impl InstanceKeeper<'_> {
             self.remove(instance, previous).await;
             return Err(HEARTBEAT_INTERVAL);
         }
+
         // This deletes the services that another app has registered under this name, so it must
         // come first.
         if self.kind == OwnInstanceKind::App && !self.names.claim_id().await {
             return Err(RETRY_DELAY);
         }
+
         let now = clock::wall().as_secs();
         let service_id = self
             .send_registration((instance.registration)(status, now))
@@ -140,6 +146,7 @@ impl InstanceKeeper<'_> {
                 .ensure_contract(contract, &instance.tenant, &service_id, has_contract)
                 .await;
         }
+
         if previous.is_none_or(|previous| previous.status != status) {
             // Registering an instance again does not change its status.
             let request = change_status(
@@ -155,6 +162,7 @@ impl InstanceKeeper<'_> {
                 .then_some(())
                 .ok_or(RETRY_DELAY)?;
         }
+
         Ok(OwnRegistration {
             service_id,
             status,
@@ -165,9 +173,8 @@ impl InstanceKeeper<'_> {
     /// Stores the contract, unless the service has it. It is deleted together with the service.
     /// Returns whether this is done.
     ///
-    /// `was_done`: another node may have stored a contract since then, because its app has another
-    /// version. That one stays. Otherwise the two nodes would replace each other's with every
-    /// heartbeat.
+    /// If `was_done`, any stored contract stays. It may come from a node whose app has another
+    /// version, and the two nodes would otherwise overwrite each other with every heartbeat.
     async fn ensure_contract(
         &self,
         contract: &SidecarContract,
@@ -182,6 +189,7 @@ impl InstanceKeeper<'_> {
         if contract.is_confirmed_by(&stored) || was_done && stored.status.is_success() {
             return true;
         }
+
         let response = self
             .execute(contract.upload_request(tenant, service, now))
             .await;
@@ -216,8 +224,8 @@ impl InstanceKeeper<'_> {
     }
 }
 
-/// The pause after a failed attempt. The registry refuses some names of apps, and will refuse them
-/// again.
+/// Returns the delay after a failed attempt. The registry refuses some names of apps, and will
+/// refuse them again.
 fn retry_delay(status: StatusCode) -> Duration {
     if status.is_client_error() {
         HEARTBEAT_INTERVAL

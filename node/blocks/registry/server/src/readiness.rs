@@ -1,4 +1,4 @@
-//! Whether this node may answer yet, and whether its rows may be old.
+//! Tracks whether this node may serve requests yet, and whether its rows may be stale.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,15 +9,15 @@ use crate::context::REQUEST_TIMEOUT;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
-/// What a node has reached since its start.
+/// The startup progress of the registry on this node.
 pub struct Readiness {
     rows: Arc<LocalRows>,
     settings: Arc<SharedSettings>,
-    /// The settings of this node switch accounts on.
+    /// Whether the settings of this node switch accounts on.
     wants_accounts: bool,
-    /// This node has switched accounts on or off, as its settings say.
+    /// Whether this node has switched accounts on or off, as its settings say.
     has_switched: AtomicBool,
-    /// This node has caught up with the leader at least once.
+    /// Whether this node has caught up with the leader at least once.
     is_current: AtomicBool,
 }
 
@@ -37,8 +37,9 @@ impl Readiness {
         }
     }
 
-    /// Waits until this node can answer. Requests of clients also wait until accounts are on, if
-    /// the node's settings want them. If this takes too long, the error says what is missing.
+    /// Waits until this node can serve requests. Requests of clients also wait until accounts are
+    /// on, if the node's settings want them. If this takes too long, the error says what is
+    /// missing.
     pub(crate) async fn wait(&self, is_internal: bool) -> Result<(), &'static str> {
         let is_ready = |index: &u64| *index > 0 && (is_internal || !self.awaits_accounts());
         match tokio::time::timeout(REQUEST_TIMEOUT, self.rows.watch().wait_for(is_ready)).await {
@@ -48,7 +49,8 @@ impl Readiness {
         }
     }
 
-    /// The rows may be old while the group has no majority, and after a start.
+    /// Whether the rows may be stale, as they are after a start and while the group has no
+    /// majority.
     pub fn is_stale(&self) -> bool {
         !self.settings.get().cluster.writable || !self.is_current.load(Ordering::Relaxed)
     }
@@ -61,8 +63,8 @@ impl Readiness {
         self.has_switched.store(true, Ordering::Release);
     }
 
-    /// Whether this node waits until accounts are on. Before, it must not answer clients: it would
-    /// check no account.
+    /// Whether this node waits until accounts are on. Until then it must not serve clients: it
+    /// would check no account.
     ///
     /// The wait ends when this node has switched accounts on. Later, another node may switch them
     /// off.

@@ -2,12 +2,12 @@
 
 use callboard_registry_core::{ErrorCode, Failure, HandlerResponse, RegistryRequest, refusal};
 
-/// The response when the registry cannot run the request now.
+/// Builds the response for when the registry cannot run the request now.
 pub fn unavailable(request: &RegistryRequest, detail: &str) -> HandlerResponse {
     refusal(request, ErrorCode::Unavailable, detail)
 }
 
-/// The response for a handler that has failed.
+/// Converts the failure of a handler into a response.
 pub fn failure_response(request: &RegistryRequest, failure: Failure) -> HandlerResponse {
     match failure {
         Failure::Response(response) => *response,

@@ -1,4 +1,4 @@
-//! Puts the parts of the registry together, and hands their work to the rest of the node.
+//! Wires the parts of the registry together, and exposes them to the rest of the node.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ use crate::startup::{become_current, switch_accounts};
 use crate::subscribers::NacosSubscribers;
 use crate::watchers::WatcherTable;
 
-/// The service registry of one node. Every node has one, also a node without a replica.
+/// The service registry of one node. Every node has one, even without a replica.
 pub struct ServiceRegistry {
     context: Arc<RegistryContext>,
     rows: Arc<LocalRows>,
@@ -60,7 +60,7 @@ pub struct ServiceRegistry {
 }
 
 impl ServiceRegistry {
-    /// Follows the registry's rows until the node's tasks stop.
+    /// Starts the registry and its background tasks, which run until the node's tasks stop.
     pub fn start(context: RegistryContext, settings: RegistrySettings) -> Arc<Self> {
         let context = Arc::new(context);
         let rows = Arc::new(LocalRows::default());
@@ -73,6 +73,7 @@ impl ServiceRegistry {
             settings.clone(),
             context.shutdown.clone(),
         ));
+
         let runner = Arc::new(HandlerRunner::new(
             rows.clone(),
             settings.clone(),
@@ -92,6 +93,7 @@ impl ServiceRegistry {
             dependencies.clone(),
             polls.clone(),
         ));
+
         let learner = Arc::new(ContractLearner::new(context.clone()));
         let router = Arc::new(RequestRouter {
             learner: learner.clone(),
@@ -105,6 +107,7 @@ impl ServiceRegistry {
             dependencies,
             leader: LeaderClient::new(context.clone(), rows.clone(), committer.clone()),
         });
+
         let sockets = Arc::new(SocketServer::new(
             context.clone(),
             rows.clone(),
@@ -117,6 +120,7 @@ impl ServiceRegistry {
             rows.clone(),
             router.clone(),
         ));
+
         let subscribers = NacosSubscribers::new();
         let nacos = NacosSessions::new(SessionParts {
             context: context.clone(),
@@ -126,6 +130,7 @@ impl ServiceRegistry {
             watchers: watchers.clone(),
             subscribers: subscribers.clone(),
         });
+
         let follower = RowFollower {
             context: context.clone(),
             rows: rows.clone(),
@@ -136,6 +141,7 @@ impl ServiceRegistry {
             polls,
             names: names.clone(),
         };
+
         let registry = Self {
             context,
             rows,
@@ -162,35 +168,41 @@ impl ServiceRegistry {
             )
             .await;
         });
+
         tasks.spawn(TaskKind::Service, "registry-rows", follower.run());
         spawn_until_stop(tasks, TaskKind::Service, "registry-leader", async move {
             leader.run().await
         });
+
         let nacos = self.nacos.clone();
         spawn_until_stop(tasks, TaskKind::Service, "registry-nacos", async move {
             nacos.run_renewals().await
         });
+
         let router = self.router.clone();
         spawn_until_stop(tasks, TaskKind::Service, "registry-found", async move {
             dependency_writer
                 .run(|request| router.dispatch(request))
                 .await;
         });
+
         let (context, rows) = (self.context.clone(), self.rows.clone());
         spawn_until_stop(tasks, TaskKind::Work, "registry-flushes", async move {
             flush_first_rows(&rows, &context.groups).await;
         });
+
         let (context, router) = (self.context.clone(), self.router.clone());
         spawn_until_stop(tasks, TaskKind::Work, "registry-accounts", async move {
             switch_accounts(&router, &context.accounts).await;
         });
+
         let router = self.router.clone();
         spawn_until_stop(tasks, TaskKind::Work, "registry-current", async move {
             become_current(&router).await
         });
     }
 
-    /// Answers a request of a client. Apart from a long poll, this takes a few seconds at most,
+    /// Handles a request of a client. Apart from a long poll, this takes a few seconds at most,
     /// even if the registry has no leader.
     pub async fn handle_request(&self, request: RegistryRequest) -> HandlerResponse {
         let response = self.router.dispatch(request).await;
@@ -203,9 +215,9 @@ impl ServiceRegistry {
         &self.names
     }
 
-    /// Gives the account `root` this password, ends its tokens, and lifts its locks after wrong
+    /// Gives the account `root` this password, revokes its tokens, and lifts its locks after wrong
     /// passwords. This also works while accounts are switched off. It checks no permission: the
-    /// caller must know that an operator asks.
+    /// caller must have verified that an operator requests this.
     ///
     /// # Errors
     ///
@@ -216,8 +228,8 @@ impl ServiceRegistry {
         reset_result(&self.router.dispatch(request).await)
     }
 
-    /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has
-    /// none.
+    /// Accepts a websocket and serves it in the background. Returns `None` if the endpoint has no
+    /// websocket.
     pub async fn accept_socket(
         &self,
         request: &mut Request<()>,
@@ -226,18 +238,18 @@ impl ServiceRegistry {
         self.sockets.accept(request, registry_request).await
     }
 
-    /// Serves one new connection to the port for gRPC of Nacos.
+    /// Creates the handler for a new connection to the Nacos gRPC port.
     pub fn nacos_connection(&self, audience: RegistryAudience) -> NacosConnection {
         NacosConnection::new(self.nacos.clone(), audience)
     }
 
-    /// The name by which the wrong passwords of a client are counted. `peer`: where its connection
-    /// comes from.
+    /// Returns the key under which a client's failed logins are counted. `peer` is the remote
+    /// address of its connection.
     pub fn client_key(&self, peer: IpAddr, headers: &HeaderMap) -> String {
         client_address(peer, headers, self.context.proxies)
     }
 
-    /// Keeps an instance registered until the node stops. `to_status` tells the instance's status
+    /// Keeps an instance registered until the node stops. `to_status` derives the instance's status
     /// from `state`.
     pub async fn keep_registered<F, T>(
         self: Arc<Self>,
@@ -258,14 +270,17 @@ impl ServiceRegistry {
         self.context.tasks.stopping().await;
     }
 
-    /// Lets the registry ask the app of this node for its contract, when a client wants it. Only
-    /// the first call counts.
+    /// Lets the registry fetch the contract of this node's app on demand. Only the first call has
+    /// an effect.
     pub fn connect_app(&self, app: DescribedApp) {
         self.router.learner.connect(app);
     }
 
-    /// The contracts of this node's app for Java Chassis 3: a JSON object with an OpenAPI 3 text
-    /// for each schema id. `None`: the app has no contract. This takes some seconds at most.
+    /// Fetches the contracts of this node's app for Java Chassis 3, which takes a few seconds at
+    /// most.
+    ///
+    /// Returns a JSON object with an OpenAPI 3 text for each schema id, or `None` if the app has no
+    /// contract.
     pub async fn chassis_contracts(&self) -> Option<Bytes> {
         self.router.learner.for_chassis().await
     }
@@ -275,13 +290,13 @@ impl ServiceRegistry {
         self.context.node.to_string()
     }
 
-    /// The rows of this node: none before it has received them. They cannot change while the guard
-    /// lives.
+    /// Locks the rows of this node for reading. They are empty until the node has received them.
     pub fn rows(&self) -> RwLockReadGuard<'_, RowStore> {
         self.rows.read()
     }
 
-    /// What `read` finds in the rows of this node. `None`: the node has not received them yet.
+    /// Waits for the rows of this node and calls `read` on them. Returns `None` if they do not
+    /// arrive in time.
     pub async fn read_rows<T>(&self, read: impl FnOnce(&RowStore) -> T) -> Option<T> {
         tokio::time::timeout(REQUEST_TIMEOUT, self.rows.wait_for_index(1))
             .await
@@ -289,14 +304,17 @@ impl ServiceRegistry {
         Some(read(&self.rows.read()))
     }
 
-    /// A large row, from a replica that has everything that this node has. `None`: none answers.
+    /// Reads a large row from a replica that is as recent as this node. Returns `None` if no
+    /// replica responds.
     pub async fn read_large(&self, key: Bytes) -> Option<LargeRow> {
         self.router.large.read(key).await
     }
 
-    /// The instances of a service that the app `caller` can call, and the revision of this response.
-    /// `None`: the response is still that of revision `cached_revision`. If names have owners, the domain is
-    /// the namespace of this node.
+    /// Returns the instances of a service that the app `caller` can call, with the revision of the
+    /// result.
+    ///
+    /// Returns `None` if that is still `cached_revision`. If names have owners, the domain is the
+    /// namespace of this node.
     pub fn find_callable(
         &self,
         tenant: &Tenant,
@@ -308,11 +326,13 @@ impl ServiceRegistry {
         if self.names.is_enabled() && is_app_with_namespace(&self.rows.read(), name) {
             return Some((0, CallableService::ProvidedByNodes));
         }
+
         let domain = self.context.own_domain().unwrap_or(&tenant.domain);
         let tenant = &Tenant {
             domain: domain.to_owned(),
             project: tenant.project.clone(),
         };
+
         let rows = self.rows.read();
         let draft = Draft::new(&rows, &|_| None, 0);
         let found = callable_revision(tenant, service, caller, &draft).and_then(|revision| {
@@ -328,7 +348,7 @@ impl ServiceRegistry {
         })
     }
 
-    /// The log index up to which this node has the rows. 0: it has none yet.
+    /// The log index up to which this node has the rows, or 0 if it has none yet.
     pub fn index(&self) -> u64 {
         self.rows.index()
     }
@@ -338,8 +358,8 @@ impl ServiceRegistry {
         self.rows.watch()
     }
 
-    /// Waits until this node has everything that the leader has now. `false`: this takes too long,
-    /// or no leader can be reached.
+    /// Waits until this node has everything that the leader has now. Returns `false` if this takes
+    /// too long, or no leader can be reached.
     pub async fn catch_up(&self) -> bool {
         self.router.leader.catch_up().await
     }
@@ -349,7 +369,7 @@ impl ServiceRegistry {
         self.router.settings.change(change);
     }
 
-    /// Adds what other nodes ask of the registry: requests for its leader, and its rows.
+    /// Registers the handlers for other nodes: for requests to the leader, and for reading rows.
     pub fn add_peer_handlers(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers
             .serve(&self.peers, RegistryPeerService::handle_call)

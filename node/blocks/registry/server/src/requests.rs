@@ -1,4 +1,4 @@
-//! Answers the requests of clients. Reads are answered from the rows of this node; the leader runs
+//! Routes the requests of clients. Reads are served from the rows of this node; the leader runs
 //! everything else.
 
 use std::sync::Arc;
@@ -27,11 +27,11 @@ use crate::runner::HandlerRunner;
 use crate::settings::SharedSettings;
 use crate::wire::seed_for;
 
-/// Marks answers of a node that cannot know whether its rows are the latest ones.
+/// Marks responses of a node that cannot know whether its rows are the latest ones.
 const STALE: HeaderName = HeaderName::from_static("x-callboard-stale");
-/// How often a read may ask for further large rows.
+/// The maximum number of times a read fetches further large rows.
 const MAX_FETCHES: usize = 16;
-/// How often the log names a client that gets no configuration.
+/// The minimum interval between warnings about clients that are refused their configuration.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Chooses where a request runs. Its fields are the parts that a request may pass.
@@ -44,14 +44,14 @@ pub struct RequestRouter {
     pub dependencies: Arc<DependencyQueue>,
     pub leader: LeaderClient,
     pub learner: Arc<ContractLearner>,
-    /// Clients read the configuration values of the domain `default` without an account.
+    /// Whether clients read the configuration values of the domain `default` without an account.
     pub is_configuration_open: bool,
-    /// When the log has last named a client that got no configuration.
+    /// When the last warning about a refused configuration read was logged.
     pub last_warning: Mutex<Option<Instant>>,
 }
 
 impl RequestRouter {
-    /// Answers a request of a client. This takes a few seconds at most, even if the registry has no
+    /// Handles a request of a client. This takes a few seconds at most, even if the registry has no
     /// leader.
     pub async fn dispatch(&self, mut request: RegistryRequest) -> HandlerResponse {
         let id = rand::random();
@@ -59,12 +59,14 @@ impl RequestRouter {
         if let Err(reason) = self.readiness.wait(request.is_internal).await {
             return unavailable(&request, reason);
         }
-        // This node then reads for the client. So the settings of the leader, which runs some
-        // reads, do not matter.
+
+        // With open configuration, this node reads on the client's behalf. So the settings of the
+        // leader, which runs some reads, do not matter.
         request.is_internal |= self.is_configuration_open && reads_default_values(&request);
         if request.query("wait").is_some() {
             request = self.polls.wait_for_change(request).await;
         }
+
         let wants_latest = request
             .query("noCache")
             .is_some_and(|value| value == "1" || value == "true");
@@ -85,10 +87,12 @@ impl RequestRouter {
                 }
             }
         };
+
         if response.status == StatusCode::UNAUTHORIZED && !may_write && is_for_values(&request) {
             self.warn_of_refusal(&request);
         }
-        // After a write, an error would say that nothing has changed.
+
+        // Writes skip the memory limit, because an error would wrongly imply that nothing changed.
         if may_write {
             response
         } else {
@@ -96,7 +100,8 @@ impl RequestRouter {
         }
     }
 
-    /// Some clients send no token to the configuration API, and run on without their configuration.
+    /// Logs a rate-limited warning, because some clients send no token to the configuration API and
+    /// silently run without their configuration.
     fn warn_of_refusal(&self, request: &RegistryRequest) {
         let (mut last_warning, now) = (self.last_warning.lock(), clock::runtime());
         if last_warning.is_none_or(|last_warning| now >= last_warning + WARN_INTERVAL) {
@@ -110,7 +115,8 @@ impl RequestRouter {
         }
     }
 
-    /// Answers a request that only reads, from the rows of this node.
+    /// Serves a read from the rows of this node, fetching large rows and contracts as its handler
+    /// needs them.
     async fn read_locally(&self, request: &RegistryRequest) -> HandlerResponse {
         let (mut fetched, mut learned) = (FetchedRows::new(), None);
         for _ in 0..MAX_FETCHES {
@@ -119,13 +125,14 @@ impl RequestRouter {
             let drafted =
                 self.runner
                     .draft(request, move |key| match ContractQuery::from_key(key) {
-                        // Instances are asked once, also if others have registered meanwhile.
+                        // Instances are queried once, even if others have registered meanwhile.
                         Some(_) => contract_row.clone(),
                         None => large_rows.get(key).cloned(),
                     });
             let drafted = drafted.await;
             self.dependencies
                 .enqueue(drafted.transaction.new_dependencies);
+
             match drafted.handled {
                 Ok(response) => return response,
                 Err(Failure::NeedsRows(keys)) => {
@@ -134,6 +141,7 @@ impl RequestRouter {
                         learned = Some(Box::pin(self.learner.row(&query)).await);
                         continue;
                     }
+
                     // A fetched row that does not exist was just replaced, and this node still has
                     // older rows.
                     let is_behind = keys.iter().any(|key| fetched.contains_key(key));
@@ -148,13 +156,15 @@ impl RequestRouter {
                 }
             }
         }
+
         unavailable(request, "no replica of the registry can be reached")
     }
 }
 
-/// The response, whose body counts as memory until it is sent. The API has no pages, so lists can be
-/// very long. If the bodies of all calls would need too much memory, the response is an error that
-/// names the limit.
+/// Counts the body of a response against the memory limit until it is sent.
+///
+/// The API has no paging, so lists can be very long. If the bodies of all calls would exceed the
+/// limit, the response is replaced by an error that names it.
 fn reserve_memory(request: &RegistryRequest, response: HandlerResponse) -> HandlerResponse {
     match HeldResponse::try_hold(response.body) {
         Ok(body) => HandlerResponse { body, ..response },

@@ -1,4 +1,4 @@
-//! Lists a restore that has not ended as a problem. Each node does so from its own copy of the
+//! Reports an unfinished restore as a problem. Each node does so from its own copy of the
 //! registry.
 //!
 //! A recovery may lose the mark in the registry, or the hold of a partition. The leader of the
@@ -43,6 +43,7 @@ pub async fn follow(
         tasks
             .problems()
             .set(ProblemKind::RestoreUnfinished, current_problem);
+
         if missing_hold(&mark, &holds).is_some() {
             tokio::select! {
                 biased;
@@ -50,6 +51,7 @@ pub async fn follow(
                 () = Box::pin(reapply_hold(&registry, &groups, &set_hold)) => {}
             }
         }
+
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
@@ -59,11 +61,13 @@ pub async fn follow(
     }
 }
 
+/// Sends the hold of the open restore again, if a partition has lost it.
 async fn reapply_hold(registry: &ServiceRegistry, groups: &Groups, set_hold: &HoldSetter) {
     // An old copy of the registry may name a restore that has ended.
     if !registry.catch_up().await {
         return;
     }
+
     let mark = restore::mark(&registry.rows());
     let Some(hold) = missing_hold(&mark, &groups.led_holds()) else {
         return;
@@ -72,8 +76,10 @@ async fn reapply_hold(registry: &ServiceRegistry, groups: &Groups, set_hold: &Ho
     set_hold(hold).await;
 }
 
-/// The hold for a partition that has lost its own. It has lost rows, too, so the number is below
-/// that of the run: the partition takes rows only from a repeated command.
+/// Returns the hold to send if a partition has lost its own.
+///
+/// Such a partition has lost rows, too. So the hold's number is below that of the run, and the
+/// partition accepts rows only if the command is repeated.
 fn missing_hold(mark: &RestoreMark, holds: &[Arc<RestoreHold>]) -> Option<RestoreHold> {
     let open = mark
         .open

@@ -11,16 +11,18 @@ use tokio::sync::watch;
 /// to end.
 const WRITE_LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 const WRITE_LOCK_BACKOFF: Duration = Duration::from_millis(4);
-/// After so many attempts, a change waits until all readers have ended. This takes about a second.
+/// The number of attempts, about a second in all, after which a change blocks until all readers
+/// have ended.
 const MAX_LOCK_ATTEMPTS: usize = 200;
 
+/// The in-memory rows, and the log index that they have reached.
 #[derive(Default)]
 pub struct LocalRows {
     store: RwLock<RowStore>,
     /// Readers in the compute pool also hold this lock. A change waits for them here, where it
     /// blocks no thread.
     slow_readers: tokio::sync::RwLock<()>,
-    /// The log index up to which the rows are complete. 0: they have never been.
+    /// The log index up to which the rows are complete, or 0 if they never were.
     reached: watch::Sender<u64>,
 }
 
@@ -60,8 +62,10 @@ impl LocalRows {
         }
     }
 
-    /// A change that waits for a reader blocks all later readers, and this thread. So it waits only
-    /// for a short time, and then tries again: some requests read thousands of rows.
+    /// Takes the write lock without stalling other readers.
+    ///
+    /// A waiting writer blocks its thread and all later readers, and some requests read thousands
+    /// of rows. So it waits only briefly, backs off, and retries.
     async fn write(&self) -> RwLockWriteGuard<'_, RowStore> {
         let _no_slow_reader = self.slow_readers.write().await;
         for _ in 0..MAX_LOCK_ATTEMPTS {
@@ -73,7 +77,7 @@ impl LocalRows {
         self.store.write()
     }
 
-    /// The rows are complete up to this log index.
+    /// Marks the rows as complete up to this log index.
     pub async fn mark_complete(&self, index: u64) {
         self.write().await.set_index(index);
         self.reached.send_replace(index);

@@ -22,17 +22,17 @@ use crate::refusals::unavailable;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
-/// The longest wait for a place to hash passwords. It is shorter than an attempt to ask the leader,
-/// so that the caller gets the reason.
+/// The maximum wait for a permit to hash passwords. It is shorter than the timeout of a call to the
+/// leader, so that the caller learns the reason.
 const HASHING_WAIT: Duration = Duration::from_secs(8);
-/// The longest wait for a thread to parse contracts. It is shorter than such an attempt, too.
+/// The maximum wait for a thread to parse contracts. It is also shorter than a call to the leader.
 const PARSING_WAIT: Duration = Duration::from_millis(1_500);
 
 /// Runs handlers, and commits nothing.
 pub struct HandlerRunner {
     rows: Arc<LocalRows>,
     settings: Arc<SharedSettings>,
-    /// Places for requests that hash passwords.
+    /// Permits for requests that hash passwords.
     hashing: Arc<Semaphore>,
     tasks: Tasks,
 }
@@ -60,6 +60,7 @@ impl HandlerRunner {
         if let Some(drafted) = inline {
             return drafted;
         }
+
         let rows = self.rows.clone();
         let owned_request = request.clone();
         let user = compute_user(request);
@@ -72,17 +73,18 @@ impl HandlerRunner {
                 .await
             })
         });
+
         Box::pin(drafted)
             .await
             .unwrap_or_else(|error| DraftedRequest::failed(over_budget(request, error)))
     }
 
-    /// As [`Self::draft`], for a request that hashes passwords. Meanwhile it blocks neither the
-    /// rows nor this thread.
+    /// Runs the handler of a request that hashes passwords, blocking neither the rows nor this
+    /// thread.
     ///
-    /// A hash takes 20 ms and 19 MiB, and clients need no account to ask for one. So only some are
-    /// computed at a time. A hash still counts if its client has disconnected. `add_locks` runs
-    /// after the wait for a place, so that it sees the wrong passwords of the requests before.
+    /// A hash takes 20 ms and 19 MiB, and unauthenticated clients can trigger one, so concurrency
+    /// is limited. A hash keeps its permit even if the client disconnects. `add_locks` runs once
+    /// the permit is acquired, so that it sees the failed logins of earlier requests.
     pub async fn draft_with_hashing(
         &self,
         request: &RegistryRequest,
@@ -94,9 +96,11 @@ impl HandlerRunner {
             let response = unavailable(request, "too many passwords are being checked: try again");
             return DraftedRequest::failed(Failure::Response(Box::new(response)));
         };
+
         let rows = self.rows.read().clone_tables(&ACCESS_TABLES);
         let (mut request, settings) = (request.clone(), self.settings.get());
         add_locks(&mut request);
+
         let hashing = tokio::task::spawn_blocking(move || {
             let drafted = DraftedRequest::run_handler(
                 &request,
@@ -113,7 +117,7 @@ impl HandlerRunner {
             .unwrap_or_else(|error| DraftedRequest::failed(Failure::Corrupt(error.to_string())))
     }
 
-    /// Does what is left to do before the commit.
+    /// Completes a draft for its commit, parsing its contracts in the compute pool.
     pub async fn finish(
         &self,
         request: &RegistryRequest,
@@ -122,13 +126,16 @@ impl HandlerRunner {
         if drafted.transaction.contracts.is_empty() {
             return drafted.completed(&WorkBudget::default());
         }
+
         let user = compute_user(request);
+        // The job drops `waiting` when it starts, so the timeout covers only its time in the queue.
         let (waiting, has_begun) = oneshot::channel::<()>();
         let parsing = self.tasks.compute().run(&user, REQUEST_STEPS, |budget| {
             drop(waiting);
             let completed = drafted.completed(budget);
             budget.check().map(|()| completed)
         });
+
         let completed = tokio::select! {
             biased;
             completed = Box::pin(parsing) => completed.flatten(),
@@ -138,7 +145,7 @@ impl HandlerRunner {
     }
 }
 
-/// What a handler has done with a request.
+/// The result of a handler, with its uncommitted transaction.
 pub struct DraftedRequest {
     pub handled: Handled,
     pub login: Option<LoginResult>,
@@ -176,8 +183,8 @@ impl DraftedRequest {
     }
 }
 
-/// Whose share of the compute pool a request takes. Clients without a sidecar have one together, so
-/// that a few addresses cannot fill the pool.
+/// Returns the compute pool user to charge for a request. All clients without a sidecar share one,
+/// so that a few addresses cannot fill the pool.
 fn compute_user(request: &RegistryRequest) -> String {
     request.app.as_ref().map_or_else(
         || "registry".to_owned(),
@@ -185,7 +192,7 @@ fn compute_user(request: &RegistryRequest) -> String {
     )
 }
 
-/// Half of the CPUs hash passwords at most, so that the others serve everything else.
+/// Limits password hashing to half of the CPUs, so that the others can serve everything else.
 fn max_concurrent_hashes() -> usize {
     std::thread::available_parallelism().map_or(1, |cpus| cpus.get().div_ceil(2))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use callboard_registry_core::RegistrySettings;
 use parking_lot::RwLock;
 
-/// The settings change while the node runs. A request keeps those that it has got.
+/// Settings that can change while the node runs. Each request keeps its own snapshot.
 pub struct SharedSettings(RwLock<Arc<RegistrySettings>>);
 
 impl SharedSettings {

@@ -40,15 +40,15 @@ type SocketError = tokio_tungstenite::tungstenite::Error;
 
 /// How often the node pings a client.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// A client that has sent nothing during this many pings is gone.
+/// The number of unanswered pings after which a client counts as gone.
 const MAX_UNANSWERED_PINGS: u32 = 4;
 /// How long a client may take to receive a frame.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the client may take to begin after the response 101.
+/// How long the upgrade may take after the 101 response.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a new watch waits until the dependencies of earlier finds are stored.
+/// How long a new watch waits until the dependencies of earlier discovery requests are stored.
 const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Clients send only control frames.
+/// The maximum size of a message. Clients send only control frames.
 const MAX_MESSAGE: usize = 4 << 10;
 /// The close code for an instance that is gone.
 const INSTANCE_GONE: u16 = 4001;
@@ -62,7 +62,7 @@ enum SocketPurpose {
 }
 
 impl SocketPurpose {
-    /// `None`: the endpoint has no websocket.
+    /// Returns the purpose of the websocket at `path`, or `None` if the endpoint has none.
     fn from_path(tenant: Tenant, path: &[&str], request: &RegistryRequest) -> Option<Self> {
         match path {
             ["microservices", service_id, "watcher"] => Some(Self::Watch {
@@ -90,7 +90,7 @@ struct AdmittedSocket {
     purpose: SocketPurpose,
     /// The request that has opened it, with the time of the opening.
     request: RegistryRequest,
-    /// What the caller could do then.
+    /// The caller's rights at that time.
     access: CallerAccess,
     /// The changes of accounts and roles since then.
     access_changes: watch::Receiver<()>,
@@ -122,8 +122,8 @@ impl SocketServer {
         }
     }
 
-    /// Answers a request for a websocket, and serves it from then on. `None`: the endpoint has
-    /// none.
+    /// Accepts a websocket and serves it in the background. Returns `None` if the endpoint has no
+    /// websocket.
     pub async fn accept(
         self: &Arc<Self>,
         request: &mut Request<()>,
@@ -139,6 +139,7 @@ impl SocketServer {
             },
             Ok(()) | Err(_) => None,
         };
+
         let response = match create_response_with_body(request, Body::empty) {
             Ok(response) => response,
             Err(error) => {
@@ -148,6 +149,7 @@ impl SocketServer {
                 ));
             }
         };
+
         let upgrade = hyper::upgrade::on(request);
         let serving = self.clone().serve_socket(upgrade, admitted);
         self.context
@@ -159,11 +161,13 @@ impl SocketServer {
         Some(response)
     }
 
-    /// Checks that the caller may open the websocket. `None`: the endpoint has no websocket.
+    /// Checks that the caller may open the websocket. Returns `None` if the endpoint has no
+    /// websocket.
     fn admit(&self, request: &RegistryRequest) -> Result<Option<AdmittedSocket>, Failure> {
         let access_changes = self.watchers.access_changes();
         let (settings, rows) = (self.router.settings.get(), self.rows.read());
         let (call, _) = admit(request, &settings, &Draft::new(&rows, &|_| None, 0))?;
+
         let purpose = SocketPurpose::from_path(call.tenant, &call.path, request);
         Ok(purpose.map(|purpose| AdmittedSocket {
             purpose,
@@ -188,12 +192,15 @@ impl SocketServer {
         }
     }
 
-    /// `admitted` is `None` if the client must try again: the node is starting, or has too many
-    /// websockets.
+    /// Completes the upgrade and serves the websocket.
+    ///
+    /// `admitted` is `None` if the client must try again, because the node is starting or has too
+    /// many websockets.
     async fn serve_socket(self: Arc<Self>, upgrade: OnUpgrade, admitted: Option<AdmittedSocket>) {
         let Ok(Ok(upgraded)) = tokio::time::timeout(UPGRADE_TIMEOUT, upgrade).await else {
             return;
         };
+
         let limits = WebSocketConfig::default()
             .read_buffer_size(MAX_MESSAGE)
             .max_message_size(Some(MAX_MESSAGE))
@@ -201,6 +208,7 @@ impl SocketServer {
         let mut socket =
             WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(limits))
                 .await;
+
         let result = match admitted {
             Some(admitted) => self.serve_admitted(&mut socket, admitted).await,
             None => force_reconnect(&mut socket).await,
@@ -230,11 +238,13 @@ impl SocketServer {
                 SocketPurpose::Heartbeat { beat } => self.serve_heartbeats(socket, beat).await,
             }
         };
+
         let result = tokio::select! {
             biased;
             () = self.wait_for_access_change(&request, &access, access_changes) => None,
             result = serve => Some(result),
         };
+
         if let SocketPurpose::Watch { tenant, service_id } = purpose {
             self.watchers.remove_closed(tenant, service_id);
         }
@@ -244,6 +254,7 @@ impl SocketServer {
         }
     }
 
+    /// Sends the existing instances of the service's providers, and then their changes.
     async fn serve_watch(
         &self,
         socket: &mut ClientSocket,
@@ -251,11 +262,13 @@ impl SocketServer {
         service_id: &str,
         access: &CallerAccess,
     ) -> Result<(), SocketError> {
-        // A client that watches right after its first find expects the instances that it has found.
+        // A client that watches right after its first discovery expects the instances that it has
+        // found.
         self.router
             .dependencies
             .wait_until_stored(DEPENDENCY_TIMEOUT)
             .await;
+
         let begin = || {
             self.watchers
                 .begin(tenant.clone(), service_id, &self.rows.read())
@@ -282,6 +295,7 @@ impl SocketServer {
                 return force_reconnect(socket).await;
             }
         };
+
         let mut page = first_page;
         loop {
             for frame in page.frames {
@@ -289,6 +303,7 @@ impl SocketServer {
                     send(socket, text_message(&frame)).await?;
                 }
             }
+
             let Some(from) = page.next else { break };
             let next = initial_frames(
                 &tenant,
@@ -329,7 +344,7 @@ impl SocketServer {
         }
     }
 
-    /// Each pong of the client is a heartbeat.
+    /// Pings the client, and treats each pong as a heartbeat of its instance.
     async fn serve_heartbeats(
         &self,
         socket: &mut ClientSocket,
@@ -365,7 +380,7 @@ impl SocketServer {
     }
 }
 
-/// When to ping a client.
+/// Schedules the pings of a client, and counts the unanswered ones.
 struct ClientPings {
     interval: tokio::time::Interval,
     unanswered: u32,
@@ -380,7 +395,7 @@ impl ClientPings {
         }
     }
 
-    /// Waits until the next ping is due. False: the client has not answered the last ones.
+    /// Waits until the next ping is due. Returns `false` if too many went unanswered.
     async fn next(&mut self) -> bool {
         self.interval.tick().await;
         self.unanswered += 1;

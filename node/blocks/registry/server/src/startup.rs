@@ -1,4 +1,4 @@
-//! What a node asks of the leader after its start. Each response makes the node more ready.
+//! The requests that a node sends to the leader at startup, in order to become ready.
 
 use callboard_base::clock;
 use callboard_config::AccountsConfig;
@@ -8,7 +8,7 @@ use callboard_registry_core::accounts::switch::{disable_request, enable_request}
 use crate::context::{ATTEMPT_DELAY, RETRY_DELAY};
 use crate::requests::RequestRouter;
 
-/// Catches up with the leader once. Before, this node may have old rows.
+/// Catches up with the leader once. Until then, this node's rows may be stale.
 pub async fn become_current(router: &RequestRouter) {
     while !router.leader.catch_up().await {
         tokio::time::sleep(ATTEMPT_DELAY).await;
@@ -24,13 +24,14 @@ pub async fn switch_accounts(router: &RequestRouter, accounts: &AccountsConfig) 
         if response.status.is_success() && router.leader.catch_up().await {
             return router.readiness.mark_switched();
         }
+
         let why = String::from_utf8_lossy(&response.body);
         tracing::warn!(%why, "accounts of the registry are not switched yet");
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// `None`: accounts stay as they are.
+/// Builds the request that switches accounts, or returns `None` if they stay as they are.
 fn switch_request(accounts: &AccountsConfig) -> Option<RegistryRequest> {
     let now = clock::wall().as_secs();
     match accounts {

@@ -1,7 +1,7 @@
 //! The clients of Nacos on this node that wait for changes of services and configurations.
 //!
-//! A change only marks what a client must be told. So a slow client needs no queue, and gets the
-//! latest state.
+//! A change only marks a subscription as needing a push. So a slow client needs no queue, and gets
+//! the latest state.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,7 +15,8 @@ use callboard_registry_core::{RowChange, RowStore};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
-/// Of all clients of a node. One takes about 500 bytes, and 2 KiB with the longest names.
+/// The maximum number of subscriptions on a node. Each takes about 500 bytes, or 2 KiB with the
+/// longest names.
 const MAX_SUBSCRIPTIONS: usize = 200_000;
 
 /// The instances of a service after one change. The first subscriber reads them for all.
@@ -23,6 +24,7 @@ pub type SharedHosts = Arc<OnceCell<Bytes>>;
 
 type SubjectSubscribers = HashMap<u64, (Arc<NacosInterest>, Arc<PendingPushes>)>;
 
+/// All Nacos subscriptions on this node, by subject.
 pub struct NacosSubscribers {
     by_subject: Mutex<HashMap<NacosSubject, SubjectSubscribers>>,
     permits: Arc<FairShares>,
@@ -39,8 +41,9 @@ impl NacosSubscribers {
         })
     }
 
-    /// Marks `interest` in `pending` after each change. `None`: the address `client` has its share
-    /// of subscriptions.
+    /// Subscribes to `subject`, so that each change marks `interest` in `pending`.
+    ///
+    /// Returns `None` if the address `client` has used up its share of subscriptions.
     pub fn subscribe(
         self: &Arc<Self>,
         client: &str,
@@ -55,6 +58,7 @@ impl NacosSubscribers {
             .entry(subject.clone())
             .or_default()
             .insert(id, (interest, pending));
+
         Some(NacosSubscription {
             table: self.clone(),
             subject,
@@ -63,12 +67,13 @@ impl NacosSubscribers {
         })
     }
 
-    /// `rows` has the changes already.
+    /// Marks the subscriptions affected by `changes`, which are already applied to `rows`.
     pub fn publish(&self, changes: &[RowChange], rows: &RowStore) {
         let by_subject = self.by_subject.lock();
         if by_subject.is_empty() {
             return;
         }
+
         let subjects = changes
             .iter()
             .filter_map(|change| NacosSubject::from_change(change, rows));
@@ -84,7 +89,7 @@ impl NacosSubscribers {
     }
 }
 
-/// It ends when this is dropped.
+/// A subscription, which ends when it is dropped.
 pub struct NacosSubscription {
     table: Arc<NacosSubscribers>,
     subject: NacosSubject,
@@ -107,7 +112,7 @@ impl Drop for NacosSubscription {
     }
 }
 
-/// What one client must be told.
+/// The pushes that are due to one client.
 #[derive(Default)]
 pub struct PendingPushes {
     marked: Mutex<HashMap<Arc<NacosInterest>, SharedHosts>>,

@@ -12,31 +12,33 @@ use callboard_registry_core::{Draft, Failure, RowChange, RowStore, Tenant};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-/// If this many frames wait for a watcher when the next write has some for it, its watch ends, and
-/// the client connects again. The frames of one write always fit: a watcher cannot read any of them
-/// before all are there.
+/// The backlog of frames at which the next write ends a watch, so that its client reconnects.
+///
+/// The frames of one write always fit, because a watcher cannot read any of them before all are
+/// queued.
 const MAX_BACKLOG: usize = 1_000;
 
 /// A service whose providers are watched.
 type WatchedService = (Tenant, String);
 
+/// The channels to this node's watchers, by consumer service.
 #[derive(Default)]
 pub struct WatcherTable {
     watchers: Mutex<HashMap<WatchedService, Vec<mpsc::Sender<Bytes>>>>,
     access_changes: watch::Sender<()>,
 }
 
-/// What a new watcher gets.
+/// The frames for a new watcher.
 pub struct WatchedFrames {
-    /// The present instances, or the first ones of them.
+    /// The first page of existing instances.
     pub first_page: FramePage,
-    /// What changes from then on. It ends if the watcher is too slow.
+    /// The subsequent changes. The channel closes if the watcher is too slow.
     pub updates: mpsc::Receiver<Bytes>,
 }
 
 impl WatcherTable {
-    /// Begins a watch. `None`: there is no such service. The caller locks `rows`, so that no change
-    /// is missed.
+    /// Begins a watch, or returns `None` if there is no such service. The caller locks `rows`, so
+    /// that no change is missed.
     pub fn begin(
         &self,
         tenant: Tenant,
@@ -47,6 +49,7 @@ impl WatcherTable {
         let Some(first_page) = first_page else {
             return Ok(None);
         };
+
         let (sender, updates) = mpsc::channel(Semaphore::MAX_PERMITS);
         self.watchers
             .lock()
@@ -65,7 +68,7 @@ impl WatcherTable {
         self.access_changes.subscribe()
     }
 
-    /// Tells the watchers what has changed. `rows` has the changes already.
+    /// Notifies the watchers of `changes`, which are already applied to `rows`.
     pub fn publish(&self, changes: &[RowChange], rows: &RowStore) {
         if changes.iter().any(|change| decides_access(&change.key)) {
             self.access_changes.send_replace(());
@@ -73,6 +76,7 @@ impl WatcherTable {
         if self.watchers.lock().is_empty() {
             return;
         }
+
         let is_watched = |tenant: &Tenant, service_id: &str| {
             self.watchers
                 .lock()
@@ -112,6 +116,7 @@ impl WatcherTable {
                     .push(text)
             });
         }
+
         let mut watchers = self.watchers.lock();
         for ((tenant, service_id), texts) in by_service {
             if let Entry::Occupied(mut senders) =
@@ -131,7 +136,7 @@ impl WatcherTable {
         }
     }
 
-    /// Forgets the watchers of this service that have gone.
+    /// Removes the watchers of this service that have disconnected.
     pub fn remove_closed(&self, tenant: Tenant, service_id: String) {
         if let Entry::Occupied(mut senders) = self.watchers.lock().entry((tenant, service_id)) {
             senders.get_mut().retain(|sender| !sender.is_closed());

@@ -1,4 +1,4 @@
-//! The messages about registry requests between nodes.
+//! Converts registry requests and responses to and from the messages between nodes.
 
 use callboard_proto::calls as wire;
 use callboard_registry_core::{HandlerResponse, RegistryRequest, SidecarCaller, Verb};
@@ -8,13 +8,15 @@ use http::{Method, StatusCode};
 /// The id of a request: random, and the same when it is sent again.
 pub type RequestId = u128;
 
-/// A handler that runs again draws the same ids from the seed.
+/// Derives the random seed of a request, so that a handler generates the same ids when it runs
+/// again.
 pub const fn seed_for(id: RequestId) -> u64 {
     id as u64
 }
 
-/// The request for the leader, with only the headers that handlers read. `sent_before`: it may have
-/// been committed.
+/// Encodes a request for the leader, with only the headers that handlers read.
+///
+/// `sent_before` marks a retry, which may already have been committed.
 pub fn encode_request(
     id: RequestId,
     request: &RegistryRequest,
@@ -25,6 +27,7 @@ pub fn encode_request(
         name: name.clone(),
         value: value.clone(),
     };
+
     wire::RegistryCall {
         id: id.to_be_bytes().to_vec().into(),
         method: request.verb.map_or("", Verb::name).to_owned(),
@@ -48,7 +51,7 @@ pub fn encode_request(
     }
 }
 
-/// `None`: the id has another length.
+/// Decodes a request. Returns `None` if its id is not 16 bytes long.
 pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRequest)> {
     let id = RequestId::from_be_bytes(<[u8; 16]>::try_from(&*call.id).ok()?);
     let request = RegistryRequest {
@@ -89,7 +92,7 @@ pub fn encode_response(response: &HandlerResponse) -> wire::RegistryAnswer {
     }
 }
 
-/// An invalid status becomes 500, and invalid headers are left out.
+/// Decodes a response. An invalid status becomes 500, and invalid headers are left out.
 pub fn decode_response(response: wire::RegistryAnswer) -> HandlerResponse {
     let status = u16::try_from(response.status)
         .ok()
@@ -111,12 +114,13 @@ fn encode_headers<'a>(
     headers.map(header).collect()
 }
 
-/// Leaves out invalid headers.
+/// Decodes headers, skipping invalid ones.
 fn decode_headers(headers: Vec<wire::Header>) -> HeaderMap {
     let header = |header: wire::Header| {
         let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
         Some((name, HeaderValue::from_bytes(&header.value).ok()?))
     };
+
     let mut decoded = HeaderMap::new();
     for (name, value) in headers.into_iter().filter_map(header) {
         decoded.append(name, value);

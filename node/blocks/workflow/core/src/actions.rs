@@ -1,5 +1,5 @@
-//! The event and the message for each action of a worker. The response of a worker is input from
-//! outside: it cannot choose its source app, leave its namespace, or exceed a limit.
+//! Turns each action of a worker into a history event and a message. A worker's response is
+//! untrusted input: it cannot choose its source app, leave its namespace, or exceed a limit.
 
 use std::collections::BTreeSet;
 
@@ -24,11 +24,11 @@ use crate::outbox::InstanceOutbox;
 use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult};
 use crate::rows::{InstanceAddress, OutboxRow};
 
-/// What all executions of an instance share.
+/// The state that all executions of an instance share.
 #[derive(Debug)]
 pub(crate) struct InstanceScope {
     pub key: InstanceKey,
-    /// The time of the call that runs.
+    /// The time of the current call.
     pub now: Timestamp,
     pub seed: u128,
     pub outbox: InstanceOutbox,
@@ -41,7 +41,7 @@ impl InstanceScope {
         xxh3_128(&self.seed.to_le_bytes())
     }
 
-    /// A message is forced, because its sender cannot react to a refusal.
+    /// Builds an outbox message. It is forced, because its sender cannot react to a refusal.
     pub fn message(
         &mut self,
         targets: Vec<InstanceAddress>,
@@ -66,6 +66,7 @@ impl InstanceScope {
         let Some(parent) = &start.parent_instance else {
             return;
         };
+
         let instance = parent.workflow_instance.clone().unwrap_or_default();
         let result = TaskResult {
             execution_id: instance.execution_id.unwrap_or_default(),
@@ -75,6 +76,7 @@ impl InstanceScope {
             output: output.map(str::to_owned),
             failure,
         };
+
         let target = InstanceAddress {
             app: parent.app_id().to_owned(),
             id: instance.instance_id,
@@ -117,14 +119,15 @@ pub(crate) struct ActionRecorder<'a> {
     history: &'a mut ExecutionHistory,
     time: Timestamp,
     trace: Option<wire::TraceContext>,
-    /// The size of all but the history.
+    /// The size of everything but the history.
     other_bytes: usize,
     messages: Vec<OutboxRow>,
     unreachable: Vec<(i32, TaskFailureDetails)>,
 }
 
 impl<'a> ActionRecorder<'a> {
-    /// `reserved`: the bytes that the instance needs besides history and outbox.
+    /// Creates a recorder. `reserved` is the number of bytes that the instance needs besides
+    /// history and outbox.
     pub fn new(
         scope: &'a mut InstanceScope,
         history: &'a mut ExecutionHistory,
@@ -148,6 +151,7 @@ impl<'a> ActionRecorder<'a> {
         }
     }
 
+    /// Records the new actions in the order of their ids.
     pub fn record_all(&mut self, mut actions: Vec<WorkflowAction>) -> Result<(), ExecutionFault> {
         // A suspended worker repeats actions that the history has already.
         actions.retain(|action| self.history.action(action.id).is_none());
@@ -172,6 +176,7 @@ impl<'a> ActionRecorder<'a> {
             self.scope.outbox.count() + self.messages.len(),
             MAX_OPEN_TASKS,
         )?;
+
         let mut apps: BTreeSet<&str> = self.history.open_tasks().map(target_app).collect();
         apps.extend(
             self.scope
@@ -186,6 +191,7 @@ impl<'a> ActionRecorder<'a> {
                 .map(|target| target.app.as_str()),
         );
         check_limit("apps with open tasks", apps.len(), MAX_APPS)?;
+
         self.messages
             .into_iter()
             .for_each(|row| self.scope.outbox.push(row));
@@ -205,6 +211,7 @@ impl<'a> ActionRecorder<'a> {
             return Err(invalid("its id is negative, or used twice"));
         }
         let action = workflow_action_type.ok_or_else(|| invalid("its kind is unknown"))?;
+
         let requested = router.or_else(|| inner_router(&action)).unwrap_or_default();
         let router = TaskRouter {
             target_app_id: requested.target_app_id.filter(|app| !app.is_empty()),
@@ -213,6 +220,7 @@ impl<'a> ActionRecorder<'a> {
                 .filter(|namespace| !namespace.is_empty()),
             ..self.scope.router()
         };
+
         let recorded = match action {
             Action::ScheduleTask(task) => self.activity_scheduled(task)?,
             Action::CreateChildWorkflow(child) => self.child_created(id, child),
@@ -257,9 +265,10 @@ impl<'a> ActionRecorder<'a> {
                     InstanceOperation::Terminate(terminated),
                 );
             }
-            // The execution has looked at these before.
+            // The execution has already handled these.
             Action::CompleteWorkflow(_) | Action::WorkflowVersionNotAvailable(_) => return Ok(()),
         };
+
         self.history.push(HistoryEvent {
             event_id: id,
             router: Some(router),
@@ -278,6 +287,7 @@ impl<'a> ActionRecorder<'a> {
         else {
             return Ok(());
         };
+
         if let EventType::ChildWorkflowInstanceCreated(child) = task {
             match self.resolve_address(router, &child.instance_id) {
                 Ok(target) => self.send(target, self.child_start(id, child)),
@@ -304,6 +314,7 @@ impl<'a> ActionRecorder<'a> {
         )?)
     }
 
+    /// Resolves the target of an action, which must be a valid key in the same namespace.
     fn resolve_address(
         &self,
         router: &TaskRouter,
@@ -317,6 +328,7 @@ impl<'a> ActionRecorder<'a> {
         {
             return Err(access_denied());
         }
+
         let app = router.target_app_id.as_deref().unwrap_or(&source.app);
         InstanceKey::new(source.namespace.clone(), app, id)
             .check()
@@ -356,6 +368,7 @@ impl<'a> ActionRecorder<'a> {
             task.name.len(),
             MAX_NAME_BYTES,
         )?;
+
         let requested_id = Some(task.task_execution_id).filter(|id| !id.is_empty());
         Ok(EventType::TaskScheduled(wire::TaskScheduledEvent {
             name: task.name,
@@ -404,6 +417,7 @@ impl<'a> ActionRecorder<'a> {
                 app_id: Some(key.app.to_string()),
                 app_namespace: Some(key.namespace.to_string()),
             });
+
         let event = wire::ExecutionStartedEvent {
             name: child.name.clone(),
             version: child.version.clone(),
@@ -448,6 +462,7 @@ pub(crate) fn take_completion(
     let Some(Action::CompleteWorkflow(completion)) = first.workflow_action_type else {
         return None;
     };
+
     if completion.workflow_status() == wire::OrchestrationStatus::ContinuedAsNew {
         let is_task = |action: &Action| {
             matches!(
@@ -460,7 +475,7 @@ pub(crate) fn take_completion(
     Some((first.id, completion))
 }
 
-/// Why the worker's code does not fit the history.
+/// Returns why the worker's code does not fit the history, if it does not.
 pub(crate) fn version_conflict(
     version: Option<&str>,
     past_patches: &[String],
@@ -474,6 +489,7 @@ pub(crate) fn version_conflict(
         let description = format!("Version not available: {}", version.unwrap_or_default());
         return Some((wire::StalledReason::VersionNotAvailable, description));
     }
+
     let patches = response
         .version
         .as_ref()
@@ -486,7 +502,7 @@ pub(crate) fn version_conflict(
     })
 }
 
-/// The event for the result of an activity or a child.
+/// Builds the event for the result of an activity or a child.
 pub(crate) fn result_event(
     task: &HistoryEvent,
     output: Option<String>,
@@ -508,6 +524,7 @@ pub(crate) fn result_event(
             EventType::ChildWorkflowInstanceCompleted(completed)
         };
     };
+
     let task_execution_id = activity.task_execution_id.clone();
     if failure.is_some() {
         EventType::TaskFailed(wire::TaskFailedEvent {

@@ -1,6 +1,6 @@
-//! The mark of a damaged instance: one row in a companion.
+//! The mark of a corrupt instance: one row in a companion.
 //!
-//! Damage shows only when the rows of an instance are read. The mark keeps that finding, so the
+//! Corruption shows only when the rows of an instance are read. The mark keeps that finding, so the
 //! problem outlives a restart and follows its partition. A mark is a hint, and the rows decide: no
 //! request is refused because of it.
 //!
@@ -20,13 +20,13 @@ pub const MARK_KEY: &str = "mark";
 /// Records that an instance could not be loaded.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct CorruptionMark {
-    /// When the damage was found, in microseconds since 1970.
+    /// When the corruption was found, in microseconds since 1970.
     #[prost(int64, tag = "1")]
     pub found_at: i64,
 }
 
 impl CorruptionMark {
-    /// Returns the mark for damage that is found at this time.
+    /// Returns the mark for corruption that is found at this time.
     pub fn new(now: Timestamp) -> Self {
         Self {
             found_at: now.as_micros(),

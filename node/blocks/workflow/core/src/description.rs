@@ -1,5 +1,5 @@
-//! What an instance has done, and what it waits for. An instance that has not ended always has a
-//! reason.
+//! Describes what an instance has done, and what it waits for. An instance that has not ended
+//! always waits for something.
 
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::{HistoryEvent, OrchestrationStatus, WorkflowState};
@@ -12,29 +12,29 @@ use crate::keys::InstanceKey;
 use crate::outbox::InstanceOutbox;
 use crate::rows::{CorruptInstance, InstanceRows};
 
-/// One instance, for operators.
+/// The description of one instance for operators.
 #[derive(Debug, Clone, PartialEq)]
 pub struct InstanceDescription {
-    /// With all payloads.
+    /// The state, with all payloads.
     pub state: WorkflowState,
     /// The events of past turns, and the latest stalls.
     pub history: Vec<HistoryEvent>,
     /// The events that wait for a turn.
     pub inbox: Vec<HistoryEvent>,
-    /// The most telling one is the first.
+    /// What the instance waits for, most significant first.
     pub waits: Vec<InstanceWait>,
 }
 
 /// One thing that an instance waits for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InstanceWait {
-    /// What it is.
+    /// What is awaited.
     pub reason: WaitReason,
     /// When the wait began.
     pub since: Timestamp,
 }
 
-/// The kinds of an [`InstanceWait`], the most telling one first.
+/// The kinds of an [`InstanceWait`], most significant first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WaitReason {
     /// A worker whose code or limit fits the history.
@@ -52,7 +52,7 @@ pub enum WaitReason {
     },
     /// The time of its start.
     ScheduledStart {
-        /// That time.
+        /// The scheduled time.
         at: Timestamp,
     },
     /// A replay by a worker of its own app.
@@ -80,7 +80,7 @@ pub enum WaitReason {
     },
     /// An external event.
     Event {
-        /// `None`: the worker has not named it.
+        /// The name of the event, if the worker has given it.
         name: Option<String>,
         /// The timeout of the wait.
         until: Option<Timestamp>,
@@ -93,11 +93,11 @@ pub enum WaitReason {
 }
 
 impl InstanceDescription {
-    /// `None`: the instance does not exist.
+    /// Describes the instance with these rows, or returns `None` if it does not exist.
     ///
     /// # Errors
     ///
-    /// The rows are not as an instance has written them.
+    /// The rows are corrupt.
     pub fn from_rows(
         key: &InstanceKey,
         rows: &InstanceRows,
@@ -105,6 +105,7 @@ impl InstanceDescription {
         let Some(execution) = Execution::load(key, rows)? else {
             return Ok(None);
         };
+
         let has_ended = is_terminal(execution.status());
         let mut waits = if has_ended {
             Vec::new()
@@ -122,6 +123,7 @@ impl InstanceDescription {
                 since: Timestamp(row.created),
             });
         }
+
         if waits.is_empty() && !has_ended {
             let reason = WaitReason::Event {
                 name: None,
@@ -133,6 +135,7 @@ impl InstanceDescription {
             });
         }
         waits.sort();
+
         let mut history = execution.history.events().to_vec();
         for stall in &execution.meta.stalls {
             let later = history
@@ -140,6 +143,7 @@ impl InstanceDescription {
                 .position(|event| from_wire(event.timestamp) > from_wire(stall.timestamp));
             history.insert(later.unwrap_or(history.len()), stall.clone());
         }
+
         let state = execution.state();
         Ok(Some(Self {
             state,
@@ -153,7 +157,8 @@ impl InstanceDescription {
         }))
     }
 
-    /// The waits for children to which no message is on the way, each with the key of the child.
+    /// Returns the waits for children to which no message is on the way, each with the key of the
+    /// child.
     pub fn awaited_children(
         &self,
         namespace: &str,
@@ -163,6 +168,7 @@ impl InstanceDescription {
             let WaitReason::Child { app, id } = &wait.reason else {
                 return None;
             };
+
             let delivery = WaitReason::Delivery {
                 app: app.clone(),
                 id: id.clone(),
@@ -176,7 +182,7 @@ impl InstanceDescription {
     }
 }
 
-/// The waits that are no tasks.
+/// Returns the waits that are not for tasks.
 fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
     let meta = &execution.meta;
     let mut waits = Vec::new();
@@ -184,6 +190,7 @@ fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
         let since = event.map_or(Timestamp(meta.created), |event| from_wire(event.timestamp));
         waits.push(InstanceWait { reason, since });
     };
+
     if let Some(event) = meta
         .stalls
         .last()
@@ -197,6 +204,7 @@ fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
             Some(event),
         );
     }
+
     if meta.is_suspended {
         let mut events = execution.history.events().iter().chain(&execution.inbox);
         add(
@@ -205,6 +213,7 @@ fn non_task_waits(execution: &Execution) -> Vec<InstanceWait> {
                 .rfind(|event| matches!(event.event_type, Some(EventType::ExecutionSuspended(_)))),
         );
     }
+
     if let Some(at) = meta.starts_at {
         add(WaitReason::ScheduledStart { at: Timestamp(at) }, None);
     }
@@ -233,6 +242,7 @@ fn task_wait(task: &HistoryEvent) -> Option<InstanceWait> {
             id: child.id,
         })?
     };
+
     Some(InstanceWait {
         reason,
         since: from_wire(task.timestamp),

@@ -17,7 +17,7 @@ pub const NEVER: Timestamp = Timestamp::from_secs(253_370_764_800);
 /// make its row unreadable.
 const MAX_CAUSES: usize = 32;
 
-/// An instant as events have it.
+/// Converts a timestamp to the format of events.
 pub fn to_wire(time: Timestamp) -> WireTime {
     WireTime {
         seconds: time.as_secs(),
@@ -25,7 +25,8 @@ pub fn to_wire(time: Timestamp) -> WireTime {
     }
 }
 
-/// An instant between the years 1970 and 9999. It is rounded up, so that no timer is early.
+/// Converts the time of an event, clamped to the years 1970 to 9999. It is rounded up, so that no
+/// timer is early.
 pub fn from_wire(time: Option<WireTime>) -> Timestamp {
     let WireTime { seconds, nanos } = time.unwrap_or_default();
     let micros = seconds
@@ -44,14 +45,14 @@ pub fn is_terminal(status: OrchestrationStatus) -> bool {
     )
 }
 
-/// For example `RUNNING`.
+/// Returns the short name of a status, such as `RUNNING`.
 pub fn status_name(status: OrchestrationStatus) -> &'static str {
     status
         .as_str_name()
         .trim_start_matches("ORCHESTRATION_STATUS_")
 }
 
-/// A UUID of version 4.
+/// Formats random bits as a version 4 UUID.
 pub fn uuid(random: u128) -> String {
     let hex = format!("{random:032x}");
     format!(
@@ -64,7 +65,7 @@ pub fn uuid(random: u128) -> String {
     )
 }
 
-/// A failure that the runtime has found. Another attempt would fail, too.
+/// Builds a non-retriable failure that the runtime has found.
 pub(crate) fn failure(error_type: &str, message: impl ToString) -> TaskFailureDetails {
     TaskFailureDetails {
         error_type: error_type.to_owned(),
@@ -79,7 +80,7 @@ pub fn access_denied() -> TaskFailureDetails {
     failure("WorkflowAccessPolicyDenied", ACCESS_DENIED)
 }
 
-/// The failure of a worker, with no more causes than a row can have.
+/// Truncates the chain of causes of a worker's failure to what a row can hold.
 pub fn truncate_causes(mut details: TaskFailureDetails) -> TaskFailureDetails {
     let last =
         (0..MAX_CAUSES).try_fold(&mut details, |outer, _| outer.inner_failure.as_deref_mut());
@@ -133,11 +134,11 @@ pub fn awaited_event(timer: &TimerCreatedEvent) -> Option<&str> {
 pub(crate) enum EventRole {
     /// An action that gets a result: an activity, a timer or a child.
     Task,
-    /// An action that gets none.
+    /// An action that gets no result.
     Message,
     /// The result of the task with this id.
     ResultOf(i32),
-    /// A client has sent it.
+    /// An external event, a suspension or a resumption.
     Signal,
     /// The beginning or the end of a turn or an execution.
     Frame,

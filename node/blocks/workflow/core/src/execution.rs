@@ -29,7 +29,7 @@ use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceMeta, Instance
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(60);
 /// How many stalls an execution remembers.
 const MAX_STALLS: usize = 8;
-/// The description of a stall, and the error of a span.
+/// The maximum size of the description of a stall, and of the error of a span.
 const MAX_TEXT_BYTES: usize = 1_024;
 
 /// The current execution of an instance.
@@ -39,13 +39,13 @@ pub struct Execution {
     /// A copy of the event that began it.
     pub(crate) start: wire::ExecutionStartedEvent,
     pub(crate) history: ExecutionHistory,
-    /// After the end, no turn takes it. Its results then only show which activities need not run
-    /// again.
+    /// The events that wait for a turn. After the execution has ended, no turn takes them, and
+    /// their results only show which activities need not run again.
     pub(crate) inbox: Vec<HistoryEvent>,
     pub(crate) inbox_bytes: usize,
     /// How many events at the beginning of the inbox are in its rows as they are here.
     pub(crate) stored_inbox: usize,
-    /// The same for the history.
+    /// How many events at the beginning of the history are in its rows as they are here.
     pub(crate) stored_history: usize,
     /// The time of the turn that a worker has, and how many events of the inbox it has got.
     pub(crate) turn: Option<(Timestamp, usize)>,
@@ -56,7 +56,7 @@ impl Execution {
     ///
     /// # Errors
     ///
-    /// The rows are not as an instance has written them.
+    /// The rows are corrupt.
     pub fn load(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, CorruptInstance> {
         let past = rows::decode_events(rows, rows::HISTORY)?;
         let inbox = rows::decode_events(rows, rows::INBOX)?;
@@ -94,6 +94,7 @@ impl Execution {
         let mut execution = Self::empty(key, meta, start, propagated);
         execution.stored_history = past.len();
         execution.stored_inbox = inbox.len();
+
         past.into_iter()
             .for_each(|event| execution.history.push(event));
         for event in inbox {
@@ -105,7 +106,7 @@ impl Execution {
         Ok(Some(execution))
     }
 
-    /// No other execution has it.
+    /// The unique id of this execution.
     pub fn id(&self) -> &str {
         &self.meta.execution_id
     }
@@ -115,12 +116,12 @@ impl Execution {
         &self.meta.name
     }
 
-    /// As clients see it.
+    /// The status that clients see.
     pub fn status(&self) -> Status {
         self.meta.status()
     }
 
-    /// What clients see, with all payloads.
+    /// Returns the state that clients see, with all payloads.
     pub fn state(&self) -> wire::WorkflowState {
         self.meta.state(&self.start, self.history.events().last())
     }
@@ -136,7 +137,7 @@ impl Execution {
             .as_deref()
     }
 
-    /// All children, also those that have ended.
+    /// All children, including those that have ended.
     pub fn children(&self) -> Vec<InstanceAddress> {
         self.history.children().into_iter().collect()
     }
@@ -158,8 +159,8 @@ impl Execution {
         self.turn.is_some()
     }
 
-    /// Tells whether the code that has given a response fits the history. Any other answer stalls
-    /// the execution.
+    /// Returns a predicate for whether the code that has produced a response fits the history. A
+    /// response that does not fit stalls the execution.
     pub fn version_check(&self) -> impl Fn(&wire::WorkflowResponse) -> bool + use<> {
         let patches = self.history.patches().to_vec();
         move |response| version_conflict(None, &patches, response).is_none()
@@ -177,12 +178,13 @@ impl Execution {
             .map(|task| (task.event_id, target_app(task)))
     }
 
-    /// What a worker gets for an activity. It is the same for each attempt.
+    /// Builds the request that a worker gets for an activity. It is the same for each attempt.
     pub fn activity_request(&self, task_id: i32) -> Option<wire::ActivityRequest> {
         let event = self.history.action(task_id)?;
         let Some(EventType::TaskScheduled(task)) = &event.event_type else {
             return None;
         };
+
         let source_app = &event.router.as_ref()?.source_app_id;
         Some(wire::ActivityRequest {
             name: task.name.clone(),
@@ -200,7 +202,7 @@ impl Execution {
         })
     }
 
-    /// An execution whose start is in its inbox.
+    /// Creates an execution whose start is in its inbox.
     pub(crate) fn begin(
         scope: &mut InstanceScope,
         mut start: wire::ExecutionStartedEvent,
@@ -215,6 +217,7 @@ impl Execution {
                 .filter(|due| *due > scope.now.0),
             ..InstanceMeta::default()
         };
+
         let execution_id = Some(meta.execution_id.clone());
         start.workflow_instance = Some(wire::WorkflowInstance {
             instance_id: scope.key.id.to_string(),
@@ -225,6 +228,7 @@ impl Execution {
                 .workflow_span_id
                 .get_or_insert_with(|| format!("{:016x}", scope.random() as u64));
         }
+
         let mut router = scope.router();
         if let Some(parent) = start
             .parent_instance
@@ -236,6 +240,7 @@ impl Execution {
                 parent.app_id().to_owned(),
             ));
         }
+
         let mut execution = Self::empty(&scope.key, meta, start.clone(), propagated);
         execution.accept(scope.now, EventType::ExecutionStarted(start), Some(router));
         execution
@@ -264,7 +269,7 @@ impl Execution {
         self.history.bytes() + self.inbox_bytes + self.meta.custom_status().len()
     }
 
-    /// A time that no earlier event has.
+    /// Advances the execution's clock, and returns a time that no earlier event has.
     pub(crate) fn tick(&mut self, now: Timestamp) -> Timestamp {
         let next = Timestamp(self.meta.updated.saturating_add(1));
         let time = if next.saturating_since(now) > MAX_CLOCK_LEAD {
@@ -276,6 +281,7 @@ impl Execution {
         time
     }
 
+    /// Timestamps an event, and adds it to the inbox.
     pub(crate) fn accept(
         &mut self,
         now: Timestamp,
@@ -313,6 +319,7 @@ impl Execution {
             self.inbox_bytes -= event.encoded_len();
             self.history.push(event);
         }
+
         self.stored_inbox = 0;
         self.meta.needs_turn = false;
     }
@@ -328,6 +335,7 @@ impl Execution {
         if is_terminal(self.status()) || (!is_event && suspends == self.meta.is_suspended) {
             return Ok(false);
         }
+
         let bytes = signal.encoded_len();
         check_limit("bytes in the event", bytes, MAX_INBOX_BYTES)
             .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
@@ -348,6 +356,7 @@ impl Execution {
             MAX_INSTANCE_BYTES,
         )
         .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
+
         self.accept(scope.now, signal, None);
         if !is_event {
             self.meta.is_suspended = suspends;
@@ -380,11 +389,13 @@ impl Execution {
             };
             is_same_kind && target_app(task) == result.app
         });
+
         is_from_target
             && result.execution_id == self.id()
             && self.resolve(scope, result.task_id, result.output, result.failure)
     }
 
+    /// Closes a task with its result. Returns `false` if the task was not open.
     pub(crate) fn resolve(
         &mut self,
         scope: &mut InstanceScope,
@@ -400,6 +411,7 @@ impl Execution {
             self.accept(scope.now, result_event(task, None, None), None);
             return true;
         }
+
         let result = result_event(task, output, failure);
         match check_limit(
             "bytes in its history",
@@ -415,12 +427,14 @@ impl Execution {
     /// Fires the timers and the scheduled start that are due.
     pub(crate) fn pass_time(&mut self, scope: &mut InstanceScope) {
         self.meta.starts_at.take_if(|due| *due <= scope.now.0);
+
         let mut due: Vec<_> = self
             .history
             .open_timers()
             .filter(|(due, _)| *due <= scope.now)
             .collect();
         due.sort_unstable();
+
         for (_, timer_id) in due {
             if self.history.close(timer_id)
                 && let Some(created) = self.history.action(timer_id)
@@ -440,7 +454,7 @@ impl Execution {
         }
     }
 
-    /// Returns whether this is another stall than the current one.
+    /// Marks the execution as stalled. Returns whether this is a new stall.
     pub(crate) fn stall(
         &mut self,
         now: Timestamp,
@@ -452,7 +466,8 @@ impl Execution {
             description: Some(truncate_text(description)),
         };
         let stall = EventType::ExecutionStalled(stall);
-        // A size is another one after each result, and would hide a conflict of versions.
+
+        // The size changes with each result, and recording it would hide a conflict of versions.
         let is_known = reason == wire::StalledReason::PayloadSizeExceeded
             || self
                 .meta
@@ -462,6 +477,7 @@ impl Execution {
         if is_terminal(self.status()) || (self.status() == Status::Stalled && is_known) {
             return false;
         }
+
         let time = self.tick(now);
         self.meta.stalls.push(event(time, stall));
         self.meta
@@ -471,7 +487,8 @@ impl Execution {
         true
     }
 
-    /// Returns whether a stall has ended. `fits` gets the app and the bytes of an activity.
+    /// Ends a stall if no turn is needed and all open activities fit, and returns whether it did.
+    /// `fits` gets the app and the bytes of an activity.
     pub(crate) fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) -> bool {
         let bytes = |task| {
             self.activity_request(task)
@@ -482,6 +499,7 @@ impl Execution {
             && self
                 .open_activities()
                 .all(|(task, app)| fits(app, bytes(task)));
+
         if is_over {
             self.refresh_status();
         }
@@ -528,6 +546,7 @@ impl Execution {
         self.end(scope, NO_ID, end);
     }
 
+    /// Appends the final event, sets the final status, and notifies the parent.
     pub(crate) fn end(
         &mut self,
         scope: &mut InstanceScope,
@@ -536,12 +555,14 @@ impl Execution {
     ) {
         let status = end.workflow_status();
         self.record_end_note(scope, status, end.failure_details.as_ref());
+
         let ended = event(self.tick(scope.now), EventType::ExecutionCompleted(end));
         self.history.push(HistoryEvent {
             event_id,
             router: Some(scope.router()),
             ..ended
         });
+
         self.meta.set_status(status);
         self.meta.starts_at = None;
         self.turn = None;
@@ -558,6 +579,7 @@ impl Execution {
         let Some(EventType::ExecutionCompleted(end)) = last else {
             return false;
         };
+
         if self.status() == Status::Completed {
             scope.notify_parent(&self.start, end.result.as_deref(), None);
         } else {
@@ -593,6 +615,7 @@ impl Execution {
         );
     }
 
+    /// Records a note from which a span or a metric is made.
     pub(crate) fn record_note(
         &self,
         scope: &mut InstanceScope,

@@ -1,4 +1,5 @@
-//! Tells a child from a stranger that has its id, and decides which executions a request reaches.
+//! Distinguishes a child from an unrelated instance with the same id, and decides which executions
+//! a request reaches.
 
 use callboard_proto::taskhub::{ExecutionTerminatedEvent, OrchestrationStatus as Status};
 
@@ -16,7 +17,7 @@ use crate::rows::{CorruptInstance, InstanceRows};
 ///
 /// # Errors
 ///
-/// The rows are not as an instance has written them.
+/// The rows are corrupt.
 pub fn will_report(
     child: &InstanceKey,
     rows: &InstanceRows,
@@ -31,13 +32,14 @@ pub fn will_report(
         };
         result.execution_id == parent
     };
+
     Ok(Execution::load(child, rows)?.is_some_and(is_running_child)
         || InstanceOutbox::load(rows)?
             .pending()
             .any(|(_, row)| is_result(&row.change)))
 }
 
-/// The execution that a request is for.
+/// Returns the execution that a request is for, if the request may reach it.
 pub(crate) fn target_execution<'a>(
     execution: &'a mut Option<Execution>,
     change: &InstanceChange,
@@ -47,6 +49,7 @@ pub(crate) fn target_execution<'a>(
         .as_mut()
         .filter(|execution| parent.is_none() || execution.parent_execution() == parent);
     let execution = found.ok_or_else(InstanceRefusal::not_found)?;
+
     execution.check_precondition(change.precondition.as_ref())?;
     if execution.status() == Status::Stalled && change.insistence() == Insistence::Normal {
         return Err(InstanceRefusal::stalled());
@@ -59,7 +62,7 @@ impl Execution {
     ///
     /// # Errors
     ///
-    /// It is another one.
+    /// The instance has been started again since.
     pub fn check_precondition(
         &self,
         precondition: Option<&InstancePrecondition>,
@@ -89,6 +92,7 @@ pub(crate) fn terminate_children(
             .check()
             .is_ok()
     });
+
     // Each app has a row of its own, which ends together with its wake-up. If one commit cannot
     // hold these, all share a row.
     let mut groups: Vec<_> = all_children
@@ -99,6 +103,7 @@ pub(crate) fn terminate_children(
     {
         groups = vec![all_children.as_slice()];
     }
+
     let terminated = ExecutionTerminatedEvent {
         input: output,
         recurse: true,

@@ -18,6 +18,7 @@ use prost::Message;
 use crate::events::{EventRole, NEVER, as_start, awaited_event, from_wire, role, target_app};
 use crate::rows::InstanceAddress;
 
+/// The history of one execution, with indexes of its actions and open tasks.
 #[derive(Debug, Default)]
 pub(crate) struct ExecutionHistory {
     request: Arc<WorkflowRequest>,
@@ -27,7 +28,7 @@ pub(crate) struct ExecutionHistory {
     actions: BTreeMap<i32, usize>,
     /// The tasks that have a result neither here nor in the inbox.
     open: BTreeSet<i32>,
-    /// The timeouts of waits for events, by the event's name in capitals. The inbox does not change
+    /// The timeouts of waits for events, by the event's uppercase name. The inbox does not change
     /// them.
     timeouts: BTreeSet<(String, i32)>,
     patches: Vec<String>,
@@ -96,16 +97,18 @@ impl ExecutionHistory {
         })
     }
 
-    /// The rule "one result for each task": this is true only once for an id.
+    /// Closes a task, and returns whether it was open. This ensures one result for each task.
     pub fn close(&mut self, id: i32) -> bool {
         self.open.remove(&id)
     }
 
+    /// Appends an event, and updates all that is derived from the events.
     pub fn push(&mut self, event: HistoryEvent) {
         let role = role(&event);
         if matches!(role, EventRole::Task | EventRole::Message) {
             self.actions.insert(event.event_id, self.events().len());
         }
+
         if role == EventRole::Task {
             self.open.insert(event.event_id);
             self.timeouts.extend(timeout_key(&event));
@@ -131,6 +134,7 @@ impl ExecutionHistory {
                 .map(|task| task.event_id)
                 .collect();
         }
+
         self.bytes += event.encoded_len();
         Arc::make_mut(&mut self.request).past_events.push(event);
     }
@@ -155,6 +159,7 @@ impl ExecutionHistory {
             &request.execution_id.unwrap_or_default(),
             request.propagated_history,
         );
+
         request
             .past_events
             .into_iter()
@@ -162,14 +167,14 @@ impl ExecutionHistory {
             .for_each(|event| self.push(event));
     }
 
-    /// The request for a turn. Drop it before the next change, which would copy the history
+    /// Returns the request for a turn. Drop it before the next change, which would copy the history
     /// otherwise.
     pub fn request(&mut self, new_events: Vec<HistoryEvent>) -> Arc<WorkflowRequest> {
         Arc::make_mut(&mut self.request).new_events = new_events;
         self.request.clone()
     }
 
-    /// All children, also those that have ended.
+    /// All children, including those that have ended.
     pub fn children(&self) -> BTreeSet<InstanceAddress> {
         self.events().iter().filter_map(child_address).collect()
     }
@@ -182,7 +187,8 @@ impl ExecutionHistory {
         turn.version.as_ref()?.name.as_deref()
     }
 
-    /// What a task sees of this history: the events up to its own one. Without a task, all events.
+    /// Returns the history that a task sees: the events up to its own, or all events without a
+    /// task.
     pub fn propagate(
         &self,
         app: &str,
@@ -197,6 +203,7 @@ impl ExecutionHistory {
                 .map(|parents| parents.chunks.clone())
                 .unwrap_or_default(),
         };
+
         let count = task
             .and_then(|id| self.actions.get(&id))
             .map_or(usize::MAX, |position| position + 1);

@@ -19,7 +19,7 @@ use crate::keys::{InstanceKey, WorkflowApp};
 /// The key of the one row of an entry.
 pub const ENTRY_KEY: &str = "entry";
 
-/// What an instance is found by.
+/// The attributes by which a search finds an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexEntry {
     /// The number of an `OrchestrationStatus`.
@@ -39,7 +39,7 @@ impl IndexEntry {
     }
 }
 
-/// What a commit must change in the index. `None`: there is no such instance.
+/// Returns the operations that update the index. An entry is `None` if the instance does not exist.
 pub fn changes(
     key: &InstanceKey,
     before: Option<&IndexEntry>,
@@ -48,6 +48,7 @@ pub fn changes(
     if before == after {
         return Vec::new();
     }
+
     let put = ActorOp::Upsert {
         key: ENTRY_KEY.to_owned(),
         value: Bytes::new(),
@@ -68,12 +69,12 @@ pub fn changes(
         .collect()
 }
 
-/// How the groups with this status begin.
+/// Returns the prefix of all groups with this status.
 pub fn status_prefix(status: i32) -> String {
     format!("index\0{status}\0")
 }
 
-/// How the groups of an app with this status begin, or the one group with this name.
+/// Returns the prefix of an app's groups with this status, or the one group with this name.
 pub fn app_prefix(status: i32, app: &WorkflowApp, name: Option<&str>) -> String {
     let name = name
         .map(|name| format!("{:016x}", xxh3_64(name.as_bytes())))
@@ -86,8 +87,8 @@ pub fn app_prefix(status: i32, app: &WorkflowApp, name: Option<&str>) -> String 
     )
 }
 
-/// How the positions of the instances begin that were created at this time. Those of earlier ones
-/// follow.
+/// Returns the prefix of the positions of instances that were created at this time. Older instances
+/// sort after it.
 pub fn position_at(created: Timestamp) -> String {
     format!("{:016x}", i64::MAX.abs_diff(created.as_micros()))
 }

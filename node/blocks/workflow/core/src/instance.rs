@@ -1,7 +1,7 @@
-//! One id of a workflow: its current execution, and what outlives that.
+//! A workflow instance: its current execution, and the state that outlives executions.
 //!
 //! Each call changes the instance in memory. [`WorkflowInstance::commit`] then gives all changes as
-//! one entry for the log. There is no way back: if that entry fails, the owner drops the instance
+//! one entry for the log. There is no rollback: if that entry fails, the owner drops the instance
 //! and loads it again.
 
 use std::collections::BTreeSet;
@@ -29,9 +29,10 @@ use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceRows, RequestR
 use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance, Uncommitted};
 use crate::{rerun, turn};
 
-/// The client that has started an instance needs a moment to ask for its output.
+/// The minimum retention. The client that has started an instance needs a moment to fetch its
+/// output.
 const MIN_RETENTION: Duration = Duration::from_secs(1);
-/// For so long after its purge, an instance recognises a start that an outbox repeats.
+/// How long after its purge an instance recognises a start that an outbox repeats.
 const RECEIPTS_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 /// An instance in the memory of its owner.
@@ -52,7 +53,7 @@ impl WorkflowInstance {
     ///
     /// # Errors
     ///
-    /// The rows are not as an instance has written them.
+    /// The rows are corrupt.
     pub fn load(
         key: InstanceKey,
         rows: &InstanceRows,
@@ -66,6 +67,7 @@ impl WorkflowInstance {
             .unwrap_or_default();
         let stored = StoredInstance::from_rows(rows, execution.as_ref(), receipts.clone());
         let outbox = InstanceOutbox::load(rows)?;
+
         let scope = InstanceScope {
             key,
             now: Timestamp(0),
@@ -81,6 +83,7 @@ impl WorkflowInstance {
             stored,
             uncommitted: Uncommitted::Nothing,
         };
+
         instance.stored.wake_ups = instance.wake_ups();
         if instance.scope.outbox.count() == 0 {
             instance.stored.alarm = StoredAlarm::Known(instance.alarm());
@@ -88,12 +91,12 @@ impl WorkflowInstance {
         Ok(instance)
     }
 
-    /// `None`: the instance was never started, or is purged.
+    /// The current execution, or `None` if the instance was never started or has been purged.
     pub fn execution(&self) -> Option<&Execution> {
         self.execution.as_ref()
     }
 
-    /// What the next commit has.
+    /// The kind of changes that wait for the next commit.
     pub fn uncommitted(&self) -> Uncommitted {
         self.uncommitted
     }
@@ -107,7 +110,7 @@ impl WorkflowInstance {
         2 * encoded + (events + 2 * self.scope.outbox.count()) * size_of::<wire::HistoryEvent>()
     }
 
-    /// Takes a request. Its repetition has no second effect.
+    /// Applies a request. Repeating it has no second effect.
     ///
     /// # Errors
     ///
@@ -121,11 +124,12 @@ impl WorkflowInstance {
         if let Some(termination) = change.termination.take() {
             let response = self.change(change, now)?;
             if response == ChangeResponse::Done {
-                // It also comes by itself, and gets its response then.
+                // The termination is also sent on its own, and gets its response then.
                 let _ = self.change(*termination, now);
             }
             return Ok(response);
         }
+
         let is_repeated_start = self
             .execution()
             .is_some_and(|execution| execution.meta.start_request == change.id);
@@ -136,6 +140,7 @@ impl WorkflowInstance {
         if is_repeated_start || self.receipts.ids.contains(&change.id) {
             return Ok(ChangeResponse::Done);
         }
+
         if let Some(retention) = change.retention {
             self.set_retention(retention);
         }
@@ -185,8 +190,8 @@ impl WorkflowInstance {
         }
     }
 
-    /// The request for a worker, if a turn is due. It replaces an earlier one, whose response the
-    /// caller must drop.
+    /// Returns the request for a worker, if a turn is due. It replaces an earlier one, whose
+    /// response the caller must drop.
     pub fn begin_turn(&mut self, now: Timestamp) -> Option<Arc<wire::WorkflowRequest>> {
         self.execution
             .as_mut()
@@ -213,6 +218,7 @@ impl WorkflowInstance {
             self.scope.outbox.remove_first(&child);
             self.uncommitted = Uncommitted::Step;
         }
+
         self.step(now, |execution, scope| execution.finish_task(scope, result));
     }
 
@@ -224,7 +230,7 @@ impl WorkflowInstance {
     }
 
     /// Ends a stall if each open activity `fits` the workers of its app. If a turn is due, its
-    /// answer decides.
+    /// response decides.
     pub fn end_stall(&mut self, fits: impl Fn(&str, usize) -> bool) {
         self.step(self.scope.now, |execution, _| execution.end_stall(fits));
     }
@@ -234,10 +240,12 @@ impl WorkflowInstance {
         self.scope.now = now;
         self.stored.alarm = StoredAlarm::Unknown;
         self.uncommitted = Uncommitted::Step;
+
         if self.retry_at.is_none_or(|due| due <= now) {
             self.retry_at = None;
             self.scope.outbox.resume();
         }
+
         if self.purge_time().is_some_and(|due| due <= now) {
             self.remove();
         } else if let Some(execution) = &mut self.execution {
@@ -251,13 +259,14 @@ impl WorkflowInstance {
         self.stored.wake_ups.contains(app)
     }
 
-    /// A message that can be sent. Its target gets no other one before [`Self::finish_message`].
+    /// Takes a message that can be sent. Its target gets no other one before
+    /// [`Self::finish_message`].
     pub fn next_message(&mut self) -> Option<InstanceMessage> {
         self.scope.outbox.take_ready()
     }
 
-    /// Sends all messages again, as after a load. The caller has given up those that were on their
-    /// way.
+    /// Sends all messages again, as after a load. The caller has given up those that were in
+    /// flight.
     pub fn restart_messages(&mut self) {
         self.scope.outbox.restart();
     }
@@ -277,6 +286,7 @@ impl WorkflowInstance {
         {
             return;
         }
+
         match outcome {
             MessageOutcome::AppAbsent if !self.drops_if_app_absent(&change) => {
                 return self.scope.outbox.pause(target);
@@ -299,11 +309,14 @@ impl WorkflowInstance {
                 }
             }
         }
+
         self.uncommitted = self.uncommitted.max(Uncommitted::Deliveries);
     }
 
-    /// All changes since the last call. The rule "open work always has a wake-up" stands here: each
-    /// commit derives the wake-ups and the alarm from the whole state.
+    /// Returns all changes since the last call as one commit.
+    ///
+    /// Each commit derives the wake-ups and the alarm from the whole state, so open work always has
+    /// a wake-up.
     pub fn commit(&mut self, now: Timestamp) -> InstanceCommit {
         let InstanceScope { key, outbox, .. } = &self.scope;
         let needs_retry = outbox.pending().any(|(to, row)| {
@@ -329,11 +342,12 @@ impl WorkflowInstance {
         self.stored
             .write_wake_ups(&self.scope.key, self.wake_ups(), now, &mut commit);
         self.stored.write_alarm(self.alarm(), &mut commit.ops);
+
         self.uncommitted = Uncommitted::Nothing;
         commit
     }
 
-    /// The apps without which the instance cannot go on.
+    /// Returns the apps that the instance needs in order to make progress.
     pub fn wake_ups(&self) -> BTreeSet<String> {
         let InstanceScope { key, outbox, .. } = &self.scope;
         let mut apps: BTreeSet<&str> = outbox
@@ -357,6 +371,7 @@ impl WorkflowInstance {
             .execution()
             .and_then(|execution| execution.meta.starts_at)
             .map(Timestamp);
+
         [timer, start, self.purge_time(), self.retry_at]
             .into_iter()
             .flatten()
@@ -364,8 +379,8 @@ impl WorkflowInstance {
             .filter(|due| *due < NEVER)
     }
 
-    /// Retention waits for the outbox, so that operators see an instance whose messages do not
-    /// arrive.
+    /// Returns when retention purges the instance. It waits for the outbox, so that operators see
+    /// an instance whose messages do not arrive.
     fn purge_time(&self) -> Option<Timestamp> {
         let meta = &self
             .execution()
@@ -380,7 +395,8 @@ impl WorkflowInstance {
         )
     }
 
-    /// After a termination or a purge, no start waits for an absent app.
+    /// Whether a message is dropped if its app is absent. That holds for a start after a
+    /// termination or a purge.
     fn drops_if_app_absent(&self, message: &InstanceChange) -> bool {
         matches!(message.operation, Some(InstanceOperation::Start(_)))
             && self
@@ -388,7 +404,8 @@ impl WorkflowInstance {
                 .is_none_or(|execution| execution.status() == Status::Terminated)
     }
 
-    /// `change` returns whether it has an effect.
+    /// Applies `change` to the execution, if there is one. `change` returns whether it had an
+    /// effect that must be committed.
     fn step(
         &mut self,
         now: Timestamp,
@@ -420,6 +437,7 @@ impl WorkflowInstance {
             MAX_INBOX_BYTES,
         ))
         .map_err(|over| Kind::Invalid.because(over))?;
+
         if let Some(previous) = &self.execution {
             let id = &self.scope.key.id;
             if !is_terminal(previous.status()) {
@@ -451,6 +469,7 @@ impl WorkflowInstance {
                 return Ok(ChangeResponse::CheckChildren);
             }
         }
+
         let mut execution = Execution::begin(&mut self.scope, start.event, start.propagated);
         execution.meta.is_from_workflow = start.is_from_workflow;
         self.replace(change, execution);
@@ -489,18 +508,21 @@ impl WorkflowInstance {
             MAX_REASON_BYTES,
         )
         .map_err(|over| Kind::Invalid.because(over))?;
+
         let execution = target_execution(&mut self.execution, change)?;
         let is_running = !is_terminal(execution.status());
         // A child that has ended passes the termination on, because its own children may run.
         if !is_running && (change.parent_execution.is_none() || execution.children().is_empty()) {
             return Ok(());
         }
+
         if event.recurse {
             terminate_children(execution, &mut self.scope, change, event.input.clone());
         }
         if is_running {
             execution.terminate(&mut self.scope, event);
         }
+
         self.receipts.add(change.id);
         self.uncommitted = Uncommitted::Step;
         Ok(())
@@ -511,6 +533,7 @@ impl WorkflowInstance {
         if change.insistence() == Insistence::Normal {
             InstanceRefusal::check_ended(execution.status())?;
         }
+
         let is_with_parent = change.parent_execution.is_some();
         if !is_terminal(execution.status()) {
             if reach == TreeReach::Recursive {
@@ -525,6 +548,7 @@ impl WorkflowInstance {
                     .notify_parent(&execution.start, None, Some(details));
             }
         }
+
         self.remove();
         if is_with_parent {
             self.receipts.ids.clear();
@@ -532,6 +556,7 @@ impl WorkflowInstance {
         Ok(())
     }
 
+    /// Removes the execution. The receipts stay only if an outbox may repeat its start.
     fn remove(&mut self) {
         match self
             .execution

@@ -14,11 +14,11 @@ use callboard_types::{
     companion_storage_key,
 };
 
-/// The longest id of an instance. The key of a companion must have room for it.
+/// The longest id of an instance. The key of a companion must be able to hold it.
 pub const MAX_ID_BYTES: usize = 2_048;
 /// The longest namespace, and the longest id of an app.
 const MAX_APP_BYTES: usize = 256;
-/// How the types of wake-ups begin.
+/// The prefix of the actor types of wake-ups.
 pub const WAKE_TYPE_PREFIX: &str = "wake\0";
 /// The name of a wake-up's reminder.
 pub const WAKE_UP: &str = "work";
@@ -27,7 +27,7 @@ const TYPE_SUFFIX: &str = ".workflow";
 /// An app that has instances or workers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkflowApp {
-    /// It may contain dots.
+    /// The namespace. It may contain dots.
     pub namespace: Arc<str>,
     /// The id of the app. It may contain dots, too.
     pub app: Arc<str>,
@@ -40,11 +40,11 @@ pub struct InstanceKey {
     pub namespace: Arc<str>,
     /// The app whose workers run its turns.
     pub app: Arc<str>,
-    /// Unique within the app. It may contain any character.
+    /// The id, unique within the app. It may contain any character.
     pub id: Arc<str>,
 }
 
-/// Why no instance can have an [`InstanceKey`].
+/// Why an [`InstanceKey`] is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidInstanceName {
     /// The id is empty or too long.
@@ -59,7 +59,7 @@ pub enum InvalidInstanceName {
 }
 
 impl WorkflowApp {
-    /// Takes the parts as they are.
+    /// Creates the name of an app without validating it.
     pub fn new(namespace: impl Into<Arc<str>>, app: impl Into<Arc<str>>) -> Self {
         Self {
             namespace: namespace.into(),
@@ -67,12 +67,13 @@ impl WorkflowApp {
         }
     }
 
-    /// Its instance with this id.
+    /// Returns the key of this app's instance with this id.
     pub fn instance(&self, id: impl Into<Arc<str>>) -> InstanceKey {
         InstanceKey::new(self.namespace.clone(), self.app.clone(), id)
     }
 
-    /// The app for whose workers the wake-ups of this type wait. `None`: it is another type.
+    /// Parses the actor type of a wake-up into the app whose workers it waits for. Returns `None`
+    /// for other types.
     pub fn from_wake_type(actor_type: &str) -> Option<Self> {
         let (namespace, app) = actor_type
             .strip_prefix(WAKE_TYPE_PREFIX)?
@@ -82,7 +83,7 @@ impl WorkflowApp {
 }
 
 impl InstanceKey {
-    /// Takes the parts as they are. Those from outside need [`Self::check`].
+    /// Creates a key without validating it. Untrusted parts need [`Self::check`].
     pub fn new(
         namespace: impl Into<Arc<str>>,
         app: impl Into<Arc<str>>,
@@ -122,7 +123,7 @@ impl InstanceKey {
         )
     }
 
-    /// The instance that has this key or companion. `None`: the key is of something else.
+    /// Returns the instance that this actor key or companion belongs to, if any.
     pub fn from_actor(key: &ActorKey) -> Option<Self> {
         let [namespace, actor_type, id] = key.primary();
         Some(Self::new(namespace, parse_app(namespace, actor_type)?, id))
@@ -133,12 +134,12 @@ impl InstanceKey {
         WorkflowApp::new(self.namespace.clone(), self.app.clone())
     }
 
-    /// Says that the instance has work for a worker of this app.
+    /// Returns the operation that records that the instance has work for a worker of this app.
     pub fn put_wake_up(&self, worker_app: &str, due: Timestamp) -> (ActorKey, ActorOp) {
         (self.wake_up_key(worker_app), put_reminder(WAKE_UP, due))
     }
 
-    /// Says that it has no more work for this app.
+    /// Returns the operation that deletes the wake-up for this app.
     pub fn delete_wake_up(&self, worker_app: &str) -> (ActorKey, ActorOp) {
         (
             self.wake_up_key(worker_app),
@@ -157,7 +158,7 @@ impl InstanceKey {
     }
 }
 
-/// The app whose instances have this actor type. `None`: it is another type.
+/// Returns the app whose instances have this actor type, or `None` if it is not a workflow type.
 pub fn parse_app<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
     actor_type
         .strip_suffix(TYPE_SUFFIX)?
@@ -172,7 +173,8 @@ pub fn successor_key(key: &ActorKey) -> ActorKey {
     }
 }
 
-/// As in Dapr, unless that would be a type of jobs, as in the namespace `job`.
+/// Returns the prefix of a namespace's workflow actor types. It is Dapr's, unless that would
+/// collide with the types of jobs, as in the namespace `job`.
 fn type_prefix(namespace: &str) -> String {
     let start = format!("{RESERVED_TYPE_PREFIX}{namespace}.");
     if start.starts_with(JOB_TYPE_PREFIX) {
@@ -193,6 +195,7 @@ pub(crate) fn put_reminder(name: &str, due: Timestamp) -> ActorOp {
         expires_at: None,
         policy: FailurePolicy::default(),
     };
+
     ActorOp::PutReminder {
         name: name.to_owned(),
         spec,

@@ -1,7 +1,7 @@
-//! What a workflow decides: its history, its next steps, and its rows. This crate has no clock,
-//! task or I/O.
+//! The state machine of a workflow: its history, its next steps, and its rows. This crate has no
+//! clock, task or I/O.
 //!
-//! A worker replays the history of an instance with the events of its inbox, and answers with
+//! A worker replays the history of an instance with the events of its inbox, and responds with
 //! actions. That is a turn. The events, the actions and the wake-ups for them are one commit, so no
 //! crash can separate them.
 //!

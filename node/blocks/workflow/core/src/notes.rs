@@ -1,9 +1,9 @@
-//! What an instance tells a node of its app, for spans and metrics.
+//! The notes that an instance sends to a node of its app, which turns them into spans and metrics.
 
 use callboard_proto::taskhub::{ExecutionStartedEvent, TraceContext};
 use serde::{Deserialize, Serialize};
 
-/// Something that has taken time, and has ended with a commit.
+/// A timed phase of an execution that has ended with a commit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ExecutionNote {
     /// The name of the workflow.
@@ -12,11 +12,11 @@ pub struct ExecutionNote {
     pub id: String,
     /// The span of the execution. `None`: its trace is not recorded.
     pub span: Option<ExecutionSpan>,
-    /// Microseconds since 1970.
+    /// The start, in microseconds since 1970.
     pub begun: i64,
-    /// Microseconds since 1970.
+    /// The end, in microseconds since 1970.
     pub ended: i64,
-    /// What it was.
+    /// The kind of phase.
     pub subject: NoteSubject,
 }
 
@@ -44,11 +44,12 @@ pub struct ExecutionSpan {
     pub trace: u128,
     /// The id of the span.
     pub span: u64,
-    /// `None`: it is the first span of its trace.
+    /// The id of the parent span, or `None` for the root of a trace.
     pub parent: Option<u64>,
 }
 
 impl ExecutionSpan {
+    /// Reads the span from an execution's start event. Returns `None` unless its trace is sampled.
     pub(crate) fn from_start(start: &ExecutionStartedEvent) -> Option<Self> {
         let mut parts = start
             .parent_trace_context
@@ -61,6 +62,7 @@ impl ExecutionSpan {
             .filter(|trace| *trace != 0)?;
         let parent = u64::from_str_radix(parts.next()?, 16).ok()?;
         let is_sampled = u8::from_str_radix(parts.next()?, 16).ok()? & 1 == 1;
+
         let span = u64::from_str_radix(start.workflow_span_id.as_ref()?, 16).ok()?;
         is_sampled.then_some(Self {
             trace,

@@ -27,16 +27,16 @@ use crate::rows::{
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// One attempt to bring a message to one target.
+/// One attempt to deliver a message to one target.
 #[derive(Debug, Clone)]
 pub struct InstanceMessage {
-    /// In the namespace of the sender.
+    /// The receiving instance, in the namespace of the sender.
     pub target: InstanceAddress,
     /// The request to the target.
     pub change: InstanceChange,
 }
 
-/// How such an attempt has ended.
+/// The outcome of an attempt to deliver a message.
 #[derive(Debug, Clone)]
 pub enum MessageOutcome {
     /// The target has committed the message.
@@ -46,12 +46,12 @@ pub enum MessageOutcome {
     /// No node of the target's app runs, so its access policy is not known. The app's wake-up sends
     /// it again.
     AppAbsent,
-    /// The alarm sends it again.
+    /// The attempt has failed. The alarm sends the message again.
     Failed,
 }
 
-/// What the policy of another app must allow for this message. As in Dapr, a parent has no more
-/// rights than its app.
+/// Returns the operation that the policy of another app must allow for this message. As in Dapr, a
+/// parent has no more rights than its app.
 pub fn required_permission(change: &InstanceChange) -> Option<WorkflowOperation> {
     match change
         .operation
@@ -69,13 +69,14 @@ pub fn required_permission(change: &InstanceChange) -> Option<WorkflowOperation>
     }
 }
 
+/// The undelivered messages of an instance, with a queue for each target.
 #[derive(Debug, Default)]
 pub(crate) struct InstanceOutbox {
-    /// By number, each with the count of targets that lack it.
+    /// The messages by number, each with the count of targets that have not received it.
     rows: BTreeMap<u64, (OutboxRow, usize)>,
     next_number: u64,
     bytes: usize,
-    /// No queue is empty.
+    /// The numbers of the messages for each target, in order. No queue is empty.
     queues: BTreeMap<InstanceAddress, VecDeque<u64>>,
     /// Targets whose first message can be sent.
     ready: BTreeSet<InstanceAddress>,
@@ -110,6 +111,7 @@ impl InstanceOutbox {
         if remaining_targets == 0 {
             return;
         }
+
         for target in &row.targets {
             if !self.queues.contains_key(target) {
                 self.ready.insert(target.clone());
@@ -119,13 +121,14 @@ impl InstanceOutbox {
                 .or_default()
                 .push_back(number);
         }
+
         self.next_number = number.wrapping_add(1);
         self.bytes += row.encoded_len();
         self.changed.insert(number);
         self.rows.insert(number, (row, remaining_targets));
     }
 
-    /// All messages, once for each target that lacks them.
+    /// All messages, once for each target that has not received them.
     pub fn pending(&self) -> impl Iterator<Item = (&InstanceAddress, &OutboxRow)> {
         let queued = self
             .queues
@@ -138,6 +141,8 @@ impl InstanceOutbox {
         Some(&self.rows.get(self.queues.get(target)?.front()?)?.0.change)
     }
 
+    /// Takes the first message of a ready target. A child's start carries the termination behind
+    /// it.
     pub fn take_ready(&mut self) -> Option<InstanceMessage> {
         let target = self.ready.pop_first()?;
         let mut queued = self
@@ -146,6 +151,7 @@ impl InstanceOutbox {
             .iter()
             .filter_map(|number| Some(&self.rows.get(number)?.0.change));
         let mut change = queued.next()?.clone();
+
         if change.child_task().is_some() {
             change.termination = queued
                 .next()
@@ -156,6 +162,7 @@ impl InstanceOutbox {
         Some(InstanceMessage { change, target })
     }
 
+    /// Removes the first message for a target, and deletes its row once no target needs it.
     pub fn remove_first(&mut self, target: &InstanceAddress) {
         let Some(queue) = self.queues.get_mut(target) else {
             return;
@@ -163,6 +170,7 @@ impl InstanceOutbox {
         let Some(number) = queue.pop_front() else {
             return;
         };
+
         self.paused.remove(target);
         if queue.is_empty() {
             self.queues.remove(target);
@@ -170,6 +178,7 @@ impl InstanceOutbox {
         } else {
             self.ready.insert(target.clone());
         }
+
         let Some((row, remaining_targets)) = self.rows.get_mut(&number) else {
             return;
         };
@@ -220,8 +229,8 @@ impl InstanceOutbox {
     }
 }
 
-/// The other app whose node must run before this message can leave an instance of `source_app`. A row
-/// for several apps awaits none of them: the alarm sends it again.
+/// The other app whose node must run before this message can leave an instance of `source_app`. A
+/// row for several apps awaits none of them: the alarm sends it again.
 pub(crate) fn awaited_app<'a>(
     source_app: &str,
     target: &'a InstanceAddress,

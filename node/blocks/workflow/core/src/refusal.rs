@@ -9,14 +9,14 @@ use crate::events::{access_denied, failure, is_terminal};
 use crate::keys::InstanceKey;
 use crate::rows::CorruptInstance;
 
-/// The request has changed nothing.
+/// The error of a refused request, which has changed nothing.
 #[derive(Clone, PartialEq, Eq, prost::Message, thiserror::Error)]
 #[error("{message}")]
 pub struct InstanceRefusal {
     /// Selects the status code.
     #[prost(enumeration = "InstanceRefusalKind", tag = "1")]
     pub kind: i32,
-    /// For the user.
+    /// The text for the user.
     #[prost(string, tag = "2")]
     pub message: String,
 }
@@ -47,7 +47,7 @@ pub enum InstanceRefusalKind {
 }
 
 impl InstanceRefusalKind {
-    /// A refusal of this kind.
+    /// Creates a refusal of this kind.
     pub fn because(self, message: impl Display) -> InstanceRefusal {
         InstanceRefusal {
             kind: self.into(),
@@ -57,20 +57,20 @@ impl InstanceRefusalKind {
 }
 
 impl InstanceRefusal {
-    /// No instance has the id.
+    /// Refuses a request for an id that no instance has.
     pub fn not_found() -> Self {
         InstanceRefusalKind::NotFound.because("no such instance exists")
     }
 
-    /// An id cannot be used again while a descendant of its instance runs.
+    /// Refuses to reuse an id while a descendant of its instance runs.
     pub fn child_running(id: &str, child: &str) -> Self {
         let reason = format!("child workflow '{child}': orchestration has not yet completed");
         InstanceRefusalKind::AlreadyExists
             .because(format!("cannot recreate workflow with ID '{id}': {reason}"))
     }
 
-    /// The rows of an instance cannot be loaded. The text names it, because a list or a tree has
-    /// many.
+    /// Refuses a request because the rows of the instance cannot be loaded. The text names the
+    /// instance, because a list or a tree has many.
     pub fn corrupt(InstanceKey { app, id, .. }: &InstanceKey) -> Self {
         const PURGE: &str = "`callboard workflows purge --force`";
         let reason = format!(
@@ -98,7 +98,7 @@ impl InstanceRefusal {
         }
     }
 
-    /// What a parent gets if this refuses the start of its child.
+    /// Converts the refusal of a child's start into the failure that its parent gets.
     pub(crate) fn into_child_failure(self) -> TaskFailureDetails {
         if self.kind() == InstanceRefusalKind::Denied {
             return access_denied();

@@ -1,5 +1,5 @@
-//! What clients, workers and other instances ask of an instance. The outbox stores these messages,
-//! so a number never changes its meaning.
+//! The requests of clients, workers and other instances to an instance. The outbox stores these
+//! messages, so a tag never changes its meaning.
 
 use std::time::Duration;
 
@@ -15,36 +15,37 @@ use crate::events::is_terminal;
 /// A request that changes an instance.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct InstanceChange {
-    /// Random, and the same in each repetition of the request.
+    /// A random id that stays the same in each retry of the request.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
     /// Whether the status of the instance may refuse the request.
     #[prost(enumeration = "Insistence", tag = "2")]
     pub insistence: i32,
-    /// The request is only for a child of this execution. Another instance may have taken the
-    /// child's id.
+    /// If set, the request is only for a child of this execution. Another instance may have taken
+    /// the child's id.
     #[prost(string, optional, tag = "3")]
     pub parent_execution: Option<String>,
     /// The setting of the instance's app, if a node of that app sends the request.
     #[prost(message, optional, tag = "4")]
     pub retention: Option<RetentionTimes>,
-    /// What happens.
+    /// The requested operation.
     #[prost(oneof = "InstanceOperation", tags = "5, 6, 7, 8, 9, 10, 11, 12")]
     pub operation: Option<InstanceOperation>,
     /// What the sender has seen of the instance. A start and a result ignore it.
     #[prost(message, optional, tag = "13")]
     pub precondition: Option<InstancePrecondition>,
-    /// No access policy restricts the request, or the terminations that follow from it.
+    /// Whether an operator has sent it. No access policy then restricts the request, or the
+    /// terminations that follow from it.
     #[prost(bool, tag = "14")]
     pub is_from_operator: bool,
-    /// Only with the start of a child: its termination, if that is on the way already. The child
-    /// then never runs.
+    /// The termination that is already queued behind the start of a child. The child then never
+    /// runs.
     #[prost(message, optional, boxed, tag = "15")]
     pub termination: Option<Box<InstanceChange>>,
 }
 
-/// What a search or an access policy has chosen an instance by. Another instance may have taken the
-/// id since then.
+/// The attributes by which a search or an access policy has chosen an instance. Another instance
+/// may have taken the id since then.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct InstancePrecondition {
     /// The name of the workflow.
@@ -56,7 +57,7 @@ pub struct InstancePrecondition {
 }
 
 impl InstancePrecondition {
-    /// Any execution of this workflow meets it.
+    /// Creates a precondition that any execution of this workflow meets.
     pub fn for_workflow(name: String) -> Self {
         Self {
             name,
@@ -66,7 +67,7 @@ impl InstancePrecondition {
 }
 
 impl InstanceChange {
-    /// A request that is not forced, for any instance that has the id.
+    /// Creates a request that is not forced, for any instance that has the id.
     pub fn new(id: u64, operation: InstanceOperation) -> Self {
         Self {
             id,
@@ -100,8 +101,8 @@ impl InstanceChange {
 pub enum ChangeResponse {
     /// The request has taken effect, or needs none.
     Done,
-    /// The start would replace an execution that has children. The sender must look at them, and
-    /// ask again. So no instance ever waits for another one.
+    /// The start would replace an execution that has children. The sender must check them, and
+    /// repeat the request. So no instance ever waits for another one.
     CheckChildren,
 }
 
@@ -140,7 +141,7 @@ pub struct InstanceRerun {
     /// The history up to the task that runs again.
     #[prost(message, repeated, tag = "1")]
     pub events: Vec<HistoryEvent>,
-    /// The turn of that task had more actions, which a worker must give again.
+    /// Whether the turn of that task had more actions, which a worker must give again.
     #[prost(bool, tag = "2")]
     pub needs_turn: bool,
 }
@@ -148,19 +149,19 @@ pub struct InstanceRerun {
 /// How an instance begins.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct InstanceStart {
-    /// The instance adds the ids of its execution and its span.
+    /// The start event. The instance adds the ids of its execution and its span.
     #[prost(message, required, tag = "1")]
     pub event: ExecutionStartedEvent,
-    /// What the parent shows of its history.
+    /// The history that the parent propagates.
     #[prost(message, optional, tag = "2")]
     pub propagated: Option<PropagatedHistory>,
-    /// An instance that has ended is not replaced.
+    /// Whether to refuse to replace an instance that has ended.
     #[prost(bool, tag = "3")]
     pub is_unique: bool,
-    /// An outbox sends the request, so it may come again much later.
+    /// Whether an outbox sends the request, so it may come again much later.
     #[prost(bool, tag = "4")]
     pub is_from_workflow: bool,
-    /// The sender has seen that no descendant of this execution runs.
+    /// The execution of which the sender has verified that no descendant runs.
     #[prost(string, tag = "5")]
     pub checked_execution: String,
 }
@@ -177,13 +178,13 @@ pub struct TaskResult {
     /// The app that has run the task.
     #[prost(string, tag = "3")]
     pub app: String,
-    /// `None`: the task is an activity.
+    /// The id of the child, or `None` for an activity.
     #[prost(string, optional, tag = "4")]
     pub child_id: Option<String>,
-    /// Ignored if there is a failure.
+    /// The output. It is ignored if there is a failure.
     #[prost(string, optional, tag = "5")]
     pub output: Option<String>,
-    /// `None`: the task has succeeded.
+    /// The failure, or `None` if the task has succeeded.
     #[prost(message, optional, tag = "6")]
     pub failure: Option<TaskFailureDetails>,
 }
@@ -264,7 +265,7 @@ impl AwaitedStatus {
 pub enum TreeReach {
     /// Only the one that is named.
     Alone = 0,
-    /// Also its children at any depth, but no detached workflow.
+    /// The instance and its children at any depth, but no detached workflow.
     Recursive = 1,
 }
 

@@ -15,7 +15,7 @@ use crate::refusal::InstanceRefusal;
 use crate::refusal::InstanceRefusalKind::{Invalid, NoSuchEvent};
 use crate::requests::{InstanceOperation, InstanceRerun};
 
-/// The request that creates the copy. `request` must name both instances.
+/// Builds the request that creates the copy. `request` must name both instances.
 ///
 /// # Errors
 ///
@@ -35,6 +35,7 @@ pub fn copy(
     if source.start.parent_instance.is_some() {
         return Err(Invalid.because(format!("'{id}': cannot rerun from child-workflows")));
     }
+
     let history = source.history.events();
     let position = history
         .iter()
@@ -42,8 +43,10 @@ pub fn copy(
     let position = position.ok_or_else(|| {
         NoSuchEvent.because(format!("does not have history event with ID '{event_id}'"))
     })?;
+
     let mut events = history[..=position].to_vec();
     let mut finished = BTreeSet::new();
+    // Children that had not finished start again, with ids of the new instance.
     for event in events.iter_mut().rev() {
         if let EventRole::ResultOf(task) = role(event) {
             finished.insert(task);
@@ -54,6 +57,7 @@ pub fn copy(
         }
     }
     apply_overrides(&mut events[position], request)?;
+
     let next = history
         .get(position + 1)
         .and_then(|event| event.event_type.as_ref());
@@ -63,6 +67,7 @@ pub fn copy(
     }))
 }
 
+/// Applies the request's input and child id to the task that runs again.
 fn apply_overrides(
     target: &mut HistoryEvent,
     request: &RerunWorkflowFromEventRequest,
@@ -77,6 +82,7 @@ fn apply_overrides(
         ))),
         None => Ok(()),
     };
+
     let input = if let Some(EventType::TaskScheduled(activity)) = &mut target.event_type {
         refuse_child_id("activity")?;
         activity.rerun_parent_instance_info = source;
@@ -100,6 +106,7 @@ fn apply_overrides(
             "target event with ID '{id}' is not an event that can be rerun"
         )));
     };
+
     if request.overwrite_input {
         let input = input
             .ok_or_else(|| Invalid.because(format!("cannot write input to timer event '{id}'")))?;
@@ -108,7 +115,7 @@ fn apply_overrides(
     Ok(())
 }
 
-/// The execution of the copy.
+/// Creates the execution of the copy, and launches its open tasks.
 pub(crate) fn begin(
     scope: &mut InstanceScope,
     rerun: InstanceRerun,
@@ -123,6 +130,7 @@ pub(crate) fn begin(
         scheduled_start_timestamp: None,
         ..start.clone()
     };
+
     let mut execution = Execution::begin(scope, start, None);
     execution.inbox.clear();
     execution.inbox_bytes = 0;
@@ -130,12 +138,14 @@ pub(crate) fn begin(
     execution.meta.needs_turn = rerun.needs_turn;
     execution.meta.is_suspended = is_suspended_after(&rerun.events);
     execution.refresh_status();
+
     for mut event in rerun.events {
         if let Some(EventType::ExecutionStarted(start)) = &mut event.event_type {
             start.clone_from(&execution.start);
         }
         execution.history.push(event);
     }
+
     let open: Vec<i32> = execution
         .history
         .open_tasks()

@@ -1,4 +1,4 @@
-//! The rows of an instance. They are protocol buffers, and a test holds their bytes.
+//! The rows of an instance. They are protocol buffers, and a test pins their bytes.
 //!
 //! ```text
 //!   meta           InstanceMeta. The instance exists as long as this row does
@@ -40,13 +40,14 @@ pub type InstanceRows = BTreeMap<String, Bytes>;
 #[error("the rows of the workflow are damaged or incomplete")]
 pub struct CorruptInstance;
 
-/// What each step writes, and what a search reads. Times are microseconds since 1970.
+/// The summary row of an instance, which each step writes and a search reads. Times are
+/// microseconds since 1970.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct InstanceMeta {
     /// The name of the workflow.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// As clients see it.
+    /// The status that clients see.
     #[prost(enumeration = "OrchestrationStatus", tag = "2")]
     pub status: i32,
     /// When this execution was accepted.
@@ -55,7 +56,7 @@ pub struct InstanceMeta {
     /// The time of its latest event.
     #[prost(int64, tag = "4")]
     pub updated: i64,
-    /// Another one after each start and each continue-as-new.
+    /// The id of the execution. It changes with each start and each continue-as-new.
     #[prost(string, tag = "5")]
     pub execution_id: String,
     /// When a worker began the execution.
@@ -64,25 +65,25 @@ pub struct InstanceMeta {
     /// The scheduled start, until it is due.
     #[prost(int64, optional, tag = "7")]
     pub starts_at: Option<i64>,
-    /// From the latest turn.
+    /// The custom status from the latest turn.
     #[prost(string, optional, tag = "8")]
     pub custom_status: Option<String>,
-    /// It may be stalled at the same time.
+    /// Whether it is suspended. It may be stalled at the same time.
     #[prost(bool, tag = "9")]
     pub is_suspended: bool,
-    /// A turn is due even if the inbox is empty.
+    /// Whether a turn is due even if the inbox is empty.
     #[prost(bool, tag = "10")]
     pub needs_turn: bool,
     /// The latest stalls. They are not in the history, because older workers fail on them.
     #[prost(message, repeated, tag = "11")]
     pub stalls: Vec<HistoryEvent>,
-    /// The latest setting of the app that the instance has heard of.
+    /// The app's latest retention setting that has reached the instance.
     #[prost(message, optional, tag = "12")]
     pub retention: Option<RetentionTimes>,
     /// The id of the request that has created the instance.
     #[prost(fixed64, tag = "13")]
     pub start_request: u64,
-    /// An outbox has sent that request.
+    /// Whether an outbox has sent that request.
     #[prost(bool, tag = "14")]
     pub is_from_workflow: bool,
     /// How many rows the history has.
@@ -91,7 +92,7 @@ pub struct InstanceMeta {
 }
 
 impl InstanceMeta {
-    /// What a search finds the instance by.
+    /// Returns the instance's entry in the search index.
     pub fn index_entry(&self) -> IndexEntry {
         IndexEntry {
             status: self.status,
@@ -100,7 +101,7 @@ impl InstanceMeta {
         }
     }
 
-    /// The rows for [`Self::state_from`], in the order in which to read them.
+    /// Returns the keys of the rows for [`Self::state_from`], in the order in which to read them.
     pub fn state_keys(&self) -> Vec<String> {
         let end = is_terminal(self.status())
             .then(|| row_key(HISTORY, self.history_rows.saturating_sub(1)));
@@ -115,7 +116,8 @@ impl InstanceMeta {
         end.into_iter().chain([start]).collect()
     }
 
-    /// What clients see. `None`: a commit has replaced the rows since this one was read.
+    /// Builds the state that clients see. Returns `None` if a commit has replaced the rows since
+    /// this one was read.
     pub fn state_from(&self, rows: &[Bytes]) -> Option<WorkflowState> {
         let lists: Vec<EventList> = rows
             .iter()
@@ -139,6 +141,7 @@ impl InstanceMeta {
         } else {
             None
         };
+
         let instance = start.workflow_instance.clone().unwrap_or_default();
         let parent = start.parent_instance.clone().unwrap_or_default();
         let time = |micros| to_wire(Timestamp(micros));
@@ -167,7 +170,7 @@ impl InstanceMeta {
 /// A part of a history or an inbox.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct EventList {
-    /// The oldest one is the first.
+    /// The events, oldest first.
     #[prost(message, repeated, tag = "1")]
     pub events: Vec<HistoryEvent>,
 }
@@ -175,13 +178,13 @@ pub(crate) struct EventList {
 /// One request for one or more other instances.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct OutboxRow {
-    /// Only a termination of children has several.
+    /// The receivers. Only a termination of children has several.
     #[prost(message, repeated, tag = "1")]
     pub targets: Vec<InstanceAddress>,
-    /// Each target gets the same one.
+    /// The request that each target gets.
     #[prost(message, required, tag = "2")]
     pub change: InstanceChange,
-    /// Microseconds since 1970.
+    /// When the message was created, in microseconds since 1970.
     #[prost(int64, tag = "3")]
     pub created: i64,
 }
@@ -192,7 +195,7 @@ pub struct InstanceAddress {
     /// The app whose workers run it.
     #[prost(string, tag = "1")]
     pub app: String,
-    /// Unique within that app.
+    /// The id, unique within that app.
     #[prost(string, tag = "2")]
     pub id: String,
 }
@@ -200,7 +203,7 @@ pub struct InstanceAddress {
 /// The ids of the latest requests that must not take effect twice.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RequestReceipts {
-    /// The oldest one is the first.
+    /// The ids, oldest first.
     #[prost(fixed64, repeated, tag = "1")]
     pub ids: Vec<u64>,
 }

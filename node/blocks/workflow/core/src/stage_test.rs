@@ -1,4 +1,5 @@
-//! Instances on the real state machine of a partition, and the responses of a worker.
+//! A test fixture that runs workflow instances on the real state machine of a partition, and
+//! builders for the responses of a worker.
 
 use std::collections::BTreeMap;
 
@@ -26,16 +27,17 @@ use crate::stored::Uncommitted;
 
 pub const NOW: Timestamp = Timestamp::from_secs(1_000);
 
+/// The tables of a partition, and the workflow instances loaded from them.
 #[derive(Default)]
 pub struct WorkflowStage {
     pub tables: MemoryTables,
-    /// Clear it for a crash.
+    /// The loaded instances, by id. Clear it to simulate a crash.
     pub memory: BTreeMap<String, WorkflowInstance>,
     counter: u64,
 }
 
 impl WorkflowStage {
-    /// With the pending instance `a`.
+    /// Creates a stage with the pending instance `a`.
     pub fn new() -> Self {
         let mut stage = Self::default();
         let claim = ClaimCommand {
@@ -46,11 +48,12 @@ impl WorkflowStage {
             max_clock_offset_micros: 0,
         };
         stage.apply(&PartitionCommand::Claim(claim));
+
         stage.request("a", start()).unwrap();
         stage
     }
 
-    /// After the first turn of `a`.
+    /// Creates a stage in which the first turn of `a` has returned these actions.
     pub fn after_first_turn(actions: Vec<WorkflowAction>) -> Self {
         let mut stage = Self::new();
         stage.turn("a", actions);
@@ -75,6 +78,7 @@ impl WorkflowStage {
             .collect()
     }
 
+    /// Returns the instance, loading it from its rows if it is not in memory.
     pub fn instance(&mut self, id: &str) -> &mut WorkflowInstance {
         if !self.memory.contains_key(id) {
             let loaded =
@@ -89,6 +93,7 @@ impl WorkflowStage {
     pub fn update<T>(&mut self, id: &str, change: impl FnOnce(&mut WorkflowInstance) -> T) -> T {
         let instance = self.instance(id);
         let outcome = change(instance);
+
         if instance.uncommitted() != Uncommitted::Nothing {
             let commit = instance.commit(NOW);
             let companions = commit
@@ -110,6 +115,7 @@ impl WorkflowStage {
                 );
             }
         }
+
         outcome
     }
 
@@ -137,6 +143,7 @@ impl WorkflowStage {
         self.send(id, change).unwrap();
     }
 
+    /// Runs the turn that is due, with this response from the worker.
     pub fn respond(&mut self, id: &str, response: wire::WorkflowResponse) {
         self.instance(id).begin_turn(NOW).expect("a turn is due");
         self.update(id, |instance| instance.finish_turn(response, NOW));
@@ -166,7 +173,7 @@ impl WorkflowStage {
             .unwrap();
     }
 
-    /// Brings all messages of an instance to their targets, and returns them.
+    /// Delivers all messages of an instance to their targets, and returns them.
     pub fn deliver(&mut self, id: &str) -> Vec<InstanceMessage> {
         let mut sent = Vec::new();
         while let Some(message) = self.instance(id).next_message() {
@@ -193,8 +200,9 @@ impl WorkflowStage {
             .expect("it exists")
     }
 
-    /// The capitals of each event's kind, and the id of its task: `WS ES TS0 | TC0`. The inbox
-    /// follows the bar.
+    /// Formats the history and, after a bar, the inbox: `WS ES TS0 | TC0`.
+    ///
+    /// Each event appears as the capitals of its kind, followed by the id of its task.
     pub fn outline(&self, id: &str) -> String {
         let abbreviate = |event: &wire::HistoryEvent| {
             let text = format!("{:?}", event.event_type.as_ref().unwrap());
@@ -214,6 +222,7 @@ impl WorkflowStage {
                 format!("{kind}{task}")
             }
         };
+
         let InstanceDescription { history, inbox, .. } = self.describe(id);
         history
             .iter()
@@ -236,6 +245,7 @@ impl WorkflowStage {
         self.update(id, |instance| instance.on_alarm(due));
     }
 
+    /// Returns the apps for which the instance has a wake-up reminder.
     pub fn wake_ups(&self, id: &str) -> Vec<String> {
         let reminders = self
             .tables

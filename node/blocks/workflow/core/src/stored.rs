@@ -1,4 +1,4 @@
-//! What the store has of an instance, and the operations that bring it up to date.
+//! The stored state of an instance, and the operations that bring it up to date.
 //!
 //! A commit is the difference between the instance in memory and what is stored. No rule writes a
 //! row or sets a reminder by itself, so no rule can forget one.
@@ -22,30 +22,31 @@ use crate::rows::{
 
 /// The name of the one reminder of an instance.
 const ALARM: &str = "alarm";
-/// Most work ends within this time, and its wake-up never fires.
+/// The delay of a wake-up. Most work ends within this time, so its wake-up never fires.
 const WAKE_UP_DELAY: Duration = Duration::from_millis(500);
-/// So many rows of a history or an inbox become one. A purge can then name all rows in one command.
+/// The number of rows at which a history or an inbox is compacted into one. A purge can then name
+/// all rows in one command.
 const MAX_EVENT_ROWS: u64 = 768;
 
-/// What the next commit has.
+/// The kind of changes that wait for the next commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Uncommitted {
-    /// The store has all.
+    /// The store is up to date.
     Nothing,
     /// Only outcomes of messages. If they are lost, the messages are sent again.
     Deliveries,
-    /// No activity, message or answer may leave before the commit.
+    /// A step of the instance. No activity, message or response may leave before the commit.
     Step,
 }
 
 /// One step of an instance, which is one entry of the log.
 #[derive(Debug, Default)]
 pub struct InstanceCommit {
-    /// For the key of the instance.
+    /// The operations on the instance's own key.
     pub ops: Vec<ActorOp>,
     /// Its entries in the index, and its wake-ups.
     pub companions: Vec<(ActorKey, ActorOp)>,
-    /// They are true when the entry is applied.
+    /// Notes for spans and metrics. They are valid once the entry is applied.
     pub notes: Vec<ExecutionNote>,
 }
 
@@ -58,9 +59,10 @@ pub(crate) enum StoredAlarm {
     Unknown,
 }
 
+/// A summary of an instance's stored rows, against which a commit is computed.
 #[derive(Debug, Default)]
 pub(crate) struct StoredInstance {
-    /// `None`: there is no meta row.
+    /// The stored index entry, or `None` if there is no meta row.
     index: Option<IndexEntry>,
     history_rows: u64,
     inbox_rows: u64,
@@ -108,6 +110,7 @@ impl StoredInstance {
             ));
             self.propagated_execution = inherited.map(|(id, _)| id.to_owned());
         }
+
         let entry = execution
             .as_ref()
             .map(|execution| execution.meta.index_entry());
@@ -133,6 +136,7 @@ impl StoredInstance {
             write_events(INBOX, &[], &mut 0, &mut self.inbox_rows, ops);
             ops.push(delete(META_KEY));
         }
+
         commit
             .companions
             .extend(index::changes(key, self.index.as_ref(), entry.as_ref()));
@@ -205,6 +209,7 @@ fn write_events(
         *stored = 0;
         *rows = 0;
     }
+
     if *stored < events.len() {
         ops.push(upsert(
             row_key(prefix, *rows),

@@ -1,4 +1,4 @@
-//! A turn: a worker replays the history with the events of the inbox, and answers with actions.
+//! A turn: a worker replays the history with the events of the inbox, and responds with actions.
 //!
 //! A replay has no effect, so a turn may begin before its events are durable, and may be given up
 //! at any time.
@@ -21,9 +21,11 @@ use crate::limits::{MAX_EVENTS, MAX_INSTANCE_BYTES, check_limit};
 use crate::notes::{ExecutionSpan, NoteSubject};
 use crate::rows::InstanceMeta;
 
+/// Begins a turn with all events of the inbox, and returns the request for the worker.
 pub(crate) fn begin(execution: &mut Execution, now: Timestamp) -> Arc<wire::WorkflowRequest> {
     let time = execution.tick(now);
     execution.turn = Some((time, execution.inbox.len()));
+
     let started = event(
         time,
         EventType::WorkflowStarted(wire::WorkflowStartedEvent::default()),
@@ -52,6 +54,7 @@ pub(crate) fn finish(
     ) {
         return execution.stall(scope.now, reason, &description);
     }
+
     let mut version = response.version.take().unwrap_or_default();
     version.patches.drain(..execution.history.patches().len());
     if let Err(over) = check_limit(
@@ -62,6 +65,7 @@ pub(crate) fn finish(
         execution.fail(scope, &over.into());
         return true;
     }
+
     execution.consume(time, (version.encoded_len() > 0).then_some(version), count);
     if execution.meta.first_turn.is_none() {
         execution.meta.first_turn = Some(time.0);
@@ -70,6 +74,7 @@ pub(crate) fn finish(
         execution.record_note(scope, due, NoteSubject::Scheduling);
     }
     execution.refresh_status();
+
     let length = execution.history.events().len();
     if let Err(fault) = apply_actions(execution, scope, response) {
         execution.history.truncate(length);
@@ -78,6 +83,7 @@ pub(crate) fn finish(
     true
 }
 
+/// Records the actions of a response, and ends or continues the execution if they say so.
 fn apply_actions(
     execution: &mut Execution,
     scope: &mut InstanceScope,
@@ -89,6 +95,7 @@ fn apply_actions(
         ..
     } = response;
     let completion = take_completion(&mut actions);
+
     let mut reserved = execution.inbox_bytes + custom_status.as_ref().map_or(0, String::len);
     if let Some((id, completion)) = &completion {
         let status = completion.workflow_status();
@@ -107,11 +114,13 @@ fn apply_actions(
         reserved +=
             completion.encoded_len() * (1 + usize::from(execution.start.parent_instance.is_some()));
     }
+
     let time = execution.tick(scope.now);
     let mut recorder = ActionRecorder::new(scope, &mut execution.history, time, reserved);
     recorder.record_all(actions)?;
     let unreachable = recorder.finish()?;
     execution.meta.custom_status = custom_status;
+
     match completion {
         Some((_, next)) if next.workflow_status() == Status::ContinuedAsNew => {
             continue_as_new(execution, scope, next)
@@ -138,18 +147,21 @@ fn apply_actions(
         }
         None => {}
     }
+
     for (id, details) in unreachable {
         execution.resolve(scope, id, None, Some(details));
     }
     Ok(())
 }
 
+/// Replaces the execution by a new one, which inherits its suspension and unhandled events.
 fn continue_as_new(
     execution: &mut Execution,
     scope: &mut InstanceScope,
     action: wire::CompleteWorkflowAction,
 ) {
     execution.record_end_note(scope, Status::ContinuedAsNew, None);
+
     let mut start = wire::ExecutionStartedEvent {
         name: execution.start.name.clone(),
         version: action.new_version,
@@ -161,6 +173,7 @@ fn continue_as_new(
     if ExecutionSpan::from_start(&execution.start).is_some() {
         ExecutionSpan::begin_trace(&mut start, scope.random());
     }
+
     let history = &execution.history;
     let propagated = history
         .inherited()
@@ -178,6 +191,7 @@ fn continue_as_new(
         stalls: Vec::new(),
         ..previous.meta
     };
+
     if is_suspended_after(previous.history.events()) {
         execution.accept(
             scope.now,
@@ -185,6 +199,7 @@ fn continue_as_new(
             None,
         );
     }
+
     // The worker has not seen the events that came during its turn, so it could not carry them
     // over.
     let unseen = previous

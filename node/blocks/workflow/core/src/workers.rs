@@ -5,7 +5,7 @@
 //! | [`WorkerDirectory`] | which streams of the cluster may get an item, and in which order |
 //! | [`WarmHistories`] | how much of a history a stream already has |
 //! | [`ConcurrencyLedger`] | whether a limit of the app lets an item begin |
-//! | [`WorkTable`] | which stream of a node has room, and to which item a response belongs |
+//! | [`WorkTable`] | which stream of a node has capacity, and to which item a response belongs |
 
 mod concurrency;
 mod directory;

@@ -1,8 +1,8 @@
 //! Decides whether an app may use the instances of another app of its namespace.
 //!
-//! Only the nodes of the target app have its policies, so one of them answers. If none does,
-//! nothing is allowed. No response is kept: a changed policy counts from the next call. The node of a
-//! worker checks activities by itself.
+//! Only the nodes of the target app have its policies, so one of them decides. If none responds,
+//! nothing is allowed. No response is cached: a changed policy counts from the next call. The node
+//! of a worker checks activities by itself.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// How many characters of a name the log shows.
 const MAX_LOGGED_NAME_CHARS: usize = 200;
 
-/// Asks the nodes of other apps. Clones share it.
+/// Checks access policies by querying the nodes of other apps. Clones share it.
 #[derive(Clone)]
 pub struct WorkflowAccess {
     queries: NodeQueryClient,
@@ -29,7 +29,7 @@ pub enum AccessRefusal {
     /// The target app has policies, and none allows it.
     #[error("{ACCESS_DENIED}")]
     Denied,
-    /// The caller may ask again later.
+    /// No node of the target app has responded. The caller may retry later.
     #[error(
         "no node of the app '{app}' answers in this namespace, so its workflow access policy is \
          not known"
@@ -40,7 +40,7 @@ pub enum AccessRefusal {
     },
 }
 
-/// The nodes of other apps answer `None`.
+/// A query of an app's access policy. Nodes of other apps respond with `None`.
 #[derive(Serialize, Deserialize)]
 struct WorkflowAccessQuery {
     namespace: String,
@@ -56,7 +56,7 @@ impl NodeQuery for WorkflowAccessQuery {
 }
 
 impl WorkflowAccess {
-    /// The asked nodes must have the handler of [`register_handler`].
+    /// Creates a checker. The queried nodes must have called [`register_handler`].
     pub fn new(queries: NodeQueryClient) -> Self {
         Self { queries }
     }
@@ -66,7 +66,7 @@ impl WorkflowAccess {
     ///
     /// # Errors
     ///
-    /// The policies of the target app do not allow the call, or no node of that app answers.
+    /// The policies of the target app do not allow the call, or no node of that app responds.
     pub async fn check(
         &self,
         source_app: &str,
@@ -77,6 +77,7 @@ impl WorkflowAccess {
         if *source_app == *target.app {
             return Ok(());
         }
+
         let query = WorkflowAccessQuery {
             namespace: target.namespace.to_string(),
             app: target.app.to_string(),
@@ -84,6 +85,7 @@ impl WorkflowAccess {
             operation,
             name: workflow_name.to_owned(),
         };
+
         for node in self.queries.nodes_for_app(&target.namespace, &target.app) {
             if let Some(is_allowed) = self.queries.query(node, &query).await.flatten() {
                 return if is_allowed {
@@ -97,7 +99,7 @@ impl WorkflowAccess {
     }
 }
 
-/// Lets this node answer for its app.
+/// Adds the handler that decides access queries for this node's app.
 pub fn register_handler(
     handlers: NodeQueryHandlers,
     config: Arc<Config>,
@@ -114,6 +116,7 @@ pub fn register_handler(
         if namespace != config.namespace || app != config.app_id {
             return None;
         }
+
         let is_allowed = resources
             .current()
             .workflow_access

@@ -1,6 +1,6 @@
-//! Brings requests to the owners of instances, for clients and for outboxes.
+//! Sends requests to the owners of instances, for clients and for outboxes.
 //!
-//! What concerns a whole tree of instances is done here, one instance at a time. An instance never
+//! Operations on a whole tree of instances run here, one instance at a time. An instance never
 //! waits for another one, so a parent and its child cannot block each other.
 
 use std::collections::BTreeMap;
@@ -28,16 +28,17 @@ use crate::protocol::{
     InstanceCall, InstanceReply, SERVICE, WorkflowOwnerRequest, WorkflowStateRead,
 };
 
-/// Instances of a tree that are read or purged at the same time.
+/// How many instances of a tree are read or purged concurrently.
 const MAX_CONCURRENT_VISITS: usize = 16;
-/// Awaited children that a description looks at. Lost ones move up when the others end.
+/// How many awaited children a description checks. Lost ones move up when the others end.
 const MAX_CHECKED_CHILDREN: usize = 16;
-/// How often a start looks at the children of the instance that it replaces. Another start can come
-/// first each time.
+/// How many times a start checks the children of the instance that it replaces. Another start can
+/// come first each time.
 const REPLACE_ATTEMPTS: usize = 4;
-/// Instances of one tree.
+/// The maximum number of descendants in one tree.
 const MAX_TREE_SIZE: usize = 200_000;
 
+/// Sends requests to instances through the actor router.
 #[derive(Clone)]
 pub(crate) struct InstanceClient(pub Actors);
 
@@ -45,14 +46,15 @@ pub(crate) struct InstanceClient(pub Actors);
 struct TreeMember {
     key: InstanceKey,
     name: String,
-    /// `None`: it is the root.
+    /// The execution of its parent, or `None` for the root.
     parent_execution: Option<String>,
     execution_id: String,
     status: OrchestrationStatus,
 }
 
 impl TreeMember {
-    /// A damaged root shows neither its name nor its children, and may still run.
+    /// Stands in for a corrupt root, which shows neither its name nor its children, and may still
+    /// run.
     fn corrupt_root(key: InstanceKey) -> Self {
         let status = OrchestrationStatus::Running;
         Self {
@@ -82,20 +84,21 @@ impl InstanceClient {
         Ok(self.call(key, WorkflowOwnerRequest::Rows(())).await?.rows)
     }
 
-    /// What the rows of this one instance show.
+    /// Describes an instance from its own rows, without reading its children.
     pub async fn describe_alone(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
         Ok(InstanceDescription::from_rows(key, &self.rows(key).await?)?
             .ok_or_else(InstanceRefusal::not_found)?)
     }
 
-    /// Also finds the first child whose result will not come. A child that cannot be read does not
-    /// fail this.
+    /// Describes an instance, and finds the first child whose result will not come. A child that
+    /// cannot be read does not fail this.
     pub async fn describe(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
         let before = self.describe_alone(key).await?;
         let awaited: Vec<_> = before
             .awaited_children(&key.namespace)
             .take(MAX_CHECKED_CHILDREN)
             .collect();
+
         for (wait, child) in awaited {
             let rows = match self.rows(&child).await {
                 Ok(rows) => rows,
@@ -122,7 +125,7 @@ impl InstanceClient {
         Ok(before)
     }
 
-    /// Returns after the commit.
+    /// Sends a change to an instance, and returns after the commit.
     pub async fn change(&self, key: &InstanceKey, mut change: InstanceChange) -> Result<(), Error> {
         for _ in 0..REPLACE_ATTEMPTS {
             if !self
@@ -132,6 +135,8 @@ impl InstanceClient {
             {
                 return Ok(());
             }
+
+            // The start would replace an execution that has children. None of them may still run.
             let mut members = self
                 .read_tree(key, None, Insistence::Normal)
                 .await?
@@ -146,12 +151,13 @@ impl InstanceClient {
                 return Err(InstanceRefusal::child_running(&key.id, &child.key.id).into());
             }
         }
+
         Err(InstanceRefusalKind::Busy
             .because(format!("other requests keep starting '{}'", key.id))
             .into())
     }
 
-    /// Brings a purge to an instance and its descendants, and counts them.
+    /// Purges an instance and its descendants, and returns how many were purged.
     pub async fn purge_tree(
         &self,
         root: &InstanceKey,
@@ -164,6 +170,7 @@ impl InstanceClient {
         if !purge.is_from_operator {
             retain_purgeable(&mut levels, access).await?;
         }
+
         // Children are first, so that a repetition finds those that are left. But a parent that
         // runs would start more.
         if purge.insistence() == Insistence::Normal {
@@ -173,6 +180,7 @@ impl InstanceClient {
                 .try_for_each(|member| InstanceRefusal::check_ended(member.status))?;
             levels.reverse();
         }
+
         let mut count = 0;
         for level in &levels {
             for members in level.chunks(MAX_CONCURRENT_VISITS) {
@@ -183,6 +191,7 @@ impl InstanceClient {
                 count += try_join_all(purges).await?.into_iter().sum::<u32>();
             }
         }
+
         if count == 0 {
             Err(InstanceRefusal::not_found().into())
         } else {
@@ -200,6 +209,7 @@ impl InstanceClient {
             .precondition
             .take_if(|_| member.parent_execution.is_some());
         change.parent_execution.clone_from(&member.parent_execution);
+
         match self
             .call(&member.key, WorkflowOwnerRequest::Change(Box::new(change)))
             .await
@@ -211,11 +221,11 @@ impl InstanceClient {
         }
     }
 
-    /// An instance and its descendants, by depth. A child is left out if it is purged, or if a
-    /// stranger has its id.
+    /// Reads an instance and its descendants, by depth. A child is left out if it is purged, or if
+    /// an unrelated instance has its id.
     ///
-    /// A damaged instance fails the walk, unless that is for a forced request. A damaged descendant
-    /// is then left out, because it cannot show that it belongs to this tree.
+    /// A corrupt instance fails the walk, unless the request is forced. A corrupt descendant is
+    /// then left out, because it cannot show that it belongs to this tree.
     async fn read_tree(
         &self,
         root: &InstanceKey,
@@ -225,6 +235,7 @@ impl InstanceClient {
         let mut levels = Vec::new();
         let mut next = vec![(root.clone(), None::<String>)];
         let mut size = 0;
+
         while !next.is_empty() {
             let mut level = Vec::new();
             for chunk in std::mem::take(&mut next).chunks(MAX_CONCURRENT_VISITS) {
@@ -254,6 +265,7 @@ impl InstanceClient {
                     execution.check_precondition(
                         root_precondition.filter(|_| parent_execution.is_none()),
                     )?;
+
                     let execution_id = execution.id().to_owned();
                     for child in execution.children() {
                         let child = InstanceKey::new(root.namespace.clone(), child.app, child.id);
@@ -272,6 +284,7 @@ impl InstanceClient {
                         );
                         return Err(InstanceRefusalKind::Invalid.because(reason).into());
                     }
+
                     let name = execution.name().to_owned();
                     level.push(TreeMember {
                         key,
@@ -287,7 +300,8 @@ impl InstanceClient {
         Ok(levels)
     }
 
-    /// Boxed, because the future of the router is large.
+    /// Sends a request to the owner of an instance. The future is boxed, because that of the router
+    /// is large.
     fn call<'a>(
         &'a self,
         key: &'a InstanceKey,
@@ -296,6 +310,7 @@ impl InstanceClient {
         Box::pin(async move {
             key.check()
                 .map_err(|reason| InstanceRefusalKind::Invalid.because(reason))?;
+
             // A purge leaves no receipt, so its repetition could delete the next instance of this
             // id.
             let is_purge = matches!(&request, WorkflowOwnerRequest::Change(change) if matches!(change.operation, Some(InstanceOperation::Purge(_))));
@@ -307,10 +322,12 @@ impl InstanceClient {
                 request: Some(request),
             }
             .encode_to_vec();
+
             let response = self
                 .0
                 .call_service_for_key(&key.actor(), SERVICE, body.into(), !is_purge)
                 .await?;
+
             let unreadable = |_| {
                 Error::Actors(
                     OwnerError::Unknown("the owner's answer cannot be read".into()).into(),
@@ -344,6 +361,7 @@ async fn retain_purgeable(
             else {
                 continue;
             };
+
             match access
                 .check(app, &child.key, WorkflowOperation::Purge, &child.name)
                 .await
@@ -356,6 +374,7 @@ async fn retain_purgeable(
             }
         }
     }
+
     if let Some(InstanceKey { app, id, .. }) = denied.first() {
         tracing::warn!(count = denied.len(), %app, first = &**id, "an access policy keeps children from a purge");
     }

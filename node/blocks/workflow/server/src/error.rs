@@ -24,7 +24,7 @@ impl Error {
         }
     }
 
-    /// Whether the instance has refused the request because it is damaged.
+    /// Whether the instance has refused the request because it is corrupt.
     pub(crate) fn is_corruption(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.kind() == InstanceRefusalKind::Corrupt)
     }

@@ -32,10 +32,10 @@ use crate::search::{InstanceSearch, WorkflowProblems};
 use crate::telemetry::{InstanceTelemetry, TelemetryForwarder};
 use crate::workers::{ActivityResult, Workers};
 
-/// The pause of a wait that finds no owner.
+/// The delay before a wait that has found no owner polls again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// What workflows need of their node.
+/// The parts of the node that workflows depend on.
 pub struct WorkflowParts {
     /// Routes requests, and runs the owners.
     pub actors: Actors,
@@ -54,8 +54,8 @@ pub struct WorkflowParts {
 /// The workflows of one node. Clones share them. A change is durable when its method returns.
 ///
 /// Besides the errors that a method names, each one fails if the owner cannot be reached, or cannot
-/// read or commit. A damaged instance refuses each change but a forced purge, and each read that
-/// needs its damaged rows.
+/// read or commit. A corrupt instance refuses each change but a forced purge, and each read that
+/// needs its corrupt rows.
 #[derive(Clone)]
 pub struct Workflows {
     context: Arc<WorkflowContext>,
@@ -99,6 +99,7 @@ impl Workflows {
             tasks,
         });
         actors.add_service(SERVICE, &context);
+
         Self {
             context,
             search,
@@ -108,7 +109,7 @@ impl Workflows {
         }
     }
 
-    /// A handle that changes or copies an instance only if it meets the precondition.
+    /// Returns a handle that changes or copies an instance only if it meets the precondition.
     #[must_use]
     pub fn with_precondition(&self, precondition: Option<InstancePrecondition>) -> Self {
         Self {
@@ -117,8 +118,8 @@ impl Workflows {
         }
     }
 
-    /// A handle whose terminations and purges reach the children in other apps, whatever their
-    /// policies say.
+    /// Returns a handle whose terminations and purges reach the children in other apps, whatever
+    /// their policies say.
     #[must_use]
     pub fn for_operator(&self) -> Self {
         Self {
@@ -177,6 +178,7 @@ impl Workflows {
             is_unique: request.enforce_unique_instance_id,
             ..Default::default()
         };
+
         self.change(
             key,
             InstanceOperation::Start(Box::new(start)),
@@ -185,7 +187,7 @@ impl Workflows {
         .await
     }
 
-    /// The state of an instance. `None`: it does not exist.
+    /// Returns the state of an instance, or `None` if it does not exist.
     ///
     /// # Errors
     ///
@@ -207,7 +209,7 @@ impl Workflows {
             .await
     }
 
-    /// Waits until the instance exists and has the status, also while its partition has no owner.
+    /// Waits until the instance exists and has the status, even while its partition has no owner.
     ///
     /// # Errors
     ///
@@ -274,7 +276,7 @@ impl Workflows {
         .await
     }
 
-    /// Suspends an instance. Its activities and timers go on, and their results wait.
+    /// Suspends an instance. Its activities and timers continue, and their results wait.
     ///
     /// # Errors
     ///
@@ -326,7 +328,7 @@ impl Workflows {
     /// # Errors
     ///
     /// The instance does not exist, one of them has not ended and the request is not forced, or no
-    /// node of such an app answers.
+    /// node of such an app responds.
     pub async fn purge(
         &self,
         key: &InstanceKey,
@@ -365,6 +367,7 @@ impl Workflows {
                 "rerun workflow instance ID must be different from the original instance ID";
             return Err(InstanceRefusalKind::Invalid.because(reason).into());
         }
+
         request.source_instance_id = source.id.to_string();
         request.new_instance_id = Some(id.clone());
         let missing = || {
@@ -376,6 +379,7 @@ impl Workflows {
         let rows = self.context.client.rows(source).await?;
         let execution = Execution::load(source, &rows)?.ok_or_else(missing)?;
         execution.check_precondition(self.precondition.as_ref())?;
+
         let copy = rerun::copy(&execution, &request)?;
         self.change(
             &source.workflow_app().instance(id.as_str()),
@@ -386,7 +390,7 @@ impl Workflows {
         Ok(id)
     }
 
-    /// The events of the past turns.
+    /// Returns the events of the past turns.
     ///
     /// # Errors
     ///
@@ -395,7 +399,7 @@ impl Workflows {
         Ok(self.context.client.describe_alone(key).await?.history)
     }
 
-    /// What an instance has done, and what it waits for.
+    /// Describes what an instance has done, and what it waits for.
     ///
     /// # Errors
     ///
@@ -412,6 +416,7 @@ impl Workflows {
             sender_app: app,
             response,
         } = result;
+
         let failure = response.failure_details.map(truncate_causes);
         let result = TaskResult {
             execution_id,
@@ -447,6 +452,7 @@ impl Workflows {
         }
     }
 
+    /// Repeats a read until the instance has the awaited status, or an error is permanent.
     async fn poll(
         &self,
         key: &InstanceKey,

@@ -1,4 +1,4 @@
-//! A queue for each key, so that a flood with one key waits behind itself.
+//! A queue for each key, so that a flood of work for one key does not delay other keys.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -8,7 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// A lane has `WIDTH` permits, and exists while a caller uses it.
+/// One semaphore, or lane, for each key. A lane has `WIDTH` permits, and exists while a caller uses
+/// it.
 pub(crate) struct KeyedLanes<K, const WIDTH: usize>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
 
 impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
@@ -39,8 +40,8 @@ impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
         }
     }
 
-    /// Runs `work` with one permit. After `max_hold`, it goes on without that, so work that hangs
-    /// cannot close the lane.
+    /// Runs `work` with one permit. The permit is released after `max_hold` at the latest, so work
+    /// that hangs cannot block the lane.
     pub async fn run<F: Future>(
         &self,
         key: K,
@@ -51,6 +52,7 @@ impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
         let mut work = pin!(work());
         let early = tokio::time::timeout(max_hold, &mut work).await;
         drop(permit);
+
         match early {
             Ok(output) => output,
             Err(_) => work.await,

@@ -10,8 +10,8 @@
 //! worker ── GetWorkItems
 //! ```
 //!
-//! The rules are in `callboard-workflow-core`. The owner is often no node of the instance's app, so
-//! it uses none of its own settings: `access` asks a node of the app, and `telemetry` reports to
+//! The rules are in `callboard-workflow-core`. The owner is often not a node of the instance's app,
+//! so it uses none of its own settings: `access` asks a node of the app, and `telemetry` reports to
 //! one.
 //!
 //! # Terms
@@ -26,9 +26,9 @@
 //! purge.
 //!
 //! A *companion* is rows about an instance in an order of their own, in its partition: an entry of
-//! the index, a wake-up, or the mark of damage.
+//! the index, a wake-up, or the mark of corruption.
 //!
-//! # The way of one step
+//! # The path of one step
 //!
 //! From a worker's `CompleteActivityTask` to the next activity on its `GetWorkItems`:
 //!
@@ -36,7 +36,7 @@
 //! 2. `results.rs`: finds its task, and sends it through the router to the owner of the instance.
 //! 3. `owner/runner.rs`: the instance's task puts it into the inbox, in memory, and begins a turn.
 //! 4. `workers/dispatch.rs`: chooses a stream, here or on another node. Its worker replays, and
-//!    answers with actions.
+//!    responds with actions.
 //! 5. `node/blocks/workflow/core/src/turn.rs`: moves the inbox into the history, with an event for
 //!    each action.
 //! 6. `node/blocks/workflow/core/src/instance.rs`: makes one commit of rows, outbox, wake-ups,
@@ -45,7 +45,7 @@
 //!
 //! An instance is an actor of a reserved type, so it moves, splits and is backed up with its
 //! partition. It is in memory only while it has work in flight. A start, an event and a timer take
-//! the same way from the runner on. If no worker answers within 50 ms, the inbox is committed
+//! the same path from the runner on. If no worker responds within 50 ms, the inbox is committed
 //! alone.
 //!
 //! **After a fail-over** the wake-ups are still due. The next owner loads those instances, and asks
@@ -53,10 +53,10 @@
 //!
 //! # Guarantees
 //!
-//! - No activity, message or answer of a workflow leaves before its step is committed
+//! - No activity, message or response of a workflow leaves before its step is committed
 //!   (`owner/runner.rs`, `act`).
-//! - An instance is damaged only if its rows say so, never because a scan has given up; damage is a
-//!   listed problem (`load.rs`; `search/corruption.rs`).
+//! - An instance is corrupt only if its rows say so, never because a scan has given up; corruption
+//!   is a listed problem (`load.rs`; `search/corruption.rs`).
 //! - An activity on a living stream does not begin again (`workers/{claims,dispatch}.rs`).
 
 pub mod access;

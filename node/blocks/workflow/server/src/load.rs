@@ -7,13 +7,13 @@ use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::rows::{CorruptInstance, InstanceRows, META_KEY};
 
-/// The limits of an instance keep it well below this size, so a larger one is damaged.
+/// The size above which an instance counts as corrupt. Its own limits keep it well below this.
 const MAX_INSTANCE_SIZE: RowLimit = RowLimit {
     rows: 10_000,
     bytes: 48 << 20,
 };
 
-/// What the store has of one instance at one moment.
+/// The result of reading one instance from the store at one moment.
 pub(crate) struct InstanceLoad {
     /// All rows. It is empty if the instance does not exist, or is too large to be read.
     pub rows: InstanceRows,

@@ -11,7 +11,7 @@
 //!   context     what they share
 //! ```
 //!
-//! An instance that waits for a timer, an event, a child or an absent worker is only rows.
+//! An instance that waits for a timer, an event, a child or an absent worker exists only as rows.
 
 mod context;
 mod flights;

@@ -1,4 +1,4 @@
-//! What a node asks the owner of an instance, and the response.
+//! The requests of a node to the owner of an instance, and their responses.
 
 use callboard_proto::taskhub::WorkflowState;
 use callboard_workflow_core::refusal::InstanceRefusal;
@@ -22,13 +22,13 @@ pub(crate) struct InstanceCall {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum WorkflowOwnerRequest {
-    /// Answered after its commit.
+    /// Changes the instance. The response follows the commit.
     #[prost(message, tag = "4")]
     Change(Box<InstanceChange>),
     /// Reads a few rows.
     #[prost(message, tag = "5")]
     State(WorkflowStateRead),
-    /// Reads all rows. A damaged instance refuses this.
+    /// Reads all rows. A corrupt instance refuses this.
     #[prost(message, tag = "6")]
     Rows(()),
 }
@@ -40,7 +40,8 @@ pub(crate) struct WorkflowStateRead {
     /// The owner waits for this status, but only for a while.
     #[prost(enumeration = "AwaitedStatus", optional, tag = "2")]
     pub awaited: Option<i32>,
-    /// A missing instance is purged, and ends the wait with a refusal.
+    /// Whether the instance is known to have existed. If it is missing then, it was purged, and the
+    /// wait ends with a refusal.
     #[prost(bool, tag = "3")]
     pub has_existed: bool,
 }
@@ -49,8 +50,8 @@ pub(crate) struct WorkflowStateRead {
 pub(crate) struct InstanceReply {
     #[prost(message, optional, tag = "1")]
     pub refusal: Option<InstanceRefusal>,
-    /// See
-    /// [`ChangeResponse::CheckChildren`](callboard_workflow_core::requests::ChangeResponse::CheckChildren).
+    /// Whether the sender must check the instance's children and repeat its start. See
+    /// `ChangeResponse::CheckChildren`.
     #[prost(bool, tag = "2")]
     pub check_children: bool,
     #[prost(message, optional, boxed, tag = "3")]

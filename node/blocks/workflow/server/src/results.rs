@@ -1,4 +1,4 @@
-//! Brings the results of this node's workers to their instances.
+//! Delivers the results of this node's workers to their instances.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::error::Error;
 use crate::handle::Workflows;
 use crate::workers::{ActivityResult, WorkKind};
 
-/// No SDK sends a result twice, so the node tries for this long. The Python SDK waits for 30
-/// seconds.
+/// How long the node retries storing a result, because no SDK sends one twice. The Python SDK waits
+/// for 30 seconds.
 const STORE_TIMEOUT: Duration = Duration::from_secs(25);
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -54,6 +54,7 @@ impl Workflows {
             let Err(error) = self.store_result(result.clone()).await else {
                 return Ok(());
             };
+
             let is_closed = matches!(error, Error::Actors(callboard_actors::Error::Closed));
             if is_closed || error.class() == ErrorClass::Rejected || clock::runtime() >= deadline {
                 tracing::warn!(instance = &*result.key.id, %error, "the result of an activity is not stored");

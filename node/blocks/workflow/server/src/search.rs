@@ -1,8 +1,8 @@
 //! Finds instances in all partitions.
 //!
-//! Each owner answers with the first matches of its partition, and the node that asks merges them.
-//! A cursor is a position in an order that all partitions share, so it stays valid when they move
-//! or split.
+//! Each owner responds with the first matches of its partition, and the requesting node merges
+//! them. A cursor is a position in an order that all partitions share, so it stays valid when they
+//! move or split.
 
 mod corruption;
 mod problems;
@@ -33,7 +33,7 @@ use crate::suspects::SuspectsByEpoch;
 
 const SERVICE: &str = "workflow-search";
 
-/// Which instances are wanted. A field that is not set matches all.
+/// A filter for instances. A field that is not set matches all.
 #[derive(Debug, Default, Clone)]
 pub struct InstanceQuery {
     /// The namespace of their app.
@@ -44,11 +44,11 @@ pub struct InstanceQuery {
     pub name: Option<String>,
     /// Numbers of `OrchestrationStatus`.
     pub statuses: Vec<i32>,
-    /// How their ids begin.
+    /// The prefix of their ids.
     pub id_prefix: String,
-    /// Inclusive.
+    /// The earliest creation time, inclusive.
     pub created_from: Option<Timestamp>,
-    /// Exclusive.
+    /// The latest creation time, exclusive.
     pub created_before: Option<Timestamp>,
     /// The size of the page, from 1 to 1,024. Another number counts as the nearest of these.
     pub limit: usize,
@@ -72,7 +72,7 @@ pub struct FoundInstance {
 }
 
 impl FoundInstance {
-    /// No later execution with this id meets it.
+    /// Returns a precondition that no later execution with this id meets.
     pub fn precondition(&self) -> InstancePrecondition {
         InstancePrecondition {
             name: self.name.clone(),
@@ -81,22 +81,22 @@ impl FoundInstance {
     }
 }
 
-/// A part of a list.
+/// One page of results.
 #[derive(Debug)]
 pub struct SearchPage<T> {
-    /// In the order of the list.
+    /// The results, in the order of the list.
     pub items: Vec<T>,
     /// The cursor of the next page, which a URL need not escape. `None`: this is the last one.
     pub next: Option<String>,
 }
 
-/// Why there is no page.
+/// Why a search has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SearchError {
     /// No page has given this cursor.
     #[error("the continuation token is invalid")]
     InvalidCursor,
-    /// An owner has not answered. A list without its partition would look complete.
+    /// An owner has not responded. A list without its partition would look complete.
     #[error(transparent)]
     Actors(#[from] callboard_actors::Error),
 }
@@ -105,13 +105,13 @@ pub enum SearchError {
 #[derive(Clone)]
 pub struct InstanceSearch {
     actors: Actors,
-    /// The owners hold it only weakly.
+    /// Keeps the service alive, because the owners hold it only weakly.
     _service: Arc<SearchService>,
 }
 
 impl InstanceSearch {
-    /// From now on, the owners of this node answer searches, and list the instances that cannot go
-    /// on as problems.
+    /// Registers the search service. The owners of this node then serve searches, and report stuck
+    /// instances as problems.
     pub(crate) fn new(
         actors: Actors,
         problems: WorkflowProblems,
@@ -125,11 +125,11 @@ impl InstanceSearch {
         }
     }
 
-    /// One page of the matching instances, the newest first.
+    /// Returns one page of the matching instances, the newest first.
     ///
     /// # Errors
     ///
-    /// The cursor is not valid, or an owner does not answer.
+    /// The cursor is not valid, or an owner does not respond.
     pub async fn find(
         &self,
         query: &InstanceQuery,
@@ -145,6 +145,8 @@ impl InstanceSearch {
             limit,
             cursor,
         } = query.clone();
+
+        // Newer instances sort first, so the bounds swap.
         let earlier_than =
             |at: Timestamp| position_at(Timestamp::from_micros(at.as_micros().saturating_sub(1)));
         let from = created_before.map(earlier_than).unwrap_or_default();
@@ -159,6 +161,7 @@ impl InstanceSearch {
             until,
             ..Default::default()
         };
+
         let found = |found: WorkflowMatch| FoundInstance {
             key: InstanceKey::new(found.namespace, found.app, found.id),
             name: found.name,
@@ -169,7 +172,7 @@ impl InstanceSearch {
         self.page(search, cursor.as_deref(), limit, found).await
     }
 
-    /// One page of the ids of an app that begin with `prefix`, in the order of their bytes.
+    /// Returns one page of the ids of an app that begin with `prefix`, in the order of their bytes.
     ///
     /// # Errors
     ///
@@ -192,11 +195,11 @@ impl InstanceSearch {
             .await
     }
 
-    /// The apps that have instances, in order.
+    /// Returns the apps that have instances, in order.
     ///
     /// # Errors
     ///
-    /// An owner does not answer.
+    /// An owner does not respond.
     pub async fn apps(&self) -> Result<Vec<WorkflowApp>, SearchError> {
         let found = self
             .query_owners(&WorkflowSearch {
@@ -205,6 +208,7 @@ impl InstanceSearch {
                 ..Default::default()
             })
             .await?;
+
         let apps: BTreeSet<_> = found
             .into_iter()
             .map(|found| WorkflowApp::new(found.namespace, found.app))
@@ -227,6 +231,7 @@ impl InstanceSearch {
         let limit = limit.clamp(1, MAX_PAGE);
         // One more match says where the next page begins.
         search.limit = limit as u32 + 1;
+
         let mut found = self.query_owners(&search).await?;
         found.sort_by(|a, b| a.position.cmp(&b.position));
         let next = found
@@ -249,6 +254,7 @@ impl InstanceSearch {
             body: body.clone(),
             is_idempotent: true,
         };
+
         let mut found = Vec::new();
         for response in self.actors.call_services(|_| true, request).await? {
             found.extend(

@@ -1,9 +1,8 @@
-//! The instances that wait for a check for damage, which the search service of their partition
-//! makes.
+//! Tracks the instances that the search service of their partition must check for corruption.
 //!
-//! An instance is a suspect when it could not be loaded, and when a restore or an import has
-//! written it. The second matters for an instance that waits for an event: nothing else may load it
-//! for days.
+//! An instance becomes a suspect when it fails to load, or when a restore or an import writes it.
+//! The second case matters for an instance that waits for an event: nothing else may load it for
+//! days.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +14,8 @@ use callboard_workflow_core::keys::successor_key;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// More ranges become one that spans them all. Its check then also loads the instances in between.
+/// The maximum number of separate ranges. Beyond it they merge into one, whose check also loads the
+/// instances in between.
 const MAX_RANGES: usize = 1_024;
 
 /// Gives the two services of an epoch the same [`CorruptionSuspects`]: one adds them, and the other
@@ -46,11 +46,12 @@ impl SuspectsByEpoch {
 }
 
 impl CorruptionSuspects {
-    /// Asks for a check of the instance that has this key.
+    /// Schedules a check of the instance with this key.
     pub fn add(&self, instance: &ActorKey) {
         self.add_range(instance.clone()..successor_key(instance));
     }
 
+    /// Schedules a check of all instances in a key range.
     pub fn add_range(&self, Range { start, end }: Range<ActorKey>) {
         let mut ranges = self.ranges.lock();
         let end = ranges.remove(&start).into_iter().fold(end, Ord::max);

@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use prometheus::HistogramVec;
 use serde::{Deserialize, Serialize};
 
-/// How long the notes for another node are gathered.
+/// How long records for another node are batched before they are sent.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
-/// Further notes of an app in that time are dropped.
+/// The maximum number of records in an app's batch. Further records are dropped.
 const MAX_BATCH: usize = 1_024;
 /// The label `status` of an execution. A continue-as-new does not count.
 const OUTCOMES: [(Status, &str); 3] = [
@@ -34,7 +34,7 @@ const OUTCOMES: [(Status, &str); 3] = [
     (Status::Terminated, "terminated"),
 ];
 
-/// Records the instances of this node's app.
+/// Records the spans and metrics of the instances of this node's app.
 pub struct InstanceTelemetry {
     app: WorkflowApp,
     executions: HistogramVec,
@@ -42,7 +42,8 @@ pub struct InstanceTelemetry {
     names: BoundedLabel,
 }
 
-/// The response says whether the node belongs to the app.
+/// Execution records sent to a node of their app. The response says whether the receiver belongs to
+/// that app.
 #[derive(Serialize, Deserialize)]
 struct TelemetryBatch {
     namespace: String,
@@ -56,7 +57,7 @@ impl NodeQuery for TelemetryBatch {
 }
 
 impl InstanceTelemetry {
-    /// Empty metrics, with the buckets of `spec`. `app` is that of this node.
+    /// Creates empty metrics with the buckets of `spec`. `app` is this node's app.
     pub fn new(app: WorkflowApp, spec: &MetricsSpec) -> Arc<Self> {
         Arc::new(Self {
             app,
@@ -74,7 +75,7 @@ impl InstanceTelemetry {
         })
     }
 
-    /// Adds the metrics to the page.
+    /// Registers the instance metrics.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(Ok(self.executions.clone()));
         metrics.register(Ok(self.scheduling.clone()));
@@ -88,7 +89,7 @@ impl InstanceTelemetry {
         );
     }
 
-    /// Lets this node take the notes of other owners.
+    /// Adds the handler for records that other owners forward.
     pub fn register_handler(self: &Arc<Self>, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let telemetry = self.clone();
         handlers.on(move |batch: TelemetryBatch| {
@@ -100,6 +101,7 @@ impl InstanceTelemetry {
         &self.app
     }
 
+    /// Emits metrics and spans if `app` is this node's app, and returns whether it is.
     fn record_if_local(&self, app: &WorkflowApp, records: &[ExecutionNote]) -> bool {
         let is_local = *app == self.app;
         for record in records.iter().filter(|_| is_local) {
@@ -114,6 +116,7 @@ impl InstanceTelemetry {
             milliseconds(Timestamp(record.ended).saturating_since(Timestamp(record.begun)));
         let name = |evidence| self.names.bound(record.name.as_str().into(), evidence);
         let namespace = &*self.app.namespace;
+
         match record.subject {
             NoteSubject::Scheduling => self
                 .scheduling
@@ -127,6 +130,7 @@ impl InstanceTelemetry {
                 else {
                     return;
                 };
+
                 let name = name(LabelEvidence::from_success(end == Status::Completed));
                 self.executions
                     .with_label_values(&[namespace, &name, label])
@@ -144,6 +148,7 @@ fn export_span(record: &ExecutionNote) {
         is_sampled: true,
     };
     let started_at = Timestamp(record.begun);
+
     let mut span = match &record.subject {
         NoteSubject::Scheduling => return,
         NoteSubject::Timer(id) => {
@@ -174,10 +179,11 @@ fn export_span(record: &ExecutionNote) {
             span
         }
     };
+
     span.set_attribute("durabletask.task.instance_id", &record.id);
 }
 
-/// Brings the notes of this node's owners to a node of their app.
+/// Forwards the execution records of this node's owners to a node of their app.
 pub(crate) struct TelemetryForwarder {
     telemetry: Arc<InstanceTelemetry>,
     queries: NodeQueryClient,
@@ -199,10 +205,12 @@ impl TelemetryForwarder {
         })
     }
 
+    /// Emits the records locally if `app` is this node's app, and otherwise adds them to its batch.
     pub fn report(self: &Arc<Self>, app: WorkflowApp, records: Vec<ExecutionNote>) {
         if records.is_empty() || self.telemetry.record_if_local(&app, &records) {
             return;
         }
+
         let mut batches = self.batches.lock();
         let batch = batches.entry(app.clone()).or_default();
         if batch.is_empty() {
@@ -216,14 +224,17 @@ impl TelemetryForwarder {
         batch.truncate(MAX_BATCH);
     }
 
+    /// Waits for the app's batch to fill, then sends it to the first node that accepts it.
     async fn flush_after_delay(self: Arc<Self>, app: WorkflowApp) {
         tokio::time::sleep(BATCH_DELAY).await;
+
         let records = self.batches.lock().remove(&app).unwrap_or_default();
         let batch = TelemetryBatch {
             namespace: app.namespace.to_string(),
             app: app.app.to_string(),
             notes: records,
         };
+
         for node in self.queries.nodes_for_app(&app.namespace, &app.app) {
             if self.queries.query(node, &batch).await == Some(true) {
                 return;

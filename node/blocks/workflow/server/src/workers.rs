@@ -1,17 +1,18 @@
-//! Brings turns and activities from the owner of an instance to a worker, on this node or another.
+//! Delivers turns and activities from the owner of an instance to a worker, on this node or
+//! another.
 //!
 //! ```text
-//! owner ── dispatch.rs     chooses a worker, cuts the delta, and tries again until the work is done
+//! owner ── dispatch.rs     chooses a worker, builds the delta, and retries until the work is done
 //! worker's node
-//!          intake.rs       checks the access policy, and waits a moment for room
-//!          limits.rs       counts for the limits of the app, together with its other nodes
+//!          intake.rs       checks the access policy, and waits briefly for capacity
+//!          limits.rs       enforces the app's concurrency limits, together with its other nodes
 //!          streams.rs      gives the item to a stream, and finds it again for its response
-//!          offers.rs       tells all owners of the streams, and of lost activities
+//!          offers.rs       announces streams and lost activities to all owners
 //! ```
 //!
-//! The response to a turn is the response of the owner's call. The call for an activity ends when a
-//! worker has it, so long activities occupy nothing on a link. The worker's node sends the result
-//! to whichever node then owns the instance.
+//! A worker's response to a turn travels back as the response to the owner's call. The call for an
+//! activity ends as soon as a worker receives it, so long activities occupy nothing on a link. The
+//! worker's node sends the result to whichever node owns the instance by then.
 
 mod claims;
 mod context;

@@ -9,25 +9,26 @@ requests! {
     /// Searches instances of workflows, the newest first.
     #[derive(Default)]
     pub struct ListWorkflows {
-        /// Only this namespace. With `app`, the default is that of the node.
+        /// Selects only this namespace. With `app`, the default is that of the node.
         pub namespace: Option<String>,
-        /// Only this app.
+        /// Selects only this app.
         pub app: Option<String>,
-        /// Only ids that begin with this text.
+        /// Selects only ids that begin with this text.
         #[serde(rename = "idPrefix")]
         pub id_prefix: Option<String>,
-        /// Only instances of this workflow.
+        /// Selects only instances of this workflow.
         pub name: Option<String>,
-        /// Only instances with this status.
+        /// Selects only instances with this status.
         pub status: Option<WorkflowPhase>,
-        /// Only those created at or after this time, date, or duration before now such as `90m`.
+        /// Selects only those created at or after this time, date, or duration before now such as
+        /// `90m`.
         pub since: Option<String>,
-        /// Only those created before this time, date, or duration before now.
+        /// Selects only those created before this time, date, or duration before now.
         pub before: Option<String>,
-        /// The most rows of the response.
+        /// The maximum number of rows to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
@@ -35,22 +36,23 @@ requests! {
     /// until `next` is null.
     #[derive(Default)]
     pub struct PurgeWorkflows {
-        /// Default: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// The app of the instances.
         pub app: String,
-        /// Only instances of this workflow.
+        /// Selects only instances of this workflow.
         pub name: Option<String>,
-        /// Only instances with this status. Default: all that have ended.
+        /// Selects only instances with this status. Default: all that have ended.
         pub status: Option<WorkflowPhase>,
-        /// Only those created at or after this time, date, or duration before now such as `90m`.
+        /// Selects only those created at or after this time, date, or duration before now such as
+        /// `90m`.
         pub since: Option<String>,
-        /// Only those created before this time, date, or duration before now.
+        /// Selects only those created before this time, date, or duration before now.
         pub before: Option<String>,
-        /// Allows to delete instances that have not ended.
+        /// Allows deleting instances that have not ended.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub force: bool,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
@@ -58,7 +60,7 @@ requests! {
     /// worker.
     #[derive(Default)]
     pub struct RunWorkflow {
-        /// Default: that of the node.
+        /// The namespace. Defaults to the node's own.
         pub namespace: Option<String>,
         /// The app whose workers run it.
         pub app: String,
@@ -66,7 +68,8 @@ requests! {
         pub name: String,
         /// The id of the instance. Default: a random one.
         pub id: Option<String>,
-        /// When it begins: a time, a date, or a duration after now such as `90m`. Default: at once.
+        /// When it begins: a time, a date, or a duration after now such as `90m`. Default:
+        /// immediately.
         pub at: Option<String>,
     }
 }
@@ -77,7 +80,7 @@ macro_rules! instance_requests {
         $(#[$doc])*
         #[derive(Default)]
         pub struct $name {
-            /// Default: that of the node.
+            /// The namespace. Defaults to the node's own.
             pub namespace: Option<String>,
             /// The app of the instance.
             pub app: String,
@@ -91,10 +94,10 @@ macro_rules! instance_requests {
 instance_requests! {
     /// Reads an instance of a workflow, its history, and what it waits for.
     pub struct GetWorkflow {
-        /// The most events of the response.
+        /// The maximum number of events to return.
         #[serde(default)]
         pub limit: PageLimit,
-        /// The cursor that the last page has given.
+        /// The cursor from the previous page.
         pub after: Option<String>,
     }
 
@@ -125,7 +128,7 @@ instance_requests! {
 
     /// Deletes an instance and its children.
     pub struct PurgeWorkflow {
-        /// Deletes it also if it has not ended.
+        /// Deletes the instance even if it has not ended.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub force: bool,
     }

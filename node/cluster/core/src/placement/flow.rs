@@ -9,7 +9,7 @@
 //!
 //! The method is successive shortest paths with potentials: as long as units are left, find the
 //! price of the cheapest path, then send units along all paths of that price. Prices are not
-//! negative, so the potentials begin at zero. The response depends only on the order in which the
+//! negative, so the potentials begin at zero. The result depends only on the order in which the
 //! arcs were added.
 //!
 //! Source: Ahuja, Magnanti and Orlin, "Network Flows", 1993, sections 9.7 (successive shortest
@@ -33,15 +33,15 @@ struct FlowArc {
 /// A network, and the flow through it.
 #[derive(Debug, Clone)]
 pub struct FlowNetwork {
-    /// Each arc is next to its reverse: that of `i` is `i ^ 1`.
+    /// The arcs. Each is next to its reverse: that of `i` is `i ^ 1`.
     arcs: Vec<FlowArc>,
-    /// The arcs that leave each point.
+    /// The arcs that leave each vertex.
     outgoing: Vec<Vec<u32>>,
     potential: Vec<i64>,
 }
 
 impl FlowNetwork {
-    /// A network of this many points and no arcs.
+    /// Creates a network with this many vertices and no arcs.
     pub fn new(vertices: usize) -> Self {
         Self {
             arcs: Vec::new(),
@@ -50,15 +50,17 @@ impl FlowNetwork {
         }
     }
 
-    /// One more point.
+    /// Adds a vertex, and returns its index.
     pub fn add_vertex(&mut self) -> usize {
         self.outgoing.push(Vec::new());
         self.potential.push(0);
         self.outgoing.len() - 1
     }
 
+    /// Adds an arc with a non-negative price per unit, together with its reverse arc.
     pub fn add_arc(&mut self, from: usize, to: usize, capacity: u32, price: i64) -> ArcId {
         assert!(price >= 0, "the potentials begin at zero");
+
         let id = self.arcs.len() as u32;
         self.arcs.push(FlowArc {
             to: to as u32,
@@ -70,12 +72,13 @@ impl FlowNetwork {
             residual: 0,
             price: -price,
         });
+
         self.outgoing[from].push(id);
         self.outgoing[to].push(id + 1);
         ArcId(id)
     }
 
-    /// Units that pass an arc.
+    /// Returns the number of units that flow through an arc.
     pub fn used(&self, arc: ArcId) -> u32 {
         self.arcs[(arc.0 ^ 1) as usize].residual
     }
@@ -91,12 +94,13 @@ impl FlowNetwork {
         sent
     }
 
-    /// Dijkstra over the reduced prices; afterwards arcs of a cheapest path have a reduced price of
-    /// zero. False: the sink cannot be reached.
+    /// Runs Dijkstra's algorithm over the reduced prices, so that the arcs of a cheapest path get a
+    /// reduced price of zero. Returns `false` if the sink is unreachable.
     fn update_potentials(&mut self, source: usize, sink: usize) -> bool {
         let mut distance = vec![i64::MAX; self.outgoing.len()];
         let mut heap = BinaryHeap::from([Reverse((0, source))]);
         distance[source] = 0;
+
         while let Some(Reverse((reached, vertex))) = heap.pop() {
             if reached > distance[vertex] {
                 continue;
@@ -104,6 +108,7 @@ impl FlowNetwork {
             if vertex == sink {
                 break;
             }
+
             for &id in &self.outgoing[vertex] {
                 let arc = &self.arcs[id as usize];
                 let to = arc.to as usize;
@@ -118,6 +123,7 @@ impl FlowNetwork {
                 }
             }
         }
+
         let cheapest = distance[sink];
         if cheapest == i64::MAX {
             return false;
@@ -133,10 +139,12 @@ impl FlowNetwork {
         let mut next = vec![0; self.outgoing.len()];
         let mut on_path = vec![false; self.outgoing.len()];
         let mut sent = 0;
+
         while sent < units {
             let Some(path) = self.find_path(source, sink, &mut next, &mut on_path) else {
                 break;
             };
+
             let amount = path
                 .iter()
                 .map(|&id| self.arcs[id as usize].residual)
@@ -152,8 +160,8 @@ impl FlowNetwork {
         sent
     }
 
-    /// One path from source to sink. `next` remembers which arcs of a point do not lead to the
-    /// sink.
+    /// Finds a path of reduced price zero from source to sink. `next` remembers which arcs of a
+    /// vertex do not lead to the sink.
     fn find_path(
         &self,
         source: usize,
@@ -173,6 +181,7 @@ impl FlowNetwork {
                 next[current] += 1;
                 continue;
             };
+
             let arc = &self.arcs[id as usize];
             let to = arc.to as usize;
             let is_admissible =

@@ -1,4 +1,4 @@
-//! Which replica of a group a node holds, given the row of the table.
+//! Decides which replica of a group a node holds, given the row of the table.
 //!
 //! A node drops its replica in two cases: the row names a later replica on this node, or it does
 //! not name the node any more and the group has reached the row. But the table may be old: a node
@@ -13,13 +13,13 @@ use callboard_types::ReplicaId;
 pub struct PlacementRow {
     /// The replica that the node is to hold.
     pub assigned: Option<ReplicaId>,
-    /// The group's members are those of the row.
+    /// Whether the group's members are those of the row.
     pub is_settled: bool,
-    /// Higher than every id that the table has given out.
+    /// The next replica id, which is higher than every id that the table has given out.
     pub next_replica: u64,
 }
 
-/// What the node does.
+/// The change that a node makes to its replica of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaAction {
     /// Nothing changes.
@@ -30,7 +30,7 @@ pub enum ReplicaAction {
     Drop(ReplicaId),
 }
 
-/// What a node that holds `held` has to do.
+/// Returns the next action for a node that holds the replica `held`.
 pub fn next(held: Option<ReplicaId>, row: PlacementRow) -> ReplicaAction {
     match (held, row.assigned) {
         (None, Some(assigned)) => ReplicaAction::Take(assigned),

@@ -1,11 +1,11 @@
-//! Which nodes are up, down or lost: what gossip reports, delayed so that data does not move too
-//! early.
+//! Tracks which nodes are up, down or lost: what gossip reports, delayed so that data does not move
+//! too early.
 //!
 //! Gossip takes about a second to report a node as dead, and about as long to report it as alive
-//! again. Leadership follows that at once. Replicas do not: copying a node's data costs more than
-//! waiting for its restart. So a node that does not answer keeps its replicas until that has lasted
-//! for [`LivenessConfig::lost_after`], and one that answers again counts as present only after
-//! [`LivenessConfig::settle`]. A node that has always answered counts at once.
+//! again. Leadership follows that immediately. Replicas do not: copying a node's data costs more
+//! than waiting for its restart. So an unresponsive node keeps its replicas for
+//! [`LivenessConfig::lost_after`], and one that responds again counts as present only after
+//! [`LivenessConfig::settle`]. A node that has always responded counts immediately.
 //!
 //! The leader of the meta group measures these times from what it has seen itself, so after a
 //! change of the leader they begin again. That only makes a wait longer.
@@ -21,9 +21,9 @@ use super::NodeStanding;
 /// How long to wait before replicas move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LivenessConfig {
-    /// If a node has not answered for this long, its replicas are created again on other nodes.
+    /// How long a node may be unresponsive before its replicas are recreated on other nodes.
     pub lost_after: Duration,
-    /// How long a node must have answered again before it gets replicas or becomes a leader.
+    /// How long a node must have been responsive again before it gets replicas or becomes a leader.
     pub settle: Duration,
 }
 
@@ -36,7 +36,7 @@ impl Default for LivenessConfig {
     }
 }
 
-/// The registered nodes, as seen so far.
+/// Tracks since when each registered node has been up or down.
 #[derive(Debug, Clone)]
 pub struct LivenessTracker {
     config: LivenessConfig,
@@ -45,7 +45,7 @@ pub struct LivenessTracker {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ObservedLiveness {
-    /// It has answered since the first observation.
+    /// The node has responded since the first observation.
     AlwaysUp,
     Recovered {
         since: Instant,
@@ -56,7 +56,7 @@ enum ObservedLiveness {
 }
 
 impl LivenessTracker {
-    /// A tracker that knows no node before the first [`observe`](Self::observe).
+    /// Creates a tracker that knows no node before the first [`observe`](Self::observe).
     pub const fn new(config: LivenessConfig) -> Self {
         Self {
             config,
@@ -64,8 +64,9 @@ impl LivenessTracker {
         }
     }
 
-    /// Records which of the registered nodes answer at `now`. A node that leaves is included, since
-    /// it leads until its groups have moved. Nodes that are not registered any more are removed.
+    /// Records which of the registered nodes respond at `now`. A node that leaves is included,
+    /// since it leads until its groups have moved. Nodes that are not registered any more are
+    /// removed.
     pub fn observe(
         &mut self,
         now: Instant,
@@ -84,13 +85,14 @@ impl LivenessTracker {
             }
             (Some(&unchanged), _) => unchanged,
         };
+
         self.nodes = registered
             .into_iter()
             .map(|node| (node, next_state(node)))
             .collect();
     }
 
-    /// Whether the node answers. One that is not registered does not.
+    /// Whether the node responds. One that is not registered does not.
     pub fn is_live(&self, node: NodeId) -> bool {
         match self.nodes.get(&node) {
             Some(ObservedLiveness::AlwaysUp | ObservedLiveness::Recovered { .. }) => true,
@@ -98,7 +100,7 @@ impl LivenessTracker {
         }
     }
 
-    /// Whether the node has answered for long enough to get replicas or to become a leader.
+    /// Whether the node has responded for long enough to get replicas or to become a leader.
     pub fn is_settled(&self, node: NodeId, now: Instant) -> bool {
         match self.nodes.get(&node) {
             Some(ObservedLiveness::AlwaysUp) => true,
@@ -109,8 +111,8 @@ impl LivenessTracker {
         }
     }
 
-    /// Whether the node has not answered for so long that its replicas are created again on other
-    /// nodes.
+    /// Whether the node has been unresponsive for so long that its replicas are created again on
+    /// other nodes.
     pub fn is_lost(&self, node: NodeId, now: Instant) -> bool {
         let has_timed_out = |seen: &ObservedLiveness| match seen {
             ObservedLiveness::Unresponsive { since } => {
@@ -121,7 +123,7 @@ impl LivenessTracker {
         self.nodes.get(&node).is_some_and(has_timed_out)
     }
 
-    /// The standing of a registered storage node that does not leave.
+    /// Returns the standing of a registered storage node that is not leaving.
     pub fn standing(&self, node: NodeId, now: Instant) -> NodeStanding {
         match self.is_lost(node, now) {
             true => NodeStanding::Lost,
@@ -130,9 +132,10 @@ impl LivenessTracker {
         }
     }
 
-    /// As [`standing`](Self::standing), with the nodes that report that they are about to stop.
-    /// While another node stops, one that has just come back counts at once, because it may be the
-    /// only one left.
+    /// Returns the [`standing`](Self::standing), taking announced stops into account.
+    ///
+    /// While another node stops, one that has just come back counts immediately, because it may be
+    /// the only one left.
     pub fn standing_with_stops(
         &self,
         node: NodeId,
@@ -141,6 +144,7 @@ impl LivenessTracker {
     ) -> NodeStanding {
         let is_live = |node: &NodeId| self.is_live(*node);
         let standing = self.standing(node, now);
+
         if is_live(&node) && is_stopping(node) {
             NodeStanding::Stopping
         } else if standing == NodeStanding::Down
@@ -156,7 +160,7 @@ impl LivenessTracker {
         }
     }
 
-    /// When the standing of a node changes next by time alone.
+    /// Returns the next instant at which a node's standing changes through time alone.
     pub fn next_change(&self, now: Instant) -> Option<Instant> {
         let changes = self.nodes.values().filter_map(|seen| match seen {
             ObservedLiveness::AlwaysUp => None,

@@ -1,10 +1,10 @@
-//! The table: which nodes hold and lead each partition.
+//! Computes the placement table: which nodes hold and lead each partition.
 //!
 //! The ring gives a preferred order of nodes for each partition. But any ring spreads a few large
 //! partitions unevenly, and the ring does not know zones. So the ring's order is the last of these
 //! rules. An earlier rule is never broken for a later one:
 //!
-//! 1. A node that does not answer gets no new replica while other nodes can take it, and does not
+//! 1. A node that does not respond gets no new replica while other nodes can take it, and does not
 //!    become the only voter. A lost node keeps nothing while there are enough other nodes.
 //! 2. No node holds more than a tenth above its fair share or less than a tenth below it
 //!    ([`shares`]), of replicas and of leaders. The upper limit prevents overload; the lower one
@@ -33,14 +33,14 @@ use super::ring::{MAX_WEIGHT, Ring, partition_key};
 use super::shares::{self, SeatBand};
 use super::{NodeStanding, PlacementNode, PlacementTable, Replica, TargetRow, VotingRole};
 
-/// Only the first ranks in the ring's order differ in price; all later ones cost the same.
+/// The number of ranks in the ring's order that differ in price; all later ones cost the same.
 const RANKS: i64 = 32;
 
-/// Partitions times replicas: far above what the settings allow, and low enough that no price
-/// overflows.
+/// The limit on partitions times replicas: far above what the settings allow, and low enough that
+/// no price overflows.
 const MAX_SEATS: u32 = 1_280;
 
-/// How many voters a group has on this many registered storage nodes: odd, and at most the
+/// Returns how many voters a group has on this many registered storage nodes: odd, and at most the
 /// replication factor.
 pub fn voter_count(nodes: usize, replication_factor: u32) -> usize {
     let replicas = nodes.min(replication_factor as usize).max(1);
@@ -51,8 +51,8 @@ pub fn voter_count(nodes: usize, replication_factor: u32) -> usize {
     }
 }
 
-/// The table that the members should have, given the present one. Without a storage node it does
-/// not change.
+/// Computes the table that the members should have, given the present one. Without a storage node
+/// it does not change.
 ///
 /// The order of the members does not matter; each node appears once.
 pub fn propose(
@@ -64,11 +64,13 @@ pub fn propose(
     let Some(cluster) = ClusterShape::new(members, partitions, replication_factor) else {
         return current.clone();
     };
+
     let rows: Vec<_> = (0..partitions)
         .map(|number| RowPreferences::new(&cluster, current, PartitionId(number)))
         .collect();
     let seats = cluster.assign_seats(&rows);
     let leaders = cluster.assign_leaders(&rows, &seats);
+
     let placed = rows.iter().zip(&seats).zip(leaders);
     PlacementTable {
         rows: placed
@@ -87,11 +89,12 @@ struct ReplicaCandidate {
     standing: NodeStanding,
 }
 
+/// The inputs of a proposal that all rows share.
 struct ClusterShape {
     candidates: Vec<ReplicaCandidate>,
     ring: Ring<NodeId>,
     partitions: u32,
-    /// Replicas of each row.
+    /// The number of replicas in each row.
     replicas: u32,
     voters: usize,
     prices: FlowPrices,
@@ -101,8 +104,11 @@ struct ClusterShape {
 struct RowPreferences {
     /// All candidates, in the ring's order.
     order: Vec<usize>,
+    /// Whether each candidate holds a replica in the current row.
     held: Vec<bool>,
+    /// Whether each candidate votes in the current row.
     voted: Vec<bool>,
+    /// The preferred leader of the current row.
     leader: Option<usize>,
     /// The only voter of the present row, if it has just one.
     sole_voter: Option<usize>,
@@ -111,14 +117,14 @@ struct RowPreferences {
 /// The prices of a unit. Each one is higher than all lower ones together, over all rows.
 #[derive(Debug, Clone, Copy)]
 struct FlowPrices {
-    /// Per unit that makes the numbers less even, up to three times. The ranks of the ring cost
-    /// less than this.
+    /// The price per unit that makes the numbers less even, up to three times. The ranks of the
+    /// ring cost less than this.
     uneven: i64,
-    /// For each replica or leader that moves.
+    /// The price for each replica or leader that moves.
     moved: i64,
-    /// For each unit outside of a band.
+    /// The price for each unit outside of a band.
     unfair: i64,
-    /// For each unit on a node that should not have it.
+    /// The price for each unit on a node that should not have it.
     unfit: i64,
 }
 
@@ -152,6 +158,7 @@ impl RowPreferences {
             .into_iter()
             .map(|node| index[&node])
             .collect();
+
         let row = current.row(partition);
         let role = |candidate: &ReplicaCandidate| row.and_then(|row| row.role(candidate.node));
         Self {
@@ -173,6 +180,7 @@ impl RowPreferences {
         }
     }
 
+    /// Returns the candidate's position in the ring's order, capped at `RANKS - 1`.
     fn rank(&self, candidate: usize) -> i64 {
         let position = self
             .order
@@ -184,6 +192,7 @@ impl RowPreferences {
 }
 
 impl ClusterShape {
+    /// Selects the members that may hold replicas. Returns `None` if there are none.
     fn new(members: &[PlacementNode], partitions: u32, replication_factor: u32) -> Option<Self> {
         let mut registered: Vec<_> = members
             .iter()
@@ -191,6 +200,7 @@ impl ClusterShape {
             .collect();
         registered.sort_unstable_by_key(|member| member.node);
         registered.dedup_by_key(|member| member.node);
+
         let replicas = registered.len().min(replication_factor.max(1) as usize);
         let voters = voter_count(registered.len(), replication_factor);
         let not_lost = registered
@@ -203,6 +213,7 @@ impl ClusterShape {
             partitions.saturating_mul(replicas as u32) <= MAX_SEATS,
             "the settings of a cluster are bounded"
         );
+
         let zones: BTreeMap<_, _> = registered.iter().map(|member| (&member.zone, ())).collect();
         let zones: BTreeMap<_, _> = zones.into_keys().zip(0..).collect();
         let to_candidate = |member: &&PlacementNode| ReplicaCandidate {
@@ -212,6 +223,7 @@ impl ClusterShape {
             standing: member.standing,
         };
         let candidates: Vec<_> = registered.iter().map(to_candidate).collect();
+
         (!candidates.is_empty()).then(|| Self {
             ring: Ring::new(
                 candidates
@@ -233,10 +245,11 @@ impl ClusterShape {
             .collect()
     }
 
-    /// The nodes that hold each row.
+    /// Chooses the candidates that hold each row.
     fn assign_seats(&self, rows: &[RowPreferences]) -> Vec<Vec<usize>> {
         let shares = shares::replicas(&self.weights(), self.partitions, self.replicas);
         let (mut flow, source, sink, nodes) = self.build_network(&shares.bands);
+
         let mut row_arcs: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
         for preferences in rows {
             let row = flow.add_vertex();
@@ -247,6 +260,7 @@ impl ClusterShape {
                 flow.add_arc(row, zone_vertex, seats, 0);
                 zone_vertices.push(zone_vertex);
             }
+
             let arc = |&candidate: &usize| {
                 let price = self.seat_price(candidate, preferences.held[candidate])
                     + preferences.rank(candidate) * i64::from(!preferences.held[candidate]);
@@ -262,12 +276,14 @@ impl ClusterShape {
             };
             row_arcs.push(preferences.order.iter().map(arc).collect());
         }
+
         let sent = flow.send(source, sink, self.partitions * self.replicas);
         assert_eq!(
             sent,
             self.partitions * self.replicas,
             "every zone has its seats, and every node room for all rows"
         );
+
         let used = |arcs: Vec<(usize, ArcId)>| {
             arcs.into_iter()
                 .filter(|(_, arc)| flow.used(*arc) > 0)
@@ -279,10 +295,11 @@ impl ClusterShape {
             .collect()
     }
 
-    /// The preferred leader of each row, among its seats.
+    /// Chooses the preferred leader of each row, among its seats.
     fn assign_leaders(&self, rows: &[RowPreferences], seats: &[Vec<usize>]) -> Vec<usize> {
         let bands = shares::leaders(&self.weights(), self.partitions);
         let (mut flow, source, sink, nodes) = self.build_network(&bands);
+
         let mut row_arcs: Vec<Vec<(usize, ArcId)>> = Vec::with_capacity(rows.len());
         for (preferences, seats) in rows.iter().zip(seats) {
             let row = flow.add_vertex();
@@ -305,11 +322,13 @@ impl ClusterShape {
             };
             row_arcs.push(seats.iter().map(arc).collect());
         }
+
         let sent = flow.send(source, sink, self.partitions);
         assert_eq!(
             sent, self.partitions,
             "every row has a seat, and every node room for all rows"
         );
+
         let used = |arcs: &Vec<(usize, ArcId)>| {
             arcs.iter()
                 .find(|(_, arc)| flow.used(*arc) > 0)
@@ -321,7 +340,8 @@ impl ClusterShape {
             .collect()
     }
 
-    /// A source, a sink, and a point for each node with its band before the sink.
+    /// Builds a network in which each node's arcs to the sink are priced by its band. Returns it
+    /// with the source, the sink and the vertex of each node.
     fn build_network(&self, bands: &[SeatBand]) -> (FlowNetwork, usize, usize, Vec<usize>) {
         let (mut flow, source, sink) = (FlowNetwork::new(2), 0, 1);
         let FlowPrices {
@@ -330,10 +350,11 @@ impl ClusterShape {
             moved: _,
             unfit: _,
         } = self.prices;
+
         let mut nodes = Vec::with_capacity(bands.len());
         for (band, candidate) in bands.iter().zip(&self.candidates) {
             let vertex = flow.add_vertex();
-            // A lost node has no lower limit; one that does not answer keeps its limit.
+            // A lost node has no lower limit; one that does not respond keeps its limit.
             let low = if candidate.standing == NodeStanding::Lost {
                 0
             } else {
@@ -346,6 +367,7 @@ impl ClusterShape {
                 (band.high, unfair + 3 * uneven),
                 (self.partitions.max(band.high), 2 * unfair + 3 * uneven),
             ];
+
             let mut from = 0;
             for (to, price) in steps {
                 flow.add_arc(vertex, sink, to - from, price);
@@ -353,10 +375,11 @@ impl ClusterShape {
             }
             nodes.push(vertex);
         }
+
         (flow, source, sink, nodes)
     }
 
-    /// The price of a seat on this node, including the price of moving it there.
+    /// Returns the price of a seat on this node, including the price of moving it there.
     fn seat_price(&self, candidate: usize, present: bool) -> i64 {
         let unfit = match (self.candidates[candidate].standing, present) {
             (NodeStanding::Live, _) | (NodeStanding::Stopping | NodeStanding::Down, true) => 0,
@@ -367,6 +390,8 @@ impl ClusterShape {
         unfit + if present { 0 } else { self.prices.moved }
     }
 
+    /// Builds a row by choosing the voters among its seats.
+    ///
     /// The leader votes. For the other votes, nodes that are not lost come first, then zones
     /// without a voter, then nodes that vote already.
     fn build_row(&self, preferences: &RowPreferences, seats: &[usize], leader: usize) -> TargetRow {
@@ -393,12 +418,14 @@ impl ClusterShape {
                 .filter(|index| seats.contains(index) && !voters.contains(index));
             voters.extend(remaining.min_by_key(priority));
         }
+
         let others = preferences
             .order
             .iter()
             .copied()
             .filter(|&index| index != leader && seats.contains(&index));
         let (voting, learning): (Vec<_>, Vec<_>) = others.partition(|index| voters.contains(index));
+
         let replica = |role| {
             move |index: usize| Replica {
                 node: self.candidates[index].node,
@@ -411,6 +438,7 @@ impl ClusterShape {
         let replicas = voting
             .chain(learning.into_iter().map(replica(VotingRole::Learner)))
             .collect();
+
         TargetRow {
             replicas,
             leader: self.candidates[leader].node,

@@ -40,10 +40,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The version of the positions of members and keys, stored in the cluster's settings.
 pub const RING_VERSION: u32 = 1;
 
-/// Virtual nodes of a member of weight 1.
+/// The number of virtual nodes of a member of weight 1.
 pub const VNODES: u32 = 128;
 
-/// A larger weight counts as this one. A member of weight 0 is not on the ring.
+/// The maximum weight, to which larger ones are capped. A member of weight 0 is not on the ring.
 pub const MAX_WEIGHT: u32 = 16;
 
 const VNODE_SEED: u64 = 0x7269_6e67_6361_7264; // "ringcard"
@@ -61,7 +61,7 @@ impl RingId for NodeId {
     }
 }
 
-/// A ring of members. It never changes; other members need another ring.
+/// An immutable consistent-hash ring. A change of members needs a new ring.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ring<Id> {
     vnodes: HashRing<VirtualNode<Id>, BuildHasherDefault<IdentityHasher>>,
@@ -100,7 +100,7 @@ impl Hasher for IdentityHasher {
 }
 
 impl<Id: RingId> Ring<Id> {
-    /// A ring of members and their weights. Of a repeated member the largest weight counts.
+    /// Creates a ring from members and their weights. A repeated member gets its largest weight.
     pub fn new(members: impl IntoIterator<Item = (Id, u32)>) -> Self {
         let mut weighted: Vec<(Id, u32)> = members
             .into_iter()
@@ -108,6 +108,7 @@ impl<Id: RingId> Ring<Id> {
             .collect();
         weighted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
         weighted.dedup_by_key(|(id, _)| *id);
+
         let vnodes = weighted.into_iter().flat_map(|(member, weight)| {
             let count = VNODES * weight.min(MAX_WEIGHT);
             (0..count).map(move |number| VirtualNode {
@@ -118,27 +119,29 @@ impl<Id: RingId> Ring<Id> {
         Self::from_vnodes(vnodes.collect())
     }
 
-    /// Equal positions keep the order in which they are given, which is that of the members.
+    /// Creates a ring from virtual nodes. Equal positions keep the order in which they are given,
+    /// which is that of the members.
     fn from_vnodes(vnodes: Vec<VirtualNode<Id>>) -> Self {
         let mut ring = HashRing::with_hasher(BuildHasherDefault::default());
         ring.batch_add(vnodes);
         Self { vnodes: ring }
     }
 
-    /// The member that the key prefers; `None`: the ring is empty.
+    /// Returns the member that the key prefers, or `None` if the ring is empty.
     pub fn get(&self, key: &[u8]) -> Option<Id> {
         self.vnodes
             .get(&key_position(key))
             .map(|vnode| vnode.member)
     }
 
-    /// Every member once, the preferred one first. This copies the whole ring: use [`Ring::get`]
-    /// for one member.
+    /// Returns every member once, the preferred one first. This copies the whole ring: use
+    /// [`Ring::get`] for one member.
     pub fn order(&self, key: &[u8]) -> Vec<Id> {
         let vnodes = self
             .vnodes
             .get_with_replicas(&key_position(key), usize::MAX)
             .unwrap_or_default();
+
         let mut seen = BTreeSet::new();
         vnodes
             .into_iter()
@@ -148,7 +151,7 @@ impl<Id: RingId> Ring<Id> {
     }
 }
 
-/// The key of a partition.
+/// Returns the ring key of a partition.
 pub const fn partition_key(partition: PartitionId) -> [u8; 4] {
     partition.0.to_le_bytes()
 }

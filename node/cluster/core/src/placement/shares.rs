@@ -1,4 +1,4 @@
-//! How large a node's fair share is, and by how much a node may differ from it.
+//! Computes each node's fair share, and by how much a node may differ from it.
 //!
 //! Without zones and weights the share is the mean: replicas divided by nodes. Two things change
 //! that. A row never uses one node twice, so a node holds at most one replica of each row. And a
@@ -22,25 +22,25 @@ use std::collections::BTreeMap;
 /// The limits for the number of one node's replicas or leaders, from the lowest to the highest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SeatBand {
-    /// With fewer, the node gets more.
+    /// The lower limit. A node with fewer seats gets more.
     pub low: u32,
     /// The share, rounded down and up: the goal for a number that changes anyway.
     pub share_floor: u32,
     pub share_ceil: u32,
-    /// With more, some are taken away.
+    /// The upper limit. A node with more seats loses some.
     pub high: u32,
 }
 
 /// The limits of an assignment of seats to nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeatShares {
-    /// By node.
+    /// The band of each node.
     pub bands: Vec<SeatBand>,
-    /// By zone: how many seats of each row.
+    /// The number of seats that each zone has in a row.
     pub seats: BTreeMap<usize, u32>,
 }
 
-/// The shares for `rows` rows with `per_row` seats each. A node is (zone, weight).
+/// Computes the shares for `rows` rows with `per_row` seats each. A node is (zone, weight).
 pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
     let zones = group_by_zone(nodes);
     let seats = seats_per_zone(&zones, per_row);
@@ -48,6 +48,7 @@ pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
         .iter()
         .map(|(zone, members)| (total_weight(nodes, members), seats[zone] * rows))
         .collect();
+
     let mut bands = vec![ExactFraction::whole(0).band(); nodes.len()];
     let divided = divide(ExactFraction::whole(rows * per_row), &limits);
     for (members, zone_share) in zones.values().zip(divided) {
@@ -56,10 +57,11 @@ pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
             bands[node] = share.band();
         }
     }
+
     SeatShares { bands, seats }
 }
 
-/// The shares of the leaders of `rows` rows; zones do not matter.
+/// Computes the shares of the leaders of `rows` rows; zones do not matter.
 pub fn leaders(nodes: &[(usize, u32)], rows: u32) -> Vec<SeatBand> {
     let limits: Vec<_> = nodes.iter().map(|&(_, weight)| (weight, rows)).collect();
     divide(ExactFraction::whole(rows), &limits)
@@ -76,6 +78,8 @@ fn group_by_zone(nodes: &[(usize, u32)]) -> BTreeMap<usize, Vec<usize>> {
     zones
 }
 
+/// Returns the seats of each zone in a row.
+///
 /// For the most even spread, every zone has the same number of seats of a row, but not more than it
 /// has nodes.
 fn seats_per_zone(zones: &BTreeMap<usize, Vec<usize>>, per_row: u32) -> BTreeMap<usize, u32> {
@@ -94,7 +98,7 @@ fn total_weight(nodes: &[(usize, u32)], members: &[usize]) -> u32 {
 }
 
 /// Divides `total` by weight, so that no share is above its limit. What exceeds all limits is left
-/// out.
+/// out. Each part is (weight, limit).
 fn divide(total: ExactFraction, parts: &[(u32, u32)]) -> Vec<ExactFraction> {
     let mut shares = vec![None; parts.len()];
     let mut remaining = total;
@@ -114,6 +118,7 @@ fn divide(total: ExactFraction, parts: &[(u32, u32)]) -> Vec<ExactFraction> {
             };
             return shares.into_iter().enumerate().map(share).collect();
         }
+
         for part in full {
             shares[part] = Some(ExactFraction::whole(parts[part].1));
             remaining = remaining.saturating_sub(parts[part].1);
@@ -155,6 +160,7 @@ impl ExactFraction {
         self.numerator > u128::from(number) * self.denominator
     }
 
+    /// Returns the band of 10 % around this share, rounded outwards.
     fn band(self) -> SeatBand {
         let (low, below) = (
             self.numerator * 9 / (self.denominator * 10),

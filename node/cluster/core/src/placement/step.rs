@@ -17,7 +17,7 @@
 //!
 //! A change of voters that was left half done (a joint membership) is finished first, as it was
 //! begun. If the table has changed, learners that it does not name any more are removed. The group
-//! does not wait for a learner that does not answer, and a voter that does not answer is the first
+//! does not wait for an unresponsive learner, and an unresponsive voter is the first
 //! to be replaced.
 //!
 //! Invariants of each step:
@@ -45,19 +45,19 @@ use super::{LivenessTracker, Replica, TargetRow, VotingRole};
 pub struct ObservedGroup {
     /// The voters of the committed membership; of the old one while it is joint.
     pub voters: Vec<NodeId>,
-    /// While the membership is joint: the voters after the change.
+    /// The voters after the change, while the membership is joint.
     pub incoming: Option<Vec<NodeId>>,
     /// Members without a vote.
     pub learners: Vec<NodeId>,
-    /// `None`: no leader is known, so no step is possible.
+    /// The leader, if one is known. Without one, no step is possible.
     pub leader: Option<NodeId>,
-    /// How many entries of the leader's log each member lacks. Absent: not known.
+    /// The number of entries by which each member trails the leader's log, where known.
     pub lag: BTreeMap<NodeId, u64>,
     /// Nodes that got a replica and have not confirmed that it is deleted, whether or not the
     /// membership names them.
     pub holders: Vec<NodeId>,
-    /// The log has a membership entry that is not committed; the fields here show the membership
-    /// before it.
+    /// Whether the log has a membership entry that is not committed; the fields here show the
+    /// membership before it.
     pub uncommitted: bool,
     /// A step that the caller has begun and that has not returned.
     pub in_flight: Option<PlacementStep>,
@@ -70,7 +70,7 @@ impl ObservedGroup {
     }
 }
 
-/// One change of one group. Each may be repeated without harm.
+/// One idempotent change to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlacementStep {
     /// Give the node a replica with a new id, unless it holds one, and add it to the membership as
@@ -89,35 +89,36 @@ pub enum PlacementStep {
 /// What a group's state requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepDecision {
-    /// The group is as the row says.
+    /// The group matches its row.
     Settled,
-    /// The group is as the row says, but this node should lead it.
+    /// The group matches its row, but this node should lead it.
     Prefer(NodeId),
-    /// A change or a learner is under way: ask again later.
+    /// A change is in progress, or a learner is catching up. Check again later.
     Waiting,
     /// Nothing can be done before a node or a majority is back.
     Blocked,
-    /// Carry out this step, then ask again.
+    /// Carry out this step, then check again.
     Step(PlacementStep),
 }
 
 /// Which nodes are up, and which count as caught up.
 #[derive(Debug, Clone, Copy)]
 pub struct CatchUpLimits<'a> {
-    /// Which nodes answer, and for how long they have.
+    /// The liveness of the nodes.
     pub nodes: &'a LivenessTracker,
-    /// How many entries a member may lack.
+    /// The maximum lag, in entries, of a member that counts as caught up.
     pub caught_up: u64,
-    /// The time of the decision. A node must have answered for a while before it is preferred as
-    /// leader.
+    /// The time of the decision. A node must have been responsive for a while before it is
+    /// preferred as leader.
     pub now: Instant,
 }
 
-/// The next step of a group that should become `row`.
+/// Returns the next step that moves `group` towards `row`.
 pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> StepDecision {
     let Some(leader) = group.leader.filter(|leader| limits.nodes.is_live(*leader)) else {
         return StepDecision::Blocked;
     };
+
     let planner = StepPlanner {
         row,
         group,
@@ -133,8 +134,8 @@ pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -
     }
 }
 
-/// The nodes of the row that are catching up, or are about to. Without a leader that is up, there
-/// are none.
+/// Returns the nodes of the row that are catching up, or are about to. Without a leader that is up,
+/// there are none.
 fn catching_up(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> Vec<NodeId> {
     if !group
         .leader
@@ -142,12 +143,14 @@ fn catching_up(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>
     {
         return Vec::new();
     }
+
     let mut learners = group.learners.clone();
     if let Some(PlacementStep::AddLearner(node)) = group.in_flight
         && !learners.contains(&node)
     {
         learners.push(node);
     }
+
     learners.retain(|node| row.role(*node).is_some());
     learners.retain(|node| limits.nodes.is_live(*node) && !limits.has_caught_up(group, *node));
     learners
@@ -162,7 +165,7 @@ impl CatchUpLimits<'_> {
                 .is_some_and(|lag| *lag <= self.caught_up)
     }
 
-    /// Whether the node can vote at once.
+    /// Whether the node can vote immediately.
     fn is_ready(&self, group: &ObservedGroup, node: NodeId) -> bool {
         self.nodes.is_live(node) && self.has_caught_up(group, node)
     }
@@ -176,6 +179,7 @@ impl CatchUpLimits<'_> {
     }
 }
 
+/// Chooses the next step of a group that has a live leader.
 struct StepPlanner<'a> {
     row: &'a TargetRow,
     group: &'a ObservedGroup,
@@ -184,7 +188,7 @@ struct StepPlanner<'a> {
 }
 
 impl StepPlanner<'_> {
-    /// A joint membership is finished as it was begun, even if the row has changed.
+    /// Finishes a joint membership as it was begun, even if the row has changed.
     fn finish_joint(&self, incoming: &[NodeId]) -> StepDecision {
         if !incoming.contains(&self.leader)
             && let Some(next_leader) = self.next_leader(incoming)
@@ -194,6 +198,8 @@ impl StepPlanner<'_> {
         StepDecision::Step(PlacementStep::ChangeVoters(incoming.to_vec()))
     }
 
+    /// Chooses the step for a membership that is not joint: voters first, then removals, then
+    /// additions.
     fn plan_uniform(&self) -> StepDecision {
         self.change_voters()
             .or_else(|| self.remove_surplus())
@@ -202,23 +208,28 @@ impl StepPlanner<'_> {
             .unwrap_or_else(|| self.idle_decision())
     }
 
+    /// Returns a change of voters, or the leader transfer that must precede it.
     fn change_voters(&self) -> Option<PlacementStep> {
         let new_voters = self.next_voters(&[])?;
         if new_voters.contains(&self.leader) {
             return Some(PlacementStep::ChangeVoters(new_voters));
         }
+
+        // The leader would lose its vote. Transfer leadership first, or make a change that keeps
+        // it.
         if let Some(next_leader) = self.next_leader(&new_voters) {
             return Some(PlacementStep::TransferLeader(next_leader));
         }
         if let Some(with_leader) = self.next_voters(&[self.leader]) {
             return Some(PlacementStep::ChangeVoters(with_leader));
         }
+
         let one_vote_moves = self.group.voters.len() == 1 && self.row.voters().count() == 1;
         one_vote_moves.then_some(PlacementStep::ChangeVoters(new_voters))
     }
 
-    /// The node that should lead before the leader loses its vote: a voter both before and after
-    /// the change.
+    /// Returns the node that should lead before the leader loses its vote: a voter both before and
+    /// after the change.
     fn next_leader(&self, new_voters: &[NodeId]) -> Option<NodeId> {
         let is_eligible = |node: &NodeId| {
             *node != self.leader
@@ -231,8 +242,8 @@ impl StepPlanner<'_> {
         self.group.voters.iter().copied().find(is_eligible)
     }
 
-    /// The voters that are closest to the row's and possible in one change, with `required` among them;
-    /// `None`: no change.
+    /// Returns the voters closest to the row's that one change can reach, keeping those in
+    /// `required`. Returns `None` if no change is needed or possible.
     fn next_voters(&self, required: &[NodeId]) -> Option<Vec<NodeId>> {
         let (mut voters, goal) = (self.group.voters.clone(), self.row.voters().count());
         let mut ready: Vec<_> = self
@@ -243,13 +254,14 @@ impl StepPlanner<'_> {
         ready.retain(|node| {
             self.group.learners.contains(node) && self.limits.is_ready(self.group, *node)
         });
+
         let mut surplus: Vec<_> = voters
             .iter()
             .copied()
             .filter(|node| !required.contains(node))
             .collect();
         surplus.retain(|node| self.row.role(*node) != Some(VotingRole::Voter));
-        // They are removed from the front: those that do not answer first, the leader last.
+        // They are removed from the front: unresponsive ones first, the leader last.
         surplus.sort_by_key(|node| {
             (
                 self.limits.nodes.is_live(*node),
@@ -257,10 +269,14 @@ impl StepPlanner<'_> {
                 *node,
             )
         });
+
+        // Replace votes one for one.
         let swaps = ready.len().min(surplus.len());
         voters.retain(|node| !surplus[..swaps].contains(node));
         voters.extend(ready.drain(..swaps));
         surplus.drain(..swaps);
+
+        // Grow or shrink towards the goal, stopping one short if the number would be even.
         if voters.len() < goal {
             let more = (goal - voters.len()).min(ready.len());
             voters.extend(
@@ -271,6 +287,7 @@ impl StepPlanner<'_> {
             let fewer = fewer - usize::from((voters.len() - fewer).is_multiple_of(2) && fewer > 0);
             voters.retain(|node| !surplus[..fewer].contains(node));
         }
+
         voters.sort_unstable();
         let mut before = self.group.voters.clone();
         before.sort_unstable();
@@ -285,6 +302,7 @@ impl StepPlanner<'_> {
         if let Some(learner) = group.learners.iter().copied().find(is_surplus) {
             return Some(PlacementStep::RemoveLearner(learner));
         }
+
         let is_member =
             |node: &NodeId| group.voters.contains(node) || group.learners.contains(node);
         group
@@ -295,12 +313,15 @@ impl StepPlanner<'_> {
             .map(PlacementStep::DropReplica)
     }
 
-    /// One node after the other: a leader that sends the log to two nodes at once takes twice as
-    /// long for the first.
+    /// Adds the next missing node as a learner.
+    ///
+    /// Nodes are added one at a time: a leader that sends the log to two nodes at once takes twice
+    /// as long for the first.
     fn add_learner(&self) -> Option<PlacementStep> {
         if !catching_up(self.row, self.group, self.limits).is_empty() {
             return None;
         }
+
         let is_member =
             |node: &NodeId| self.group.voters.contains(node) || self.group.learners.contains(node);
         let planned = self.row.replicas.iter().map(|replica| replica.node);
@@ -310,10 +331,12 @@ impl StepPlanner<'_> {
             .map(PlacementStep::AddLearner)
     }
 
+    /// Classifies a group for which no membership step is possible.
     fn idle_decision(&self) -> StepDecision {
         if !catching_up(self.row, self.group, self.limits).is_empty() {
             return StepDecision::Waiting;
         }
+
         let has_role = |replica: &Replica| match replica.role {
             VotingRole::Voter => self.group.voters.contains(&replica.node),
             VotingRole::Learner => self.group.learners.contains(&replica.node),
@@ -323,6 +346,7 @@ impl StepPlanner<'_> {
         {
             return StepDecision::Blocked;
         }
+
         let preferred = self.row.leader;
         let settled = self.limits.nodes.is_settled(preferred, self.limits.now);
         let can_lead = self.limits.is_ready(self.group, preferred) && settled;

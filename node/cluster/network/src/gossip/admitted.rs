@@ -1,6 +1,6 @@
 //! Decides which nodes the gossip library learns of.
 //!
-//! The library remembers every node that a message names, and tells all others of it. A program
+//! The library remembers every node that a message names, and spreads it to all others. A program
 //! with the cluster's key could invent so many that the list of them no longer fits into a message;
 //! then healthy nodes would not hear of each other. So nodes beyond a limit are removed from a
 //! message before the library gets it.
@@ -19,9 +19,9 @@ use parking_lot::RwLock;
 
 use super::{announce, scan};
 
-/// Most nodes that the log has not named yet.
+/// The maximum number of admitted nodes that the log has not registered yet.
 pub(super) const MAX_UNREGISTERED: usize = 64;
-/// Most nodes, counting restarts. Fewer than a message may name (`scan`).
+/// The maximum number of admitted nodes, counting restarts. Fewer than a message may name (`scan`).
 const MAX_ADMITTED: usize = 900;
 /// A node that no message has named for this long is forgotten here. Messages name a live node all
 /// the time.
@@ -52,7 +52,7 @@ impl RegisteredNodes {
 #[derive(Debug)]
 pub struct AdmittedNodes {
     registered: RegisteredNodes,
-    /// By the ids that the library uses. A node that restarts gets another one.
+    /// The admitted nodes, by the ids that the library uses. A node that restarts gets another one.
     known: BTreeMap<Vec<u8>, AdmittedNode>,
 }
 
@@ -61,7 +61,7 @@ struct AdmittedNode {
     node: NodeId,
     /// When a message last named it.
     last_seen: Instant,
-    /// The log names it or has named it.
+    /// Whether the log has ever registered the node.
     was_registered: bool,
 }
 
@@ -83,12 +83,15 @@ impl AdmittedNodes {
                 known.was_registered = known.was_registered || registered.contains(known.node);
                 return true;
             }
+
             let Some(node) = std::str::from_utf8(mention.name)
                 .ok()
                 .and_then(announce::parse_node_id)
             else {
                 return false;
             };
+
+            // Expire and count at most once per message, and only if it names a new node.
             let unregistered = unregistered.get_or_insert_with(|| {
                 known.retain(|_, admitted| now.saturating_since(admitted.last_seen) < FORGET_AFTER);
                 known
@@ -100,6 +103,7 @@ impl AdmittedNodes {
             if known.len() >= MAX_ADMITTED || !was_registered && *unregistered >= MAX_UNREGISTERED {
                 return false;
             }
+
             *unregistered += usize::from(!was_registered);
             known.insert(
                 mention.id.to_vec(),

@@ -26,34 +26,34 @@ const ME: &str = "me";
 const OWNED: &str = "own";
 const TYPE: &str = "t/";
 
-/// Most hosted types of one node.
+/// The maximum number of hosted types of one node.
 pub const MAX_TYPES: usize = 1_000;
-/// Most bytes of all their names together.
+/// The maximum total length of a node's type names, in bytes.
 pub const MAX_TYPES_BYTES: usize = 64 << 10;
-/// Longest name of a type. `callboard_machine::limits` accepts no longer one.
+/// The maximum length of a type name. `callboard_machine::limits` accepts no longer one.
 const MAX_TYPE_NAME_BYTES: usize = 1_024;
-/// Longest name, address or zone, in bytes. A longer one is cut, so that `me` fits into a datagram
-/// even when each character needs escaping.
+/// The maximum length of a name, address or zone, in bytes. A longer one is truncated, so that `me`
+/// fits into a datagram even when each character needs escaping.
 const MAX_TEXT: usize = 512;
-/// Most addresses of one node.
+/// The maximum number of addresses of one node.
 const MAX_ADDRESSES: usize = 8;
-/// Most partitions of a cluster.
+/// The maximum number of partitions of a cluster.
 pub const MAX_PARTITIONS: usize = callboard_types::MAX_PARTITIONS as usize;
 
 /// What a node announces about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeAnnouncement {
-    /// `--node-name`.
+    /// The value of `--node-name`.
     pub name: Arc<str>,
-    /// `--zone`. Empty if the node has none.
+    /// The value of `--zone`, or empty.
     pub zone: Arc<str>,
     /// Whether the node holds replicas.
     pub role: ViewRole,
-    /// Whether the node starts, serves or ends.
+    /// The node's lifecycle phase.
     pub phase: AnnouncedPhase,
     /// The namespace of its app.
     pub namespace: Arc<str>,
-    /// `None` before the node has joined a cluster.
+    /// The node's cluster, or `None` before it has joined one.
     pub cluster: Option<ClusterId>,
     /// The highest recovery generation that the node knows.
     pub recovery: u64,
@@ -65,30 +65,32 @@ pub struct NodeAnnouncement {
     /// ignore them while the app is unhealthy. So a short health problem changes one small value
     /// and not all of these. An app that hosts actors over a stream has types here but no `app`.
     pub types: BTreeMap<Arc<str>, u64>,
-    /// Partitions that the node owns, and the epoch of each. Callers ask this node first.
+    /// Partitions that the node owns, and the epoch of each. Callers try this node first.
     pub owned: BTreeMap<PartitionId, Epoch>,
-    /// The topics have used their share of its disk.
+    /// Whether the topics have used their share of its disk.
     pub topics_over_budget: bool,
-    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes
-    /// events.
+    /// Whether the topics have reached the hard limit of its disk, so that no shard with a replica
+    /// there accepts events.
     pub topics_at_limit: bool,
-    /// Its disk needs the room of retained events.
+    /// Whether its disk needs the space that retained events use.
     pub evicts_events: bool,
-    /// The node's disk is nearly full.
+    /// Whether the node's disk is nearly full.
     pub disk_short: bool,
-    /// Its disk takes a second or longer to sync.
+    /// Whether its disk takes a second or longer to sync.
     pub disk_slow: bool,
-    /// It has found damage in its data.
+    /// Whether it has found corruption in its data.
     pub data_corrupt: bool,
-    /// Its report has problems, so the periodic survey asks it even if it holds no replicas.
+    /// Whether it has problems to report, so that the periodic survey queries it even if it holds
+    /// no replicas.
     pub has_problems: bool,
-    /// `--missed-firings`. The owners of its app's reminders and jobs follow these rules.
+    /// The value of `--missed-firings`. The owners of its app's reminders and jobs follow these
+    /// rules.
     pub missed_firings: Arc<str>,
-    /// A digest of the subscriptions to topics that the node serves. 0: it serves none.
+    /// A digest of the topic subscriptions that the node serves, or 0 if there are none.
     pub subscriptions: u64,
-    /// `--app-id`, also if the app has no port.
+    /// The value of `--app-id`, even if the app has no port.
     pub app_id: Arc<str>,
-    /// A digest of what its workers of workflows offer. 0: it has never had one.
+    /// A digest of what its workflow workers offer, or 0 if it has never had a worker.
     pub workers: u64,
 }
 
@@ -121,7 +123,7 @@ impl Default for NodeAnnouncement {
     }
 }
 
-/// Where a node is between its start and its end.
+/// The lifecycle phase that a node announces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AnnouncedPhase {
@@ -150,6 +152,7 @@ pub struct EncodedKeys {
     pub omitted: usize,
 }
 
+/// The JSON value of the key `me`.
 #[derive(Serialize, Deserialize)]
 struct OwnAnnouncement {
     name: String,
@@ -207,6 +210,7 @@ struct AppText {
 }
 
 impl NodeAnnouncement {
+    /// Encodes the announcement as gossip keys, omitting what exceeds the limits.
     pub(crate) fn encode(&self) -> EncodedKeys {
         let role = match self.role {
             ViewRole::Storage => RoleText::Storage,
@@ -243,11 +247,13 @@ impl NodeAnnouncement {
             app_id: truncate(&self.app_id),
             workers: Some(self.workers).filter(|digest| *digest != 0),
         };
+
         let mut keys = GossipKeys::new();
         keys.insert(
             ME.to_owned(),
             serde_json::to_string(&me).unwrap_or_default(),
         );
+
         let owned: Vec<_> = self
             .owned
             .iter()
@@ -271,10 +277,12 @@ impl NodeAnnouncement {
             bytes += name.len();
             keys.insert(format!("{TYPE}{name}"), format!("{digest:x}"));
         }
+
         EncodedKeys { keys, omitted }
     }
 
-    /// `None` if `me` has not arrived yet or cannot be read.
+    /// Decodes an announcement from gossip keys. Returns `None` if `me` has not arrived yet or
+    /// cannot be read.
     pub fn decode<'a>(keys: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
         let (mut me, mut owned, mut types) = (None, BTreeMap::new(), BTreeMap::new());
         for (key, value) in keys {
@@ -294,6 +302,7 @@ impl NodeAnnouncement {
                     .collect();
             }
         }
+
         let me = me?;
         let cluster = match me.cluster {
             Some(text) => Some(ClusterId(u128::from_str_radix(&text, 16).ok()?)),
@@ -303,6 +312,7 @@ impl NodeAnnouncement {
             RoleText::Storage => ViewRole::Storage,
             RoleText::Gateway => ViewRole::Gateway,
         };
+
         Some(Self {
             name: me.name.into(),
             zone: me.zone.into(),
@@ -339,12 +349,12 @@ impl NodeAnnouncement {
     }
 }
 
-/// The name of a node in gossip.
+/// Formats a node id as its name in gossip.
 pub fn format_node_id(node: NodeId) -> String {
     node.to_string()
 }
 
-/// The node with this name in gossip.
+/// Parses a node's name in gossip. Only the canonical spelling is accepted.
 pub fn parse_node_id(text: &str) -> Option<NodeId> {
     let id = NodeId(u64::from_str_radix(text, 16).ok()?);
     (format_node_id(id) == text).then_some(id)

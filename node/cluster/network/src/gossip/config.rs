@@ -20,15 +20,16 @@ pub struct MembershipConfig {
     pub cluster: String,
     /// This node's id, the same in all its starts.
     pub node: NodeId,
-    /// Higher than at each earlier start of this node, even if the clock was set back since.
+    /// The incarnation number. It is higher than at each earlier start of this node, even if the
+    /// clock was set back since.
     pub node_start: u64,
     /// The address to which other nodes send gossip. Not a wildcard address.
     pub advertise: SocketAddr,
     /// The keys that sign and verify datagrams.
     pub keys: ClusterKeys,
-    /// Gets the senders of gossip that has this cluster's name and other keys.
+    /// Collects the senders of gossip that has this cluster's name and other keys.
     pub foreign: ForeignContacts,
-    /// Carries gossip where UDP is blocked.
+    /// The links that carry gossip where UDP is blocked.
     pub links: Option<PeerReach>,
     pub(super) hearing: Arc<Mutex<UdpReachability>>,
     pub(super) registered: RegisteredNodes,
@@ -36,7 +37,7 @@ pub struct MembershipConfig {
 }
 
 impl MembershipConfig {
-    /// Settings with the default timing: a round of gossip every 200 ms.
+    /// Creates settings with the default timing: a round of gossip every 200 ms.
     pub fn new(
         cluster: &str,
         keys: ClusterKeys,
@@ -59,8 +60,9 @@ impl MembershipConfig {
     }
 }
 
-/// How fast gossip is. A node is dead when its heartbeat is missing for `phi` times the mean
-/// interval of its last `window` heartbeats. The mean begins with `initial_interval`.
+/// The timing of gossip and its failure detector. A node is dead when its heartbeat is missing for
+/// `phi` times the mean interval of its last `window` heartbeats. The mean begins with
+/// `initial_interval`.
 #[derive(Debug, Clone)]
 pub(crate) struct GossipTuning {
     /// The time between two rounds.
@@ -68,10 +70,9 @@ pub(crate) struct GossipTuning {
     pub phi: f64,
     pub initial_interval: Duration,
     pub window: usize,
-    /// Longer intervals do not count towards the mean.
+    /// The longest heartbeat interval that counts towards the mean.
     pub max_interval: Duration,
-    /// A dead node is forgotten after this time. After half of it, other nodes are no longer told
-    /// about it.
+    /// A dead node is forgotten after this time. After half of it, gossip stops mentioning it.
     pub forget_dead: Duration,
     /// Changes of this node's announcement within this time are sent together.
     pub coalesce: Duration,

@@ -1,5 +1,5 @@
-//! Answers a gateway: takes its announcement, and sends it the members that have changed since its
-//! last call.
+//! The home node's handler for a gateway's calls: stores its announcement, and sends it the members
+//! that have changed since its last call.
 //!
 //! A call without news waits for a change (long polling). So an idle gateway and its home node
 //! exchange two small messages a second, however many nodes the cluster has.
@@ -19,11 +19,12 @@ use crate::peer::{PeerFailure, PeerId};
 
 /// How long a response waits for a change.
 pub(super) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// A response ends with the member that makes it larger than this. The next call gets the rest.
+/// The page size. A response ends with the member that makes it larger than this. The next call
+/// gets the rest.
 const PAGE_BYTES: usize = 128 << 10;
 
 impl GossipHandle {
-    /// Answers the call of a gateway. Any node tells which storage nodes it knows, but only a
+    /// Handles a gateway's call. Any node reports which storage nodes it knows, but only a
     /// storage node becomes the home node of the caller.
     ///
     /// # Errors
@@ -48,6 +49,7 @@ impl GossipHandle {
             return Err(PeerFailure::busy("this node leaves"));
         }
         let (mut members, source_start) = (inner.members.clone(), inner.node_start);
+        // A call without a caller is a probe, which only lists the storage nodes.
         let Some(caller) = call.caller else {
             let members = members.borrow().clone();
             let storage = members
@@ -59,7 +61,9 @@ impl GossipHandle {
                 ..Default::default()
             });
         };
+
         let has_announcement = self.record_call(from, &caller, call.version)?;
+        // Change numbers from an earlier start of this node mean nothing.
         let after = if call.source_start == source_start {
             call.after
         } else {
@@ -75,6 +79,7 @@ impl GossipHandle {
                 .await,
             );
         }
+
         let (members, upto) = changes_after(&members.borrow().clone(), after);
         Ok(wire::MembersUpdate {
             source_start,
@@ -84,7 +89,7 @@ impl GossipHandle {
         })
     }
 
-    /// Returns whether this node has the caller's latest announcement.
+    /// Records a gateway's call. Returns whether this node has the caller's latest announcement.
     fn record_call(
         &self,
         from: NodeId,
@@ -94,6 +99,7 @@ impl GossipHandle {
         if !self.is_gossiping() {
             return Err(PeerFailure::rejected("this node is a gateway"));
         }
+
         let gossip = caller.gossip.parse().map_err(PeerFailure::rejected)?;
         let gateway_version = GatewayVersion {
             node_start: caller.node_start,
@@ -104,6 +110,7 @@ impl GossipHandle {
             role: ViewRole::Gateway,
             ..announcement
         });
+
         let mut result = Ok(false);
         self.inner.gateways.send_if_modified(|gateways| {
             let changed = gateways.on_call(
@@ -120,11 +127,13 @@ impl GossipHandle {
     }
 }
 
-/// One page of the members that have changed after the change `after`, and the last change in it.
+/// Returns one page of the members that have changed after the change `after`, and the last change
+/// in it.
 fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64) {
     if members.last_change <= after {
         return (Vec::new(), after);
     }
+
     let mut changed: Vec<_> = members
         .all
         .iter()
@@ -143,7 +152,7 @@ fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64
     (page, members.last_change)
 }
 
-/// Whether more members may follow at once.
+/// Whether the update is a full page, so that more members may follow immediately.
 pub(super) fn is_full(update: &wire::MembersUpdate) -> bool {
     update.encoded_len() > PAGE_BYTES
 }
@@ -167,7 +176,8 @@ pub(super) fn encode_keys(announcement: &NodeAnnouncement) -> Vec<wire::Announce
         .collect()
 }
 
-/// `None` if the member cannot be read. Gossip is a hint, so that is no error.
+/// Decodes a member, or returns `None` if it is malformed. Gossip is a hint, so that is not an
+/// error.
 pub(super) fn decode(member: &wire::Member) -> Option<SeenMember> {
     Some(SeenMember {
         node: NodeId(member.node),

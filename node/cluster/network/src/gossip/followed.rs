@@ -1,4 +1,4 @@
-//! What a gateway knows of the other nodes: the responses of its home nodes, put together.
+//! A gateway's member list, merged from the responses of its home nodes.
 //!
 //! - What the home node says of a member replaces what was known.
 //! - A new home node begins with all its members. If it has just started, it does not know all
@@ -17,9 +17,10 @@ use super::ViewRole;
 use super::gateways::HOME_FAILOVER_GRACE;
 use super::members::SeenMember;
 
-/// The members, with those that have ended lately.
+/// The maximum number of members, including those that stopped recently.
 const MAX_MEMBERS: usize = 2 * MAX_NODES;
 
+/// The members that a gateway has learned of.
 #[derive(Debug, Default)]
 pub(super) struct FollowedMembers {
     all: BTreeMap<NodeId, FollowedMember>,
@@ -28,12 +29,12 @@ pub(super) struct FollowedMembers {
 #[derive(Debug)]
 struct FollowedMember {
     seen: SeenMember,
-    /// `None`: it is alive, and nothing speaks against that.
+    /// The instant from which the member counts as dead, or `None` if it is not in doubt.
     dead_from: Option<Instant>,
 }
 
 impl FollowedMembers {
-    /// The home node has named this member.
+    /// Stores a member that the home node has reported.
     pub fn put(&mut self, now: Instant, seen: SeenMember) {
         if self.all.len() >= MAX_MEMBERS {
             self.forget_dead(now, Duration::ZERO);
@@ -45,8 +46,10 @@ impl FollowedMembers {
         }
     }
 
-    /// Another node has named this member. It may know less, so only a later start counts. Returns
-    /// whether it is one.
+    /// Stores a member reported by a node other than the home node, and returns whether it did.
+    ///
+    /// That node may know less, so only a later start counts, or a new address of a member in
+    /// doubt.
     pub fn put_if_later(&mut self, now: Instant, seen: SeenMember) -> bool {
         let is_later = self.all.get(&seen.node).is_none_or(|member| {
             let is_moved =
@@ -59,7 +62,8 @@ impl FollowedMembers {
         is_later
     }
 
-    /// A new home node is about to name all its members.
+    /// Prepares for the full member list of a new home node. Members that it omits expire after a
+    /// grace period.
     pub fn begin_resync(&mut self, now: Instant) {
         for member in self.all.values_mut() {
             member
@@ -68,8 +72,7 @@ impl FollowedMembers {
         }
     }
 
-    /// The home node has not named all its members yet. The time for those that it has left out so
-    /// far begins again.
+    /// Restarts the grace period of unconfirmed members, because more pages will follow.
     pub fn extend_resync(&mut self, now: Instant) {
         for from in self
             .all
@@ -81,7 +84,7 @@ impl FollowedMembers {
         }
     }
 
-    /// No storage node answers.
+    /// Marks all storage nodes as dead, because none responds.
     pub fn mark_storage_nodes_dead(&mut self, now: Instant) {
         for member in self
             .all
@@ -100,6 +103,7 @@ impl FollowedMembers {
         });
     }
 
+    /// Returns all members, with their liveness at `now`.
     pub fn seen(&self, now: Instant) -> impl Iterator<Item = SeenMember> {
         let alive = move |member: &FollowedMember| member.dead_from.is_none_or(|from| now < from);
         self.all.values().map(move |member| SeenMember {

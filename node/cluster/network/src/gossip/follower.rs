@@ -1,12 +1,12 @@
 //! The gateway's side of membership. It runs in place of gossip, and gives the node the same view.
 //!
-//! The gateway calls its home node again and again (`feed`). A call brings a changed announcement
+//! The gateway calls its home node in a loop (`feed`). A call brings a changed announcement
 //! there, shows that the gateway is alive, and returns what has changed.
 //!
 //! It looks for another home node if a call fails, or if its own sees no majority of the storage
-//! nodes. In each round it then asks one more storage node, without waiting for the earlier ones
+//! nodes. In each round it then probes one more storage node, without waiting for the earlier ones
 //! (as in RFC 8305, "Happy Eyeballs"). The storage nodes may have other addresses by now. So a
-//! gateway without a home node also asks at its seeds, and at each address from which gossip of its
+//! gateway without a home node also probes its seeds, and each address from which gossip of its
 //! cluster arrives.
 
 use std::collections::BTreeSet;
@@ -32,18 +32,18 @@ use super::{MembershipConfig, ViewRole, feed};
 use crate::node_client::NodeClient;
 use crate::peer::NodeLinks;
 
-/// How long a node may take for a response, beside its wait for a change.
+/// The timeout for a response, in addition to the long poll.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for the first call, which may need a connection and brings a full page.
+/// The timeout for the first call, which may need a connection and brings a full page.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without a home node, the storage nodes count as dead.
 const STORAGE_LOST_AFTER: Duration = Duration::from_secs(2);
-/// A gateway that leaves tries this long to tell its home node.
+/// How long a leaving gateway tries to notify its home node.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Most questions of a search that wait for their responses.
+/// The maximum number of probes in flight.
 const MAX_PROBES: usize = 32;
 
-/// Whom a gateway asks.
+/// The target of a gateway's request for members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemberSource {
     Node(NodeId),
@@ -51,7 +51,7 @@ pub(super) enum MemberSource {
     Address(SocketAddr),
 }
 
-/// `None`: there is no response.
+/// The response to a request for members, or `None` if the request failed.
 type MembersResponse = Option<wire::MembersUpdate>;
 
 /// How a gateway reaches other nodes. Tests implement it in memory.
@@ -99,24 +99,24 @@ impl MemberSources for LinkedSources {
     }
 }
 
-/// The state of the task.
+/// The task that keeps a gateway's view up to date by polling its home node.
 pub(super) struct MemberFollower {
     config: MembershipConfig,
     channels: GossipChannels,
     sources: Box<dyn MemberSources>,
     announcement: Arc<NodeAnnouncement>,
-    /// Of `announcement`, as `gateways` describes it.
+    /// The version of `announcement`, as `gateways` describes it.
     version: u64,
     members: FollowedMembers,
     home: Option<HomeNode>,
     homeless_since: Instant,
-    /// `None`: `members` is not what any one node has said.
+    /// The position in a node's feed. `None` if `members` does not mirror any single node.
     cursor: Option<FeedCursor>,
-    /// The running call of the home node.
+    /// The in-flight call to the home node.
     call: Option<BoxFuture<'static, MembersResponse>>,
     probes: FuturesUnordered<BoxFuture<'static, (MemberSource, MembersResponse)>>,
-    /// Chooses whom the next round asks. It begins anywhere, so that the gateways spread over the
-    /// storage nodes.
+    /// The round-robin counter for probes. It starts at random, so that the gateways spread over
+    /// the storage nodes.
     rotation: usize,
 }
 
@@ -130,7 +130,7 @@ struct HomeNode {
     confirmed_version: u64,
 }
 
-/// How far this gateway has followed a node. After a failed call, it can go on there.
+/// How far this gateway has followed a node. After a failed call, it can resume there.
 #[derive(Debug, Clone, Copy)]
 struct FeedCursor {
     node: NodeId,
@@ -178,6 +178,7 @@ impl MemberFollower {
                 .then(|()| tokio::time::sleep(LEAVE_TIMEOUT))
         );
         let mut rounds = clock::beats(self.config.tuning.interval);
+
         self.publish_members();
         while !self.has_left() {
             if self.announcement.role == ViewRole::Storage {
@@ -185,6 +186,7 @@ impl MemberFollower {
                 self.channels.needs_seeds.send_replace(true);
                 return Some((self.config, self.channels));
             }
+
             tokio::select! {
                 biased;
                 () = self.channels.tasks.stopping() => return None,
@@ -200,6 +202,7 @@ impl MemberFollower {
                 }
             }
         }
+
         let tasks = self.channels.tasks.clone();
         (self.call, self.probes) = (None, FuturesUnordered::new());
         drop(left);
@@ -207,6 +210,7 @@ impl MemberFollower {
         None
     }
 
+    /// Whether the home node has confirmed that this gateway is leaving.
     fn has_left(&self) -> bool {
         self.announcement.phase == AnnouncedPhase::Leaving
             && self
@@ -217,6 +221,7 @@ impl MemberFollower {
     fn on_announcement(&mut self) {
         self.announcement = Arc::new(self.channels.announcement.borrow_and_update().clone());
         self.version += 1;
+
         // Only a call that waits for a change is given up. After any other one, the next call
         // follows soon.
         if self
@@ -228,9 +233,11 @@ impl MemberFollower {
         self.publish_members();
     }
 
+    /// Starts the next call to the home node. It carries the announcement unless that is confirmed.
     fn call_home(&mut self) {
         let Some(home) = &mut self.home else { return };
         home.sent_version = self.version;
+
         let caller = wire::Member {
             node_start: self.config.node_start,
             gossip: self.config.advertise.to_string(),
@@ -250,6 +257,7 @@ impl MemberFollower {
             source_start,
             after,
         };
+
         let timeout = if home.has_responded {
             feed::LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT
         } else {
@@ -261,11 +269,12 @@ impl MemberFollower {
         );
     }
 
+    /// Applies the home node's response and calls again, or drops the home node if the call failed.
     fn on_response(&mut self, response: MembersResponse) {
         let now = self.channels.time.now();
         self.call = None;
         let Some((home, update)) = self.home.as_mut().zip(response) else {
-            // A node that answers a search, and then refuses, is asked again only in a later round.
+            // A node that responds to a probe, and then refuses, is retried only in a later round.
             if self.home.take().is_some_and(|home| home.has_responded) {
                 self.homeless_since = now;
                 self.search();
@@ -276,7 +285,7 @@ impl MemberFollower {
             (cursor.node, cursor.node_start) != (home.node, update.source_start)
         }) {
             self.members.begin_resync(now);
-            // A node that has just started takes all others for dead.
+            // A node that has just started considers all others dead.
             self.channels
                 .observer
                 .on_stall(now, self.config.tuning.interval * STALL_GRACE_ROUNDS);
@@ -284,6 +293,7 @@ impl MemberFollower {
         if feed::is_full(&update) {
             self.members.extend_resync(now);
         }
+
         self.cursor = Some(FeedCursor {
             node: home.node,
             node_start: update.source_start,
@@ -295,6 +305,7 @@ impl MemberFollower {
         } else {
             0
         };
+
         self.call_home();
         if !update.members.is_empty() {
             update
@@ -306,6 +317,7 @@ impl MemberFollower {
         }
     }
 
+    /// Runs the periodic work: the search for a home node, and the expiry of members.
     fn on_round(&mut self) {
         let now = self.channels.time.now();
         self.search();
@@ -313,6 +325,7 @@ impl MemberFollower {
             self.members.mark_storage_nodes_dead(now);
             self.cursor = None;
         }
+
         let is_needed = self.home.is_none();
         self.channels
             .needs_seeds
@@ -326,12 +339,13 @@ impl MemberFollower {
                 .collect();
             self.probe(self.pick_round_robin(&others).map(MemberSource::Address));
         }
+
         self.members
             .forget_dead(now, self.config.tuning.forget_dead);
         self.publish_members();
     }
 
-    /// Asks one more storage node, unless the home node sees most of them.
+    /// Probes one more storage node, unless the home node sees most of them.
     fn search(&mut self) {
         let live = self.live_storage_nodes();
         let all = &*self.channels.storage_nodes.borrow_and_update() | &live;
@@ -340,6 +354,7 @@ impl MemberFollower {
             Some(home) if home.has_responded && 2 * live.len() <= all.len() => &all - &live,
             Some(_) => return,
         };
+
         self.rotation += 1;
         let candidates: Vec<_> = candidates
             .into_iter()
@@ -352,7 +367,7 @@ impl MemberFollower {
         all.get(self.rotation.checked_rem(all.len())?).copied()
     }
 
-    /// Asks which storage nodes the source knows.
+    /// Requests the list of storage nodes that the source knows.
     fn probe(&mut self, source: Option<MemberSource>) {
         if let Some(source) = source.filter(|_| self.probes.len() < MAX_PROBES) {
             let response = self.sources.request(
@@ -365,9 +380,12 @@ impl MemberFollower {
         }
     }
 
+    /// Adopts the probed node as home node if it is better, or probes the nodes that an address has
+    /// listed.
     fn on_probe(&mut self, source: MemberSource, response: MembersResponse) {
         let Some(update) = response else { return };
         let storage: Vec<_> = update.members.iter().filter_map(feed::decode).collect();
+
         match source {
             MemberSource::Node(node) => {
                 let sees_more = || {
@@ -401,6 +419,7 @@ impl MemberFollower {
         if self.home.is_some() {
             self.homeless_since = self.channels.time.now();
         }
+
         self.version += 1;
         self.home = Some(HomeNode {
             node,
@@ -408,6 +427,7 @@ impl MemberFollower {
             sent_version: 0,
             confirmed_version: 0,
         });
+
         self.probes.clear();
         self.call_home();
     }
@@ -435,6 +455,7 @@ impl MemberFollower {
             alive: true,
             announcement: self.announcement.clone(),
         };
+
         let now = self.channels.time.now();
         let seen = self
             .members

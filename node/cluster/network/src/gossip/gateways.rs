@@ -26,7 +26,7 @@ use super::announce::{self, GossipKeys, NodeAnnouncement};
 use super::members::SeenMember;
 
 const PREFIX: &str = "g/";
-/// It sorts behind all keys of an announcement.
+/// The key that is written last. It sorts after all keys of an announcement.
 const VIA: &str = "via";
 /// A gateway that has not called for this long is dead. It calls twice a second, and looks for
 /// another home node after 1.5 seconds without a response.
@@ -34,14 +34,14 @@ pub(super) const GATEWAY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The gateways of a home node that has ended count as alive for this long, while they look for
 /// another one.
 pub(super) const HOME_FAILOVER_GRACE: Duration = Duration::from_secs(3);
-/// Most bytes of the announcements of all gateways of one home node.
+/// The maximum total size of the announcements of all gateways of one home node.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Which announcement of a gateway a home node has.
+/// Identifies one announcement of a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GatewayVersion {
     pub node_start: u64,
-    /// From 1.
+    /// The version of the announcement, starting at 1.
     pub version: u64,
     pub gossip: SocketAddr,
 }
@@ -54,7 +54,7 @@ struct GatewayVia {
     alive: bool,
 }
 
-/// The home node has no room for a gateway.
+/// The home node has no capacity for a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this node speaks for as many gateways as it can")]
 pub(super) struct HomeIsFull;
@@ -70,13 +70,15 @@ struct HomeGateway {
     via: GatewayVia,
     keys: GossipKeys,
     last_call: Instant,
-    /// A gateway that stops takes itself out of the cluster's log, and is no stranger for that.
+    /// Whether the cluster's log has ever registered the gateway. One that stops removes itself
+    /// from the log, but must not count as unregistered then.
     was_registered: bool,
 }
 
 impl HomeGateways {
-    /// A gateway has called. `announcement` is missing if the gateway thinks that this node has it. Returns
-    /// whether the keys of gossip have changed.
+    /// Records a gateway's call, and returns whether the gossip keys have changed.
+    ///
+    /// `announcement` is `None` if the gateway assumes that this node has it.
     pub fn on_call(
         &mut self,
         now: Instant,
@@ -95,6 +97,7 @@ impl HomeGateways {
             entry.was_registered = entry.was_registered || registered.contains(node);
             return Ok(!std::mem::replace(&mut entry.via.alive, true));
         }
+
         let Some(announcement) = announcement else {
             return Ok(false);
         };
@@ -110,6 +113,7 @@ impl HomeGateways {
             last_call: now,
             was_registered,
         };
+
         if !self.has_capacity(node, &gateway) {
             self.all.retain(|_, entry| entry.via.alive);
             self.has_capacity(node, &gateway)
@@ -120,6 +124,7 @@ impl HomeGateways {
         Ok(true)
     }
 
+    /// Whether all limits still hold if `gateway` is stored for `node`.
     fn has_capacity(&self, node: NodeId, gateway: &HomeGateway) -> bool {
         let all = || {
             self.all
@@ -132,6 +137,7 @@ impl HomeGateways {
             .flat_map(|entry| &entry.keys)
             .map(|(key, value)| key.len() + value.len());
         let unregistered = all().filter(|entry| !entry.was_registered);
+
         all().count() <= MAX_NODES
             && bytes.sum::<usize>() <= MAX_BYTES
             && (gateway.was_registered || unregistered.count() <= MAX_UNREGISTERED)
@@ -142,7 +148,8 @@ impl HomeGateways {
         self.all.get(&node).is_some_and(|entry| entry.via.at == at)
     }
 
-    /// This node was paused until `now`, so no gateway could call it.
+    /// Restarts the timeouts after this node was paused until `now`, since no gateway could call
+    /// it.
     pub fn on_stall(&mut self, now: Instant) {
         self.all
             .values_mut()
@@ -150,7 +157,7 @@ impl HomeGateways {
             .for_each(|entry| entry.last_call = now);
     }
 
-    /// Marks silent gateways as dead. Forgets a dead one after `forget_dead`, or when it
+    /// Marks unresponsive gateways as dead. Forgets a dead one after `forget_dead`, or when it
     /// `has_other_home`. Returns whether the keys of gossip have changed.
     pub fn expire(
         &mut self,
@@ -161,7 +168,7 @@ impl HomeGateways {
         let mut has_changed = false;
         self.all.retain(|node, entry| {
             let silence = now.saturating_since(entry.last_call);
-            // The second `SILENCE` lets the node's own view take in the first.
+            // Wait for a second timeout, so that this node's own view reflects the first.
             let is_gone =
                 silence >= forget_dead || silence >= 2 * GATEWAY_TIMEOUT && has_other_home(*node);
             has_changed |=
@@ -171,7 +178,7 @@ impl HomeGateways {
         has_changed
     }
 
-    /// What the home node adds to its own keys.
+    /// Returns the gossip keys that the home node adds to its own.
     pub fn keys(&self) -> impl Iterator<Item = (String, String)> {
         self.all.iter().flat_map(|(node, entry)| {
             let via = (VIA, serde_json::to_string(&entry.via).unwrap_or_default());
@@ -206,6 +213,7 @@ impl GossipedGateways {
                 announce::parse_node_id(name)?,
                 serde_json::from_str::<GatewayVia>(via).ok()?,
             );
+
             let cached = before
                 .get(&node)
                 .filter(|(cached, _)| cached.at == via.at)
@@ -219,6 +227,7 @@ impl GossipedGateways {
             });
             Some((node, (via, announcement?)))
         };
+
         self.all = state
             .key_values()
             .filter_map(decode_gateway)
@@ -231,7 +240,7 @@ impl GossipedGateways {
     }
 }
 
-/// Each start of each gateway once, as its latest home node sees it.
+/// Returns each start of each gateway once, as its latest home node sees it.
 pub(super) fn merge_members<'a>(
     now: Instant,
     homes: impl Iterator<Item = &'a GossipedGateways>,
@@ -248,6 +257,7 @@ pub(super) fn merge_members<'a>(
                 gossip,
             } = via.at;
             let alive = via.alive && is_trusted;
+            // The higher version wins. For equal versions, alive wins over dead.
             if latest
                 .get(&(*node, node_start))
                 .is_none_or(|(rank, _)| *rank < (version, alive))
@@ -263,6 +273,7 @@ pub(super) fn merge_members<'a>(
             }
         }
     }
+
     latest.into_values().map(|(_, member)| member).collect()
 }
 

@@ -1,8 +1,8 @@
-//! Notices the nodes whose UDP datagrams do not arrive. Gossip with them uses the links instead.
+//! Detects the nodes whose UDP datagrams do not arrive. Gossip with them uses the links instead.
 //!
-//! A node that does not hear another one asks it over a link. The exchange informs both, so this
-//! also works if UDP is blocked in one direction only. The gossip library knows only addresses, so
-//! each node has a second address that stands for its link ([`link_address`]).
+//! A node that does not hear another one contacts it over a link. The exchange informs both, so
+//! this also works if UDP is blocked in one direction only. The gossip library knows only
+//! addresses, so each node has a second address that stands for its link ([`link_address`]).
 //!
 //! The sender's address of a datagram may differ from the one that the node advertises. So with
 //! each message over a link, a node also sends its id by UDP ([`id_message`]). UDP counts as
@@ -17,16 +17,17 @@ use callboard_util::Instant;
 
 /// The prefix 100::/64, which no network routes (RFC 6666).
 const LINK_PREFIX: u128 = 0x0100 << 112;
-/// No message of the gossip library begins like this.
+/// The prefix of an id message. No message of the gossip library begins with it.
 const ID_PREFIX: &[u8] = b"node";
-/// In a small cluster, a node is silent after this many rounds. That is long before it seems dead.
+/// The rounds without a datagram after which a node of a small cluster is contacted over a link.
+/// That is long before it seems dead.
 const SILENT_ROUNDS: u32 = 3;
 /// UDP counts as blocked when this many messages have come over a link, in at least this time, and
 /// no datagram.
 const BLOCKED_MESSAGES: u32 = 10;
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
-/// The address that stands for the link with a node.
+/// Returns the address that stands for the link with a node.
 pub(super) fn link_address(node: NodeId) -> SocketAddr {
     SocketAddr::new(
         IpAddr::V6(Ipv6Addr::from_bits(LINK_PREFIX | u128::from(node.0))),
@@ -34,7 +35,7 @@ pub(super) fn link_address(node: NodeId) -> SocketAddr {
     )
 }
 
-/// The reverse of [`link_address`].
+/// Returns the node that a [`link_address`] stands for.
 pub(super) fn linked_node(address: SocketAddr) -> Option<NodeId> {
     let IpAddr::V6(ip) = address.ip() else {
         return None;
@@ -47,7 +48,7 @@ pub(super) fn id_message(node: NodeId) -> Vec<u8> {
     [ID_PREFIX, node.0.to_le_bytes().as_slice()].concat()
 }
 
-/// The node of a message that begins with an [`id_message`].
+/// Parses the node id of a message that begins with an [`id_message`].
 pub(super) fn parse_id_message(message: &[u8]) -> Option<NodeId> {
     Some(NodeId(u64::from_le_bytes(
         *message.strip_prefix(ID_PREFIX)?.first_chunk()?,
@@ -58,12 +59,12 @@ pub(super) fn parse_id_message(message: &[u8]) -> Option<NodeId> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct GossipPartner {
     pub node: NodeId,
-    /// `None` until gossip has heard of the node.
+    /// The gossip address, or `None` until gossip has learned of the node.
     pub address: Option<SocketAddr>,
     pub is_live: bool,
 }
 
-/// When a datagram of each node has last arrived.
+/// Tracks when the last datagram of each node arrived.
 #[derive(Debug, Default)]
 pub(super) struct UdpReachability {
     nodes: BTreeMap<NodeId, PartnerReachability>,
@@ -106,7 +107,7 @@ impl UdpReachability {
         }
     }
 
-    /// A valid message has arrived. `sender` is the node whose id it contains.
+    /// Records a valid message. `sender` is the node whose id it contains.
     pub fn on_message(&mut self, from: SocketAddr, sender: Option<NodeId>, now: Instant) {
         if let Some(node) = linked_node(from) {
             if let Some(state) = self.nodes.get_mut(&node) {
@@ -115,6 +116,7 @@ impl UdpReachability {
             }
             return;
         }
+
         let is_sender =
             |partner: &GossipPartner| partner.address == Some(from) || Some(partner.node) == sender;
         for state in self
@@ -130,7 +132,8 @@ impl UdpReachability {
         self.nodes.get(&node)?.partner.address
     }
 
-    /// The nodes to ask over a link. `round` is the time between two rounds of gossip.
+    /// Returns the nodes that have sent no datagram lately, and are to be contacted over a link.
+    /// `round` is the time between two rounds of gossip.
     pub fn unresponsive(&self, round: Duration, now: Instant) -> Vec<NodeId> {
         let silence = |state: &PartnerReachability| now.saturating_since(state.last_datagram);
         let short = round * SILENT_ROUNDS;
@@ -145,6 +148,7 @@ impl UdpReachability {
                 long
             }
         };
+
         self.nodes
             .values()
             .filter(|state| silence(state) >= limit(state))
@@ -152,7 +156,8 @@ impl UdpReachability {
             .collect()
     }
 
-    /// The nodes that have answered over a link, and whose datagrams have not arrived since.
+    /// Returns the nodes that have responded over a link, and whose datagrams have not arrived
+    /// since.
     pub fn blocked(&self, now: Instant) -> BTreeSet<NodeId> {
         self.nodes
             .values()
@@ -161,7 +166,7 @@ impl UdpReachability {
             .collect()
     }
 
-    /// Those of them that are alive.
+    /// Returns the blocked nodes that are alive.
     pub fn live_blocked(&self, now: Instant) -> BTreeSet<NodeId> {
         let alive = self
             .nodes

@@ -4,7 +4,7 @@
 //! - A node that restarts is a new participant of gossip, while its earlier start is still listed.
 //!   Of several participants with the same node id, the live one with the highest start number
 //!   counts. If none is live, the one with the highest start number counts.
-//! - A node that has announced that it leaves is gone at once, even if its heartbeat continues.
+//! - A node that has announced that it leaves is gone immediately, even if its heartbeat continues.
 //! - A node with another cluster id is ignored, even if its cluster has the same name. So two
 //!   clusters that were formed separately stay separate. A node without a cluster id is about to
 //!   join and is listed.
@@ -45,28 +45,29 @@ pub struct SeenMember {
 /// version.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GossipMembers {
-    /// Rises by one with each change. Only versions of the same process can be compared.
+    /// The version, which increases by one with each change. Only versions of the same process can
+    /// be compared.
     pub version: u64,
     /// The highest [`GossipMember::last_change`] so far.
     pub last_change: u64,
-    /// Sorted by node id, each node once, including this one.
+    /// The members, sorted by node id, each node once, including this one.
     pub all: Vec<GossipMember>,
 }
 
 /// One node, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GossipMember {
-    /// The same in all starts of the node.
+    /// The node id, which stays the same across restarts.
     pub node: NodeId,
-    /// Rises with each start of the node.
+    /// The incarnation number, which increases with each start of the node.
     pub node_start: u64,
-    /// Its gossip address.
+    /// The node's gossip address.
     pub gossip: SocketAddr,
     /// This node's guess whether it runs.
     pub standing: MemberStanding,
-    /// Its latest announcement that has arrived here.
+    /// The latest announcement received from the node.
     pub announcement: Arc<NodeAnnouncement>,
-    /// The same facts in the form that routing uses.
+    /// The announcement in the form that routing uses.
     pub report: Arc<NodeReport>,
     /// The number of its last change. This process counts the changes of all members together,
     /// from 1.
@@ -76,22 +77,22 @@ pub struct GossipMember {
 /// Whether a node runs, as far as this node can tell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberStanding {
-    /// Its heartbeat arrives.
+    /// The node's heartbeats are arriving.
     Live,
-    /// Its heartbeat has stopped. `since` is when this node first saw that.
+    /// The node's heartbeats have stopped.
     Dead {
-        /// By this node's monotonic clock.
+        /// When this node first observed that, by its monotonic clock.
         since: Instant,
     },
-    /// It has announced that it leaves. `since` is when this node first saw that.
+    /// The node has announced that it is leaving.
     Left {
-        /// By this node's monotonic clock.
+        /// When this node first observed that, by its monotonic clock.
         since: Instant,
     },
 }
 
 impl GossipMembers {
-    /// `None` if gossip has not heard of the node, or has forgotten it.
+    /// Returns a member, or `None` if gossip has not heard of the node, or has forgotten it.
     pub fn get(&self, node: NodeId) -> Option<&GossipMember> {
         let index = self
             .all
@@ -105,7 +106,7 @@ impl GossipMembers {
         self.all.iter().filter(|member| member.is_live())
     }
 
-    /// The view for routing, with the same version.
+    /// Builds the view for routing, with the same version.
     pub fn view(&self) -> ClusterView {
         let partitions = u32::try_from(MAX_PARTITIONS).unwrap_or(u32::MAX);
         ClusterView::new(
@@ -151,12 +152,13 @@ pub struct MemberObserver {
 }
 
 impl MemberObserver {
-    /// This node was paused until `now`. Other nodes get `grace` to send a heartbeat.
+    /// Records that this node was paused until `now`. Other nodes get `grace` to send a heartbeat.
     pub fn on_stall(&mut self, now: Instant, grace: Duration) {
         self.hold_until = now.saturating_add(grace);
     }
 
-    /// Returns the members if they have changed since the last call. `own_cluster` is this node's cluster.
+    /// Returns the members if they have changed since the last call. `own_cluster` is this node's
+    /// cluster.
     pub fn observe(
         &mut self,
         now: Instant,
@@ -182,6 +184,7 @@ impl MemberObserver {
             alive: false,
             ..member.to_seen()
         }));
+
         for participant in seen
             .filter(|participant| !is_other_cluster(own_cluster, participant.announcement.cluster))
         {
@@ -192,6 +195,7 @@ impl MemberObserver {
                 best.insert(participant.node, participant);
             }
         }
+
         let mut all: Vec<GossipMember> = best
             .into_values()
             .map(|participant| self.build_member(now, participant))
@@ -199,6 +203,7 @@ impl MemberObserver {
         if all == self.current.all {
             return None;
         }
+
         let mut last_change = self.current.last_change;
         for member in all
             .iter_mut()
@@ -207,6 +212,7 @@ impl MemberObserver {
             last_change += 1;
             member.last_change = last_change;
         }
+
         self.current = Arc::new(GossipMembers {
             version: self.current.version + 1,
             last_change,
@@ -215,6 +221,7 @@ impl MemberObserver {
         Some(self.current.clone())
     }
 
+    /// Derives a member from a participant and from the previous state of the same start.
     fn build_member(&self, now: Instant, participant: SeenMember) -> GossipMember {
         let before = self
             .current
@@ -238,6 +245,7 @@ impl MemberObserver {
                 MemberStanding::Dead { since: now }
             }
         };
+
         let presence = presence(standing, participant.announcement.phase);
         let unchanged = before.filter(|before| {
             before.announcement == participant.announcement && before.report.presence == presence
@@ -246,6 +254,7 @@ impl MemberObserver {
             || Arc::new(build_report(&participant, presence)),
             |before| before.report.clone(),
         );
+
         GossipMember {
             node: participant.node,
             node_start: participant.node_start,
@@ -311,6 +320,7 @@ fn build_report(participant: &SeenMember, presence: NodePresence) -> NodeReport 
     }
 }
 
+/// Orders the starts of one node: a live one ranks highest, then the latest.
 fn rank(participant: &SeenMember) -> (bool, u64) {
     (
         participant.alive && !is_leaving(participant),

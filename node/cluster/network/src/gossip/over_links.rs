@@ -11,17 +11,17 @@ use super::hearing::{self, GossipPartner};
 use super::members::{GossipMember, GossipMembers, MemberStanding};
 use super::{MembershipConfig, ViewRole};
 
-/// Silent nodes that are asked in one round. As many are dialled.
+/// The maximum number of unresponsive nodes that one round contacts, and also that it dials.
 const MAX_CONTACTS_PER_ROUND: usize = 3;
 
-/// Chooses the nodes to ask over links, and logs when UDP stops and begins to work.
+/// Chooses the nodes to contact over links, and logs when UDP stops and begins to work.
 #[derive(Debug, Default)]
 pub(super) struct LinkGossip {
     reported_blocked: BTreeSet<NodeId>,
 }
 
 impl LinkGossip {
-    /// The addresses that the gossip library must ask in this round.
+    /// Returns the link addresses with which the library must gossip in this round.
     pub fn on_round(
         &mut self,
         config: &MembershipConfig,
@@ -30,6 +30,7 @@ impl LinkGossip {
         let Some(links) = &config.links else {
             return Vec::new();
         };
+
         // A gateway sends no datagrams. One that is not live gets a link, because it may be unable
         // to make one itself.
         let is_quiet = |member: &GossipMember| match member.standing {
@@ -49,6 +50,7 @@ impl LinkGossip {
                 is_live: member.is_some_and(GossipMember::is_live),
             }
         });
+
         let (unresponsive, blocked) = {
             let (mut hearing, now) = (config.hearing.lock(), clock::monotonic());
             hearing.set_partners(partners, now);
@@ -61,6 +63,7 @@ impl LinkGossip {
         if unresponsive.is_empty() {
             return Vec::new();
         }
+
         let neighbours = links.neighbours();
         for node in unresponsive
             .iter()
@@ -69,6 +72,7 @@ impl LinkGossip {
         {
             links.keep_link(*node);
         }
+
         // The only node between two storage nodes may be a gateway, which passes on tunnels but no
         // gossip.
         let linked = unresponsive
@@ -86,6 +90,7 @@ impl LinkGossip {
                 |member| member.announcement.name.to_string(),
             )
         };
+
         for node in blocked.difference(&self.reported_blocked) {
             tracing::warn!(
                 "UDP datagrams from {} do not arrive at port {port} of this node; gossip uses \
@@ -98,6 +103,7 @@ impl LinkGossip {
                 tracing::info!("UDP datagrams from {} arrive again", name(*node));
             }
         }
+
         self.reported_blocked = blocked;
     }
 }

@@ -5,12 +5,12 @@
 //! structure of a message without unpacking anything, and rejects what exceeds a limit. The layout
 //! is that of the pinned version. The tests check it against the library.
 
-/// Most nodes in one message, including restarts within the last minutes.
+/// The maximum number of nodes in one message, including restarts within the last minutes.
 const MAX_NODES: u16 = 1_000;
-/// Longest name of a node. An id in hexadecimal is shorter.
+/// The maximum length of a node name. An id in hexadecimal is shorter.
 const MAX_NODE_NAME: u16 = 64;
-/// Most compressed blocks of one message. The library fills a block with 16 KiB; an empty block can
-/// still unpack to 64 KiB.
+/// The maximum number of compressed blocks of one message. The library fills a block with 16 KiB;
+/// an empty block can still unpack to 64 KiB.
 const MAX_BLOCKS: usize = 512;
 
 /// Lengths of the fields that follow a node's name in a digest: start number, port, and then
@@ -19,13 +19,13 @@ const GENERATION_LEN: usize = 8;
 const PORT_LEN: usize = 2;
 const COUNTERS_LEN: usize = 24;
 
-/// Length of what is before a digest.
+/// The length of the header before a digest: magic number, version and message type.
 const HEADER_LEN: usize = 4;
 
 /// A node in a digest.
 pub struct DigestNode<'a> {
     pub name: &'a [u8],
-    /// Name, start number and address. The library tells nodes apart by these.
+    /// Name, start number and address. The library distinguishes nodes by these.
     pub id: &'a [u8],
 }
 
@@ -41,7 +41,7 @@ pub fn retain_nodes(message: &mut Vec<u8>, admits: impl FnMut(&DigestNode<'_>) -
     refused
 }
 
-/// `None`: the message has no digest.
+/// Returns the number of refused nodes and the message without them, or `None` if it has no digest.
 fn filter_digest(
     message: &[u8],
     mut admits: impl FnMut(&DigestNode<'_>) -> bool,
@@ -58,6 +58,7 @@ fn filter_digest(
             count += 1;
         }
     }
+
     Some((
         usize::from(nodes - count),
         [head, &count.to_le_bytes(), &kept, rest].concat(),
@@ -70,6 +71,7 @@ pub fn is_acceptable(message: &[u8]) -> bool {
     skip_message(&mut rest).is_some() && rest.is_empty()
 }
 
+/// Advances past one message. Returns `None` if it is malformed or exceeds a limit.
 fn skip_message(rest: &mut &[u8]) -> Option<()> {
     const MAGIC: u16 = 45_139;
     const VERSION: u8 = 0;
@@ -105,12 +107,14 @@ fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
     (length <= MAX_NODE_NAME).then_some(())?;
     let name = rest.get(..usize::from(length))?;
     skip(rest, name.len() + GENERATION_LEN)?;
+
     let address_len = match read_u8(rest)? {
         4 => 4,
         6 => 16,
         _ => return None,
     };
     skip(rest, address_len + PORT_LEN)?;
+
     let id = all.get(..all.len() - rest.len())?;
     skip(rest, COUNTERS_LEN)?;
     Some(DigestNode { name, id })

@@ -1,5 +1,5 @@
-//! The addresses of the seeds: some are given as IP addresses, others as host names that are
-//! resolved again and again.
+//! Resolves the seeds to addresses. Some are IP addresses; others are host names, which are
+//! resolved periodically.
 //!
 //! A host name may stand for several nodes, and its addresses may change. If resolving fails, the
 //! last response stays in use. Only a few names are resolved at a time, and none is resolved again
@@ -21,11 +21,11 @@ use futures_util::stream;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 
-/// Most seeds that are used.
+/// The maximum number of seeds that are used.
 pub const MAX_SEEDS: usize = 64;
-/// Most addresses of one host name.
+/// The maximum number of addresses of one host name.
 const MAX_ADDRESSES: usize = 32;
-/// Most look-ups at a time.
+/// The maximum number of concurrent look-ups.
 const MAX_LOOKUPS: usize = 4;
 
 /// Keeps `addresses` equal to the addresses of `seeds` until `tasks` stop. It repeats look-ups only
@@ -41,9 +41,11 @@ pub async fn follow(
     // If the handle is dropped, the seeds cannot change any more, but their names must still be
     // resolved.
     let mut no_publisher = false;
+
     'seeds: loop {
         book.set_seeds(&seeds.borrow_and_update().clone());
         publish(&book, &addresses);
+
         let names: Vec<_> = book.names.keys().cloned().collect();
         let mut lookups = stream::iter(names)
             .map(look_up)
@@ -65,6 +67,7 @@ pub async fn follow(
                 },
             }
         }
+
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
@@ -111,11 +114,12 @@ struct SeedBook {
 #[derive(Debug, Default)]
 struct SeedName {
     addresses: Vec<SocketAddr>,
-    /// A warning that the name cannot be resolved was logged, and it still cannot.
+    /// Whether the current failure to resolve the name has been logged.
     warned: bool,
 }
 
 impl SeedBook {
+    /// Replaces the seeds. Host names that remain keep their resolved addresses.
     fn set_seeds(&mut self, seeds: &[String]) {
         if seeds.len() > MAX_SEEDS {
             tracing::warn!(
@@ -141,6 +145,7 @@ impl SeedBook {
         let Some(entry) = self.names.get_mut(name) else {
             return;
         };
+
         match result {
             Ok(addresses) => {
                 if entry.warned {

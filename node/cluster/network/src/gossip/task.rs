@@ -5,13 +5,13 @@
 //! copy the state of every node each time, and do not include dead nodes. An announcement is
 //! decoded again only when its version has changed.
 //!
-//! This module contacts the seeds itself. While no other node is known, it asks some seeds in every
-//! round. Later it sometimes asks those that are not live, so that two halves of a cluster find
-//! each other again after a network partition. A seed that does not answer costs one datagram and
-//! no log line.
+//! This module contacts the seeds itself. While no other node is known, it contacts some seeds in
+//! every round. Later it occasionally contacts those that are not live, so that two halves of a
+//! cluster find each other again after a network partition. An unresponsive seed costs one datagram
+//! and no log line.
 //!
-//! A change of this node's announcement is pushed to a few peers at once. All others have it a few
-//! rounds later. If the library ends by itself, it is started again with a higher start number.
+//! A change of this node's announcement is pushed to a few peers immediately. All others have it a
+//! few rounds later. If the library ends by itself, it is started again with a higher start number.
 //! That is counted and logged as an error.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,33 +41,33 @@ use super::members::{GossipMember, GossipMembers, MemberObserver, SeenMember};
 use super::over_links::LinkGossip;
 use super::transport::GossipCounters;
 
-/// Number of peers that get a change at once.
+/// The number of peers to which a change is pushed immediately.
 const PUSH_FANOUT: usize = 8;
-/// Most peers that a leaving node informs itself.
+/// The maximum number of peers that a leaving node notifies directly.
 const LEAVE_FANOUT: usize = 64;
-/// Most seeds that are asked in one round.
+/// The maximum number of seeds contacted in one round.
 const SEEDS_PER_ROUND: usize = 3;
-/// Rounds between two questions to seeds while other nodes are known. A node that has lost its disk
-/// must get one while it listens for its old cluster.
+/// The number of rounds between two requests to seeds while other nodes are known. A node that has
+/// lost its disk must get one while it listens for its old cluster.
 const SEED_ROUNDS: u32 = 5;
-/// Registered nodes that are asked in a round while there are others.
+/// The number of registered nodes contacted per round while unregistered ones are live.
 const REGISTERED_PER_ROUND: usize = 3;
 /// How often per round the library's state is read.
 const READS_PER_ROUND: u32 = 2;
-/// If this task did not run for this many rounds, the whole node was paused.
+/// The number of missed rounds from which this task assumes that the whole node was paused.
 const STALL_ROUNDS: u32 = 2;
-/// For this many rounds after a pause no node is declared dead.
+/// The number of rounds after a stall in which no node is declared dead.
 pub(super) const STALL_GRACE_ROUNDS: u32 = 3;
-/// A node hears of all others within this time after it has begun to gossip.
+/// The time within which a node that starts to gossip learns of all others.
 const CONVERGENCE_TIME: Duration = Duration::from_secs(3);
-/// Pause before the library is started again.
+/// The delay before the library is restarted.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// How long a deleted key is remembered. A node that was away for longer gets the whole state
 /// again.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(15 * 60);
 
-/// What connects the task of a node with its handle. A gateway that becomes a storage node passes
-/// it on to its next task.
+/// The channels between a node's membership task and its handle. A gateway that becomes a storage
+/// node passes them on to its next task.
 pub(super) struct GossipChannels {
     pub announcement: watch::Receiver<NodeAnnouncement>,
     pub seeds: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
@@ -90,7 +90,7 @@ pub(super) struct GossipChannels {
 }
 
 impl GossipChannels {
-    /// Gives the node the members that result from `seen`, if they have changed.
+    /// Publishes the members and the view that result from `seen`, if they have changed.
     pub fn publish_members(&mut self, seen: Vec<SeenMember>) {
         let own_cluster = self.announcement.borrow().cluster;
         if let Some(members) = self.observer.observe(self.time.now(), own_cluster, seen) {
@@ -110,6 +110,7 @@ pub(super) struct GossipTask {
     began: Instant,
 }
 
+/// Why a run of the library ended.
 enum GossipEnd {
     Stopped,
     Left,
@@ -160,6 +161,7 @@ impl GossipTask {
                 }
             }
         }
+
         drop(left);
         self.channels.tasks.stopping().await;
     }
@@ -187,6 +189,7 @@ impl GossipTask {
             me,
             decoded: BTreeMap::new(),
         };
+
         let mut ended = pin!(library.handle.termination_watcher());
         let tuning = self.config.tuning.clone();
         let mut ticks = clock::beats(tuning.interval / READS_PER_ROUND);
@@ -195,6 +198,7 @@ impl GossipTask {
         let mut next_publish = time.now();
         let mut gateways = self.channels.gateways.subscribe();
         let mut over_links = LinkGossip::default();
+
         loop {
             let should_push = tokio::select! {
                 biased;
@@ -220,6 +224,7 @@ impl GossipTask {
                 Ok(()) = gateways.changed(), if time.now() >= next_publish => true,
                 _ = ticks.tick() => false,
             };
+
             if time.now().saturating_since(last_awake) > tuning.interval * STALL_ROUNDS {
                 self.channels
                     .observer
@@ -229,6 +234,7 @@ impl GossipTask {
                     .send_modify(|gateways| gateways.on_stall(time.now()));
             }
             last_awake = time.now();
+
             if should_push {
                 next_publish = time.now().saturating_add(tuning.coalesce);
                 gateways.mark_unchanged();
@@ -246,13 +252,16 @@ impl GossipTask {
                 }
                 tick = tick.wrapping_add(1);
             }
+
             self.observe(&mut library).await;
         }
     }
 
+    /// Reads the members from the library, and publishes them together with the inherited ones.
     async fn observe(&mut self, library: &mut GossipLibrary) {
         let now = self.channels.time.now();
         let mut seen = library.read_members(now).await;
+
         let is_new = now.saturating_since(self.began) < CONVERGENCE_TIME;
         self.inherited.retain(|old| {
             is_new
@@ -278,15 +287,18 @@ impl GossipTask {
                 "this node has too many actor types; other nodes do not learn of some of them"
             );
         }
+
         library.update_keys(&published.keys, &next.keys).await;
         *published = next;
     }
 
+    /// Gossips with some seeds that are not live and, if needed, with some registered nodes.
     async fn contact_seeds(&self, library: &GossipLibrary, round: u32) {
         let live = library.live().await;
         let own_address = self.config.advertise;
         let seeds = self.channels.seeds.borrow().clone();
         let members = self.channels.members.borrow().clone();
+
         let gateways = || {
             members
                 .live()
@@ -305,8 +317,9 @@ impl GossipTask {
             0
         };
         library.gossip_with(candidates.sample(&mut rand::rng(), count));
-        // The library asks any live nodes. Those that a program has invented must not keep it from
-        // the others.
+
+        // The library picks among all live nodes. Invented nodes must not crowd out the registered
+        // ones.
         let registered = members
             .live()
             .filter(|member| self.config.registered.contains(member.node));
@@ -331,7 +344,7 @@ struct GossipLibrary {
     decoded: BTreeMap<ChitchatId, DecodedParticipant>,
 }
 
-/// What was decoded of the keys of one participant.
+/// The decoded keys of one participant.
 #[derive(Default)]
 struct DecodedParticipant {
     /// The version of these keys.
@@ -375,7 +388,7 @@ impl GossipLibrary {
         self.handle.with_chitchat(others).await
     }
 
-    /// Exchanges state with some live peers at once.
+    /// Exchanges state with some live peers immediately.
     async fn push(&self, count: usize) {
         let live = self.live().await;
         self.gossip_with(live.into_iter().sample(&mut rand::rng(), count));
@@ -383,7 +396,7 @@ impl GossipLibrary {
 
     fn gossip_with(&self, addresses: Vec<SocketAddr>) {
         for address in addresses {
-            // This fails only when the library has ended. `session` notices that.
+            // This fails only when the library has ended. `run_session` notices that.
             let _ = self.handle.gossip(address);
         }
     }
@@ -395,6 +408,7 @@ impl GossipLibrary {
     }
 }
 
+/// Lists all participants and their gateways. Decodes only keys that are newer than `decoded`.
 fn read_members(
     library: &Chitchat,
     me: &ChitchatId,
@@ -404,16 +418,19 @@ fn read_members(
     let live: BTreeSet<&ChitchatId> = library.live_nodes().collect();
     let states = library.node_states();
     decoded.retain(|id, _| states.contains_key(id));
+
     let mut seen = Vec::with_capacity(states.len());
     for (id, state) in states {
         let Some(node) = announce::parse_node_id(&id.node_id) else {
             continue;
         };
+
         let participant = decoded.entry(id.clone()).or_default();
         if std::mem::replace(&mut participant.version, state.max_version()) != state.max_version() {
             participant.announcement = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
             participant.gateways.read(state);
         }
+
         let alive = id == me || live.contains(id);
         if alive {
             participant.gateways.record_home_alive(now);
@@ -428,6 +445,7 @@ fn read_members(
             });
         }
     }
+
     // A gateway that has become a storage node speaks for itself.
     let live_participants: BTreeSet<_> = seen
         .iter()

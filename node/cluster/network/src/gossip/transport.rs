@@ -33,14 +33,14 @@ use super::{MembershipConfig, scan};
 use crate::foreign::{ForeignContact, ForeignContacts};
 use crate::peer::PeerReach;
 
-/// The most that UDP can carry.
+/// The maximum size of a UDP datagram.
 const MAX_DATAGRAM: usize = 65_535;
-/// Pause after an error of the socket itself.
+/// The delay after an error of the socket itself.
 const SOCKET_ERROR_DELAY: Duration = Duration::from_millis(20);
-/// Shortest time between two warnings.
+/// The minimum time between two warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What was received, sent and dropped since the start. These numbers only rise.
+/// Monotonic counters of the gossip traffic since the start.
 #[derive(Debug, Default)]
 pub struct GossipCounters {
     /// Datagrams that the kernel has taken. A long message needs several.
@@ -55,7 +55,7 @@ pub struct GossipCounters {
     pub messages_received: AtomicU64,
     /// Datagrams that could not be sent.
     pub send_failed: AtomicU64,
-    /// Datagrams with a wrong tag: of strangers, or of another cluster.
+    /// Datagrams with a wrong tag: from unauthenticated senders, or from another cluster.
     pub forged: AtomicU64,
     /// Datagrams with a right tag but a time too far from this node's clock.
     pub stale: AtomicU64,
@@ -84,6 +84,8 @@ pub struct GossipSockets {
 }
 
 impl GossipSockets {
+    /// Registers the bound sockets with the runtime.
+    ///
     /// # Errors
     ///
     /// If there is no socket, or the runtime does not accept one.
@@ -98,6 +100,7 @@ impl GossipSockets {
                 "gossip needs a socket",
             ));
         }
+
         let sockets: Vec<_> = sockets
             .into_iter()
             .map(BoundUdp::start)
@@ -109,7 +112,9 @@ impl GossipSockets {
         })
     }
 
-    /// For a gateway: sends a datagram that ends as a question of the library does. A member
+    /// Sends a gateway's datagram that ends with the cluster's name, like a request of the library.
+    ///
+    ///  A member
     /// ignores it. A node that has lost its disk learns from it that its cluster still exists
     /// ([`super::names_cluster`]).
     pub async fn advertise_cluster(&self, to: SocketAddr) {
@@ -118,6 +123,7 @@ impl GossipSockets {
         let message = [&hearing::id_message(self.config.node), &length[..], name].concat();
         let datagrams = MessageSplitter::new(self.config.keys.clone(), rand::random())
             .split(&message, clock::wall());
+
         send(
             &self.sockets,
             to,
@@ -127,7 +133,7 @@ impl GossipSockets {
         .await;
     }
 
-    /// For a gateway: notes who sends gossip of this cluster, and answers none of it. It never
+    /// Records the senders of this cluster's gossip on a gateway, without responding. Never
     /// returns.
     pub async fn record_senders(&self, senders: watch::Sender<Option<SocketAddr>>) {
         let mut socket = self.socket();
@@ -166,6 +172,8 @@ impl Transport for GossipSockets {
     }
 }
 
+/// The library's socket: signs and splits outgoing messages, and verifies and assembles incoming
+/// ones.
 struct OpenSocket {
     sockets: Arc<Vec<UdpSocket>>,
     /// The socket that is polled first next time, so that a busy socket does not block the other.
@@ -196,6 +204,7 @@ impl Socket for OpenSocket {
             GossipCounters::add(&self.counters.send_failed, 1);
             return Ok(());
         };
+
         let (to, datagrams) = match hearing::linked_node(to) {
             Some(node) => match self.send_over_link(node, datagrams) {
                 Some(own_id) => own_id,
@@ -226,6 +235,8 @@ impl Socket for OpenSocket {
 }
 
 impl OpenSocket {
+    /// Sends datagrams over the link to `node`.
+    ///
     /// Returns the node's address, and the datagrams with this node's id that must go there by UDP.
     fn send_over_link(
         &mut self,
@@ -236,6 +247,7 @@ impl OpenSocket {
         for datagram in datagrams {
             links.send_datagram(node, datagram.into());
         }
+
         let address = self.hearing.lock().address(node)?;
         Some((
             address,
@@ -252,6 +264,7 @@ impl OpenSocket {
             self.buffer[..length].copy_from_slice(&datagram[..length]);
             return Poll::Ready(Ok((length, hearing::link_address(node))));
         }
+
         let count = self.sockets.len();
         for step in 0..count {
             let index = (self.first + step) % count;
@@ -268,9 +281,12 @@ impl OpenSocket {
         Poll::Pending
     }
 
+    /// Processes the datagram in the buffer. Returns the message for the library that it completes,
+    /// if any.
     fn decode(&mut self, length: usize, from: SocketAddr) -> Option<ChitchatMessage> {
         GossipCounters::add(&self.counters.datagrams_received, 1);
         GossipCounters::add(&self.counters.bytes_received, length);
+
         let mut message =
             match self
                 .assembler
@@ -298,13 +314,16 @@ impl OpenSocket {
                     return None;
                 }
             };
+
         let sender = hearing::parse_id_message(&message);
         self.hearing
             .lock()
             .on_message(from, sender, clock::monotonic());
+        // An id message only shows that UDP works, and is not for the library.
         if sender.is_some() {
             return None;
         }
+
         let decoded = if scan::is_acceptable(&message) {
             let ignored = self.admitted.filter(&mut message, clock::monotonic());
             self.record_ignored(ignored, from);
@@ -312,6 +331,7 @@ impl OpenSocket {
         } else {
             None
         };
+
         let counter = if decoded.is_some() {
             &self.counters.messages_received
         } else {
@@ -349,6 +369,7 @@ async fn send(
     let Some(socket) = socket_for(sockets, to) else {
         return;
     };
+
     for datagram in datagrams {
         match socket.send_to(&datagram, to).await {
             Ok(sent) => {
@@ -363,7 +384,7 @@ async fn send(
     }
 }
 
-/// The socket that reaches `to`.
+/// Returns the socket with the address family of `to`, or else the first one.
 fn socket_for(sockets: &[UdpSocket], to: SocketAddr) -> Option<&UdpSocket> {
     let has_same_family = |socket: &&UdpSocket| {
         socket

@@ -5,19 +5,19 @@
 //! ```
 //!
 //! Every datagram ends with the time at which it was written and the HMAC-SHA256 of all bytes
-//! before the tag. A datagram whose tag does not match any of the keys is dropped without an
-//! answer. So strangers cannot add nodes, and cannot make a node send gossip. Datagrams are not
-//! encrypted. Only a node that is alone reacts: if a dropped datagram names its cluster, it asks
-//! the sender over a link ([`crate::foreign`]).
+//! before the tag. A datagram whose tag does not match any of the keys is dropped without a
+//! response. So unauthenticated senders cannot add nodes, and cannot make a node send gossip.
+//! Datagrams are not encrypted. Only a node that is alone reacts: if a dropped datagram names its
+//! cluster, it queries the sender over a link ([`crate::foreign`]).
 //!
 //! A cluster with encrypted links has secret keys. In any other one, the key is made of the
 //! cluster's id, which a node learns over a connection when it joins. Every program that can open a
 //! connection to a node of such a cluster can ask that node for the id. A program that can only
-//! send datagrams, perhaps with a false sender's address, cannot learn it.
+//! send datagrams, perhaps with a spoofed source address, cannot learn it.
 //!
-//! An attacker can send an old datagram again. This is harmless while the nodes in it are
-//! remembered, because their heartbeats and versions only rise. After that it could make a dead
-//! node look alive. By then the datagram is older than [`MAX_DATAGRAM_AGE`], and a cluster with secret keys
+//! An attacker can replay an old datagram. This is harmless while the nodes in it are remembered,
+//! because their heartbeats and versions only rise. After that it could make a dead node look
+//! alive. By then the datagram is older than [`MAX_DATAGRAM_AGE`], and a cluster with secret keys
 //! drops it.
 //!
 //! Each part is smaller than the packet size of ordinary networks, so no network has to fragment
@@ -47,15 +47,16 @@ const SEAL_LEN: usize = TIME_LEN + TAG_LEN;
 /// clocks.
 pub const MAX_DATAGRAM_AGE: Duration = Duration::from_secs(5 * 60);
 
-/// Longest datagram that is sent. It fits into an Ethernet frame with IPv6 inside a tunnel.
+/// The maximum size of a datagram that is sent. It fits into an Ethernet frame with IPv6 inside a
+/// tunnel.
 pub const MAX_DATAGRAM_LEN: usize = 1_300;
-/// Longest message: the size that the gossip library assumes for a datagram.
+/// The maximum size of a message: the size that the gossip library assumes for a datagram.
 pub const MAX_MESSAGE: usize = 65_507;
-/// Number of parts of the longest message.
+/// The number of parts of the longest message.
 const MAX_PARTS: usize = MAX_MESSAGE.div_ceil(MAX_DATAGRAM_LEN - HEADER_LEN - SEAL_LEN);
-/// Most incomplete messages.
+/// The maximum number of incomplete messages.
 const MAX_PENDING: usize = 64;
-/// Most payload bytes of all incomplete messages.
+/// The maximum payload bytes of all incomplete messages.
 const MAX_PENDING_BYTES: usize = 2 << 20;
 
 /// The keys of a cluster. The first key signs, and a tag of any of them is accepted. Clones share
@@ -67,7 +68,7 @@ pub struct ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// Secret keys, best first. Without any key, no datagram is sent or accepted.
+    /// Creates a set of secret keys, best first. Without any key, no datagram is sent or accepted.
     pub fn new(secrets: impl IntoIterator<Item = [u8; 32]>) -> Self {
         let keys = Self {
             keys: Arc::default(),
@@ -77,7 +78,7 @@ impl ClusterKeys {
         keys
     }
 
-    /// The key of a cluster that has no secret ones.
+    /// Creates the key of a cluster that has no secret ones, from its id.
     pub fn from_cluster_id(cluster: ClusterId) -> Self {
         Self {
             is_secret: false,
@@ -85,8 +86,8 @@ impl ClusterKeys {
         }
     }
 
-    /// That key as bytes: the id of the cluster. HMAC fills a short key with zeros (RFC 2104), so
-    /// those do not count.
+    /// Returns the bytes of a cluster's non-secret key, which is its id. HMAC pads a short key with
+    /// zeros (RFC 2104), so those do not count.
     pub fn open_key(cluster: ClusterId) -> [u8; 32] {
         let mut key = [0; 32];
         key[..16].copy_from_slice(&cluster.0.to_be_bytes());
@@ -101,7 +102,7 @@ impl ClusterKeys {
             .collect();
     }
 
-    /// `None` if there is no key yet.
+    /// Signs `content` with the first key. Returns `None` if there is no key yet.
     fn sign(&self, content: &[u8]) -> Option<hmac::Tag> {
         self.keys.read().first().map(|key| hmac::sign(key, content))
     }
@@ -120,8 +121,8 @@ impl std::fmt::Debug for ClusterKeys {
     }
 }
 
-/// Whether a datagram ends a question of the gossip library to a node of the cluster `name`. The
-/// tag is not checked.
+/// Whether a datagram is the last part of a request of the gossip library to a node of the cluster
+/// `name`. The tag is not checked.
 pub fn names_cluster(datagram: &[u8], name: &str) -> bool {
     let Some([MAGIC, SEALED, _, _, _, _, part, parts]) =
         datagram.first_chunk::<HEADER_LEN>().copied()
@@ -131,7 +132,8 @@ pub fn names_cluster(datagram: &[u8], name: &str) -> bool {
     let payload = datagram
         .get(HEADER_LEN..datagram.len().saturating_sub(SEAL_LEN))
         .unwrap_or_default();
-    // The question ends with the name, after its length.
+
+    // The request ends with the name, after its length.
     let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
     part.checked_add(1) == Some(parts)
         && payload
@@ -146,7 +148,7 @@ pub enum DatagramRefusal {
     Malformed,
     /// The tag is wrong: the sender does not have this cluster's keys.
     Forged,
-    /// The time in the datagram is too far from now. It was sent again by an attacker, or the
+    /// The time in the datagram is too far from now. It was replayed by an attacker, or the
     /// sender's clock is wrong.
     Stale,
 }
@@ -159,22 +161,24 @@ pub struct MessageSplitter {
 }
 
 impl MessageSplitter {
-    /// `first` must be random. Otherwise parts from before and after a restart could be joined into
-    /// one message.
+    /// Creates a splitter that numbers its messages from `first`, which must be random. Otherwise
+    /// parts from before and after a restart could be joined into one message.
     pub fn new(keys: ClusterKeys, first: u32) -> Self {
         Self { keys, next: first }
     }
 
-    /// The datagrams of `message` with the time `now`. `None` if the message is empty or too long,
-    /// or if there is no key yet.
+    /// Splits `message` into signed datagrams with the time `now`. Returns `None` if the message is
+    /// empty or too long, or if there is no key yet.
     pub fn split(&mut self, message: &[u8], now: Timestamp) -> Option<Vec<Vec<u8>>> {
         if message.is_empty() || message.len() > MAX_MESSAGE {
             return None;
         }
+
         let number = self.next;
         self.next = number.wrapping_add(1);
         let chunks = message.chunks(MAX_DATAGRAM_LEN - HEADER_LEN - SEAL_LEN);
         let parts = u8::try_from(chunks.len()).ok()?;
+
         let datagrams = chunks.zip(0u8..).map(|(payload, part)| {
             let mut datagram = Vec::with_capacity(HEADER_LEN + payload.len() + SEAL_LEN);
             datagram.extend_from_slice(&[MAGIC, SEALED]);
@@ -218,7 +222,7 @@ impl MessageAssembler {
         }
     }
 
-    /// Takes one datagram. Returns the message that it completes, if any.
+    /// Verifies one datagram. Returns the message that it completes, if any.
     ///
     /// # Errors
     ///
@@ -242,6 +246,7 @@ impl MessageAssembler {
         {
             return Err(DatagramRefusal::Malformed);
         }
+
         if parts == 1 {
             return Ok(Some(payload.to_vec()));
         }
@@ -262,12 +267,14 @@ impl MessageAssembler {
         if !datagram.starts_with(&[MAGIC, SEALED]) {
             return Err(DatagramRefusal::Malformed);
         }
+
         let (sealed, tag) = datagram
             .split_last_chunk::<TAG_LEN>()
             .ok_or(DatagramRefusal::Malformed)?;
         if !self.keys.verify(sealed, tag) {
             return Err(DatagramRefusal::Forged);
         }
+
         let (content, written) = sealed
             .split_last_chunk::<TIME_LEN>()
             .ok_or(DatagramRefusal::Malformed)?;
@@ -282,6 +289,7 @@ impl MessageAssembler {
         }
     }
 
+    /// Stores one part of a message. Returns the message if it is complete.
     fn add_part(
         &mut self,
         id: (SocketAddr, u32),
@@ -298,6 +306,7 @@ impl MessageAssembler {
             // come.
             self.forget(id);
         }
+
         let pending = self.pending.entry(id).or_insert_with(|| {
             self.order.push_back(id);
             PendingMessage {
@@ -306,6 +315,7 @@ impl MessageAssembler {
                 bytes: 0,
             }
         });
+
         let slot = pending.parts.get_mut(part)?;
         if slot.is_some() {
             return None;
@@ -314,6 +324,7 @@ impl MessageAssembler {
         pending.missing -= 1;
         pending.bytes += payload.len();
         self.bytes += payload.len();
+
         if pending.missing > 0 {
             self.evict_over_limit();
             return None;

@@ -50,8 +50,8 @@ pub fn derive_key(secret: &ClusterSecret, purpose: &str) -> [u8; 32] {
 }
 
 impl CertificateAuthority {
-    /// The authority of this secret. Any 32 bytes are a valid Ed25519 key, so this fails for no
-    /// secret.
+    /// Derives the authority from a secret. Any 32 bytes are a valid Ed25519 key, so every secret
+    /// works.
     pub fn from_secret(secret: &ClusterSecret) -> Result<Self, Error> {
         let pkcs8 = [
             &PKCS8_PREFIX[..],
@@ -61,6 +61,7 @@ impl CertificateAuthority {
         let key =
             KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
         let fingerprint = hex::encode(&digest(&SHA256, key.der_bytes()).as_ref()[..8]);
+
         let mut params = CertificateParams::default();
         params.distinguished_name = common_name(&format!("callboard {fingerprint}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -72,12 +73,12 @@ impl CertificateAuthority {
         Ok(Self { params, key })
     }
 
-    /// The authority's self-signed certificate.
+    /// Creates the authority's self-signed certificate.
     pub fn certificate(&self) -> Result<CertificateDer<'static>, Error> {
         Ok(self.params.self_signed(&self.key)?.der().clone())
     }
 
-    /// A certificate of another authority, signed by this one.
+    /// Signs another authority's certificate with this one.
     pub fn cross_sign(
         &self,
         other: &CertificateAuthority,
@@ -96,6 +97,7 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), Error> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
+
         let mut params = CertificateParams::default();
         params.distinguished_name = common_name("callboard node");
         params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(name.to_string())?)];
@@ -108,6 +110,7 @@ impl CertificateAuthority {
             offset_date(now, -BACKDATE_SECS),
             offset_date(now, LIFETIME_SECS),
         );
+
         let certificate = params.signed_by(&key, &self.issuer())?;
         Ok((
             certificate.der().clone(),

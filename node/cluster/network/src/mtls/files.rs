@@ -1,6 +1,6 @@
 //! Certificates from files that another system manages, for example cert-manager.
 //!
-//! The files are read again and again and their content is compared. That works for every way of
+//! The files are read periodically and their content is compared. That works for every way of
 //! changing them, such as a new target of a symbolic link or a rewritten file. While the files do
 //! not fit together, as in the middle of a change, the previous certificates stay in use.
 
@@ -48,6 +48,7 @@ impl CertificateContent {
             path: files.key.clone(),
             why: "holds no private key in PEM form".to_owned(),
         })?;
+
         Ok(TlsMaterial::new(
             chain,
             key,

@@ -23,14 +23,15 @@ pub fn provider() -> Arc<CryptoProvider> {
         .clone()
 }
 
-/// The side of a connection that shows a certificate.
+/// The side of a connection that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectionEnd {
     Dialling,
     Dialled,
 }
 
-/// What a node needs for a handshake on either side. It never changes: a renewal makes a new value.
+/// The certificate, key and trust anchors for handshakes on either side. It is immutable: a renewal
+/// creates a new value.
 pub struct TlsMaterial {
     pub(super) certified_key: Arc<CertifiedKey>,
     /// Authorities that this node accepts in certificates of nodes that it dials.
@@ -60,12 +61,14 @@ impl TlsMaterial {
         let (issuer, others) = authorities
             .split_first()
             .ok_or(rcgen::Error::CouldNotParseKeyPair)?;
+
         let (certificate, key) = issuer.issue(name, now)?;
         let mut chain = vec![certificate];
         for other in others {
             // A node that trusts only this other authority can then verify the certificate.
             chain.push(other.cross_sign(issuer)?);
         }
+
         let roots = authorities
             .iter()
             .map(CertificateAuthority::certificate)
@@ -75,6 +78,8 @@ impl TlsMaterial {
         Ok(material)
     }
 
+    /// Creates the material from existing certificates.
+    ///
     /// `chain` begins with this node's certificate. `roots` are trusted on both sides of a link.
     ///
     /// # Errors
@@ -91,6 +96,7 @@ impl TlsMaterial {
         let server_anchors = anchors.map_err(|error| {
             tokio_rustls::rustls::Error::General(format!("an authority: {error}"))
         })?;
+
         Ok(Self {
             certified_key,
             client_anchors: server_anchors.clone(),
@@ -128,12 +134,13 @@ impl TlsMaterial {
             ConnectionEnd::Dialling => (&self.client_anchors, KeyUsage::client_auth()),
             ConnectionEnd::Dialled => (&self.server_anchors, KeyUsage::server_auth()),
         };
+
         let algorithms = provider().signature_verification_algorithms.all;
         certificate.verify_for_usage(algorithms, anchors, others, at, usage, None, None)?;
         Ok(certificate.valid_uri_names().find_map(SpiffeId::parse))
     }
 
-    /// When this node's certificate expires. `None` if it is not valid now.
+    /// Returns the expiry time of this node's certificate, or `None` if it is not valid now.
     pub fn expires_at(&self, now: Timestamp) -> Option<Timestamp> {
         self.verify(
             &self.certified_key.cert,
@@ -141,6 +148,7 @@ impl TlsMaterial {
             to_unix_time(now),
         )
         .ok()?;
+
         // The error for a time in the far future contains the expiry date.
         match self.verify(
             &self.certified_key.cert,
@@ -165,6 +173,7 @@ fn to_unix_time(at: Timestamp) -> UnixTime {
 fn describe(error: &webpki::Error) -> String {
     let between =
         |one: &UnixTime, other: &UnixTime| human::seconds(one.as_secs().abs_diff(other.as_secs()));
+
     // The second error means an authority with the same name but another key.
     if matches!(
         error,
@@ -175,6 +184,7 @@ fn describe(error: &webpki::Error) -> String {
                 CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
             .to_owned();
     }
+
     if let webpki::Error::CertExpired { time, not_after } = error {
         return format!(
             "its certificate expired {} ago, by this node's clock",

@@ -14,7 +14,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 const SCHEME: &str = "spiffe://";
 const NAMESPACE: &str = "ns";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-/// Longest name. Longer ones are ignored.
+/// The maximum length of a name. Longer ones are ignored.
 const MAX_URI_LEN: usize = 2_048;
 
 /// The name of an app, its namespace and its trust domain.
@@ -25,12 +25,12 @@ pub struct SpiffeId {
     pub trust_domain: String,
     /// The namespace in which the app runs.
     pub namespace: String,
-    /// `--app-id`.
+    /// The value of `--app-id`.
     pub app_id: String,
 }
 
 impl SpiffeId {
-    /// `None` if the URI does not name an app.
+    /// Parses a SPIFFE URI. Returns `None` if it does not name an app.
     pub fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri
             .strip_prefix(SCHEME)

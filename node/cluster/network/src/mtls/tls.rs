@@ -49,7 +49,7 @@ pub struct SecuredLinks {
     renewals: Arc<RenewalCounters>,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    /// `None`: the links were never permissive.
+    /// The state of the switch to mTLS, or `None` if the links were never permissive.
     switching: Option<Arc<PermissiveLinks>>,
 }
 
@@ -73,9 +73,10 @@ pub struct RenewalCounters {
 struct CurrentMaterial(watch::Sender<Arc<TlsMaterial>>);
 
 impl SecuredLinks {
-    /// Configurations for both sides, which use `material` until it is replaced.
+    /// Creates configurations for both sides, which use `material` until it is replaced.
     pub fn new(material: TlsMaterial) -> Self {
         let current = Arc::new(CurrentMaterial(watch::Sender::new(Arc::new(material))));
+
         // This is rustls' own provider, and it always supports TLS 1.3.
         let client =
             ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
@@ -84,6 +85,7 @@ impl SecuredLinks {
             .with_custom_certificate_verifier(current.clone())
             .with_client_cert_resolver(current.clone());
         (client.resumption, client.enable_sni) = (Resumption::disabled(), false);
+
         let server =
             ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let server = server
@@ -92,6 +94,7 @@ impl SecuredLinks {
         let mut server = server.with_cert_resolver(current.clone());
         (server.session_storage, server.send_tls13_tickets) =
             (Arc::new(NoServerSessionStorage {}), 0);
+
         Self {
             current,
             renewals: Arc::default(),
@@ -101,7 +104,8 @@ impl SecuredLinks {
         }
     }
 
-    /// Also talks to nodes that do not encrypt, until [`end_permissive`](Self::end_permissive).
+    /// Permits links with nodes that do not encrypt, until
+    /// [`end_permissive`](Self::end_permissive).
     #[must_use]
     pub fn permissive(self) -> Self {
         let switching = PermissiveLinks {
@@ -126,7 +130,7 @@ impl SecuredLinks {
     }
 
     /// Demands TLS from now on, and closes the accepted connections without it. This cannot be
-    /// taken back.
+    /// undone.
     pub fn end_permissive(&self) {
         if let Some(switching) = self.while_permissive() {
             switching.is_over.send_replace(true);
@@ -140,16 +144,18 @@ impl SecuredLinks {
             .is_none_or(|switching| switching.encrypting.lock().contains(&node))
     }
 
-    /// Notes how the latest link to a node was made.
+    /// Records whether the latest link to a node is encrypted.
     pub(crate) fn record_link(&self, node: NodeId, is_encrypted: bool) {
         let Some(switching) = self.while_permissive() else {
             return;
         };
+
         let mut encrypting = switching.encrypting.lock();
         // A node without data has a new id at each start, so the former ones would add up.
         if encrypting.len() >= 2 * MAX_NODES {
             encrypting.clear();
         }
+
         if is_encrypted {
             encrypting.insert(node);
         } else {
@@ -157,7 +163,7 @@ impl SecuredLinks {
         }
     }
 
-    /// Resolves when nodes that do not encrypt get no link.
+    /// Resolves when permissive mode has ended.
     pub(crate) async fn no_longer_permissive(&self) {
         if let Some(switching) = &self.switching {
             let mut is_over = switching.is_over.subscribe();
@@ -172,7 +178,7 @@ impl SecuredLinks {
             .filter(|switching| !*switching.is_over.borrow())
     }
 
-    /// Replaces the own certificate and the trusted authorities.
+    /// Replaces this node's certificate and the trusted authorities.
     pub fn replace(&self, material: TlsMaterial) {
         self.current.0.send_replace(Arc::new(material));
         self.renewals.done.fetch_add(1, Ordering::Relaxed);
@@ -194,7 +200,7 @@ impl SecuredLinks {
     }
 
     /// The configuration for accepting a node. It accepts any certificate: the caller must then
-    /// call [`judge`](Self::verify_client).
+    /// call [`verify_client`](Self::verify_client).
     pub fn server(&self) -> Arc<ServerConfig> {
         self.server.clone()
     }
@@ -325,8 +331,8 @@ impl ClientCertVerifier for CurrentMaterial {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // rustls still checks that the other side has the key. `judge` checks the certificate right
-        // after the handshake.
+        // rustls still checks that the other side has the key. `verify_client` checks the
+        // certificate right after the handshake.
         Ok(ClientCertVerified::assertion())
     }
 

@@ -15,12 +15,12 @@ const CHECKSUM_LEN: usize = 4;
 #[error("not a join token, or only a part of one: `callboard token` prints the whole token")]
 pub struct MalformedJoinToken;
 
-/// A secret of 256 random bits.
+/// Generates a secret of 256 random bits.
 pub fn generate() -> ClusterSecret {
     ClusterSecret(rand::random())
 }
 
-/// The token for a secret. It contains the secret itself, so it must not be logged.
+/// Encodes a secret as a token. It contains the secret itself, so it must not be logged.
 pub fn encode(secret: &ClusterSecret) -> String {
     let checksum = digest(&SHA256, &secret.0);
     format!(
@@ -29,7 +29,7 @@ pub fn encode(secret: &ClusterSecret) -> String {
     )
 }
 
-/// The secret in a token. Ignores white space around it.
+/// Decodes the secret from a token. Ignores white space around it.
 ///
 /// # Errors
 ///
@@ -46,6 +46,7 @@ pub fn decode(text: &str) -> Result<ClusterSecret, MalformedJoinToken> {
         .split_last_chunk::<CHECKSUM_LEN>()
         .ok_or(MalformedJoinToken)?;
     let secret = ClusterSecret(secret.try_into().map_err(|_| MalformedJoinToken)?);
+
     if digest(&SHA256, &secret.0).as_ref().starts_with(checksum) {
         Ok(secret)
     } else {

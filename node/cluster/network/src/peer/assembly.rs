@@ -1,9 +1,9 @@
-//! Puts the parts of a body together, within limits.
+//! Reassembles bodies from their frames, within limits.
 //!
 //! The first frame of a body announces its length. So the receiver refuses a body that is too large
 //! before it arrives. It allocates memory for the bytes that have come, not for the announced
 //! length. Parts of a call that is not being assembled are ignored: that call was refused or
-//! cancelled while they were on their way. A body that is longer than announced, or a second body
+//! cancelled while they were in transit. A body that is longer than announced, or a second body
 //! under the same call number, violates the protocol.
 
 use std::collections::HashMap;
@@ -13,12 +13,13 @@ use bytes::{Bytes, BytesMut};
 /// Bodies up to this size are copied out of the receive buffer. A slice would keep the whole buffer
 /// in memory.
 const COPY_THRESHOLD: usize = 16 << 10;
-/// The least that one open body counts towards the limit. Otherwise many short ones would have no
+/// The minimum that one open body counts towards the limit. Otherwise many short ones would have no
 /// limit.
 const MIN_CHARGE: usize = 4 << 10;
-/// Most memory that is allocated before the body has arrived.
+/// The maximum memory that is allocated before the body has arrived.
 const MAX_INITIAL_CAPACITY: usize = 256 << 10;
 
+/// The partly received bodies of one link, by call number. `H` is the head of a message.
 #[derive(Debug)]
 pub(super) struct BodyAssembler<H> {
     open: HashMap<u64, OpenMessage<H>>,
@@ -35,13 +36,13 @@ struct OpenMessage<H> {
     body: BytesMut,
 }
 
-/// What the first frame of a body leads to.
+/// The outcome of receiving the first frame of a body.
 #[derive(Debug, PartialEq)]
 pub(super) enum FirstFrame<H> {
     Whole(H, Bytes),
     /// More parts will follow.
     Open,
-    /// Longer than `max_body`.
+    /// The body is longer than `max_body`.
     TooLarge(H),
     /// Together with the open bodies it would exceed `max_held`.
     NoCapacity(H),
@@ -62,6 +63,7 @@ impl<H> BodyAssembler<H> {
         }
     }
 
+    /// Handles the first frame of a body whose announced size is `length`.
     pub fn begin(
         &mut self,
         call: u64,
@@ -79,12 +81,14 @@ impl<H> BodyAssembler<H> {
         if first.len() == length {
             return Ok(FirstFrame::Whole(head, detach_if_small(first)));
         }
+
         if self.held.saturating_add(charge(length)) > self.max_held {
             return Ok(FirstFrame::NoCapacity(head));
         }
         if self.open.contains_key(&call) {
             return Err(ProtocolViolation("two bodies have the same call number"));
         }
+
         let mut body = BytesMut::with_capacity(length.min(MAX_INITIAL_CAPACITY));
         body.extend_from_slice(&first);
         self.held += charge(length);
@@ -104,6 +108,7 @@ impl<H> BodyAssembler<H> {
         if bytes.len() > open.length - open.body.len() {
             return Err(ProtocolViolation("a body is longer than announced"));
         }
+
         open.body.extend_from_slice(bytes);
         if open.body.len() < open.length {
             return Ok(None);

@@ -1,8 +1,8 @@
-//! How long to wait before the next attempt to dial a node.
+//! Exponential backoff between attempts to dial a node.
 //!
-//! The pause doubles from the shortest to the longest. After a link that lasted for a while the
-//! next pause is the shortest one again. A link that ended at once does not reset the pause:
-//! otherwise a node that accepts links and drops them would be dialled in a loop.
+//! The delay doubles from the minimum to the maximum, and is reset by a link that lasted for a
+//! while. A link that ended immediately does not reset it: otherwise a node that accepts links and
+//! drops them would be dialled in a loop.
 
 use std::time::Duration;
 
@@ -22,14 +22,14 @@ impl DialBackoff {
         }
     }
 
-    /// Counts a failed attempt and returns the pause before the next one.
+    /// Counts a failed attempt and returns the delay before the next one.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.next;
         self.next = delay.saturating_mul(2).min(self.max_delay);
         delay
     }
 
-    /// A link has lasted: the next pause is the shortest.
+    /// Resets the delay to the minimum, after a link has proved stable.
     pub fn reset(&mut self) {
         self.next = self.min_delay;
     }

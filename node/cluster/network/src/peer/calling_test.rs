@@ -181,8 +181,8 @@ async fn a_body_beyond_the_other_sides_limit_is_refused_by_it() {
         assert_eq!(failure.class, ErrorClass::Rejected);
     }
     assert_eq!(a.call(&b, bytes(1_000)).await, Ok(bytes(1_000)));
-    // If the response is too large, the handler has already done its work. So the outcome is unknown,
-    // not refused.
+    // If the response is too large, the handler has already done its work. So the outcome is
+    // unknown, not refused.
     let (c, d) = (
         PeerNode::with_config(identity(3), small, echo()),
         PeerNode::new(4, large_answers()),

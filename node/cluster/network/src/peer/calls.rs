@@ -20,6 +20,7 @@ use super::outbox::{FrameHead, FrameOutbox};
 
 pub(super) type CallResult = Result<Bytes, PeerError>;
 
+/// The queued and in-flight calls of one outgoing link.
 #[derive(Debug)]
 pub(super) struct CallTable<W> {
     outbox: FrameOutbox,
@@ -40,7 +41,7 @@ enum CallPhase {
     Ended,
 }
 
-/// Why a call was not taken.
+/// Why a call could not be queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CallSubmitError {
     /// This limit is reached.
@@ -54,7 +55,7 @@ pub(super) enum CallSubmitError {
 pub(super) enum CallProgress {
     /// No byte of it left the queue.
     Unsent,
-    /// It was handed to the stream, at least in part.
+    /// The call was handed to the stream, at least in part.
     Sent,
 }
 
@@ -92,6 +93,7 @@ impl<W> CallTable<W> {
         if bytes > 0 && bytes.saturating_add(body.len()) > self.limits.queued_bytes {
             return Err(CallSubmitError::Full("bytes in the queue"));
         }
+
         self.last_call += 1;
         self.outbox.push(
             self.last_call,
@@ -109,17 +111,17 @@ impl<W> CallTable<W> {
         });
     }
 
-    /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
+    /// Queues a packet of a tunnel. Returns `false` if the link ends, or has too many.
     pub fn push_packet(&mut self, packet: TunnelPacket) -> bool {
         self.phase == CallPhase::Open && self.outbox.push_packet(packet)
     }
 
-    /// See [`FrameOutbox::poll_gathered`].
+    /// Polls the outbox for a batch: see [`FrameOutbox::poll_gathered`].
     pub fn poll_gathered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.outbox.poll_gathered(cx)
     }
 
-    /// The next message for the stream.
+    /// Takes the next message for the stream.
     pub fn next_batch(&mut self) -> Option<Frames> {
         self.outbox.next_batch()
     }
@@ -144,6 +146,7 @@ impl<W> CallTable<W> {
                 if self.outbox.is_unsent(call) {
                     return Err(ProtocolViolation("an answer to a call that was not sent"));
                 }
+
                 let length = response.length;
                 match self
                     .responses
@@ -152,7 +155,7 @@ impl<W> CallTable<W> {
                     FirstFrame::Whole(head, body) => Ok(self.complete(call, head, body)),
                     FirstFrame::Open => {
                         if !self.pending.contains_key(&call) {
-                            // The caller has left.
+                            // The caller has cancelled the call.
                             self.responses.drop_call(call);
                         }
                         Ok(None)
@@ -191,13 +194,14 @@ impl<W> CallTable<W> {
         Some((waiter, outcome))
     }
 
-    /// Ends a call whose caller has left, and returns how far the call had come. `None` when the
-    /// call has ended already: then its outcome was sent to the waiter.
+    /// Cancels a call whose caller has stopped waiting, and returns how far the call had come.
+    /// `None` when the call has ended already: then its outcome was sent to the waiter.
     pub fn cancel(&mut self, call: u64) -> Option<CallProgress> {
         self.pending.remove(&call)?;
         if self.outbox.withdraw(call) {
             return Some(CallProgress::Unsent);
         }
+
         self.outbox.drop_remainder(call);
         self.responses.drop_call(call);
         if self.phase == CallPhase::Open {
@@ -209,17 +213,18 @@ impl<W> CallTable<W> {
         Some(CallProgress::Sent)
     }
 
-    /// From now on no new calls are taken.
+    /// Stops accepting new calls.
     pub fn retire(&mut self) {
         if self.phase == CallPhase::Open {
             self.phase = CallPhase::Retired;
         }
     }
 
-    /// The stream has ended. Returns every open call and how far it had come.
+    /// Handles the end of the stream. Returns every open call and how far it had come.
     pub fn end(&mut self) -> Vec<(W, CallProgress)> {
         self.phase = CallPhase::Ended;
         let outbox = std::mem::take(&mut self.outbox);
+
         let progress = |call| {
             if outbox.is_unsent(call) {
                 CallProgress::Unsent
@@ -233,13 +238,13 @@ impl<W> CallTable<W> {
             .collect()
     }
 
-    /// Calls without a response.
+    /// The number of calls without a response.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
 
     fn close(&mut self, call: u64) -> Option<W> {
-        // The peer may answer before it has the whole request. The rest need not be sent.
+        // The peer may respond before it has the whole request. The rest need not be sent.
         self.outbox.drop_remainder(call);
         self.responses.drop_call(call);
         self.pending.remove(&call)

@@ -1,7 +1,8 @@
 //! The direct links of this node, as carriers of the packets of tunnels. Both ends of a link can
 //! send packets.
 //!
-//! Both ends send a beat in each round. So a node stops using a silent link before that link ends.
+//! Both ends send a heartbeat in each round, so a node stops using an unresponsive link before that
+//! link ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,14 +12,15 @@ use callboard_proto::peer::TunnelPacket;
 use callboard_types::NodeId;
 use callboard_util::Instant;
 
-/// A link works if a packet has arrived on it within this time: three rounds.
+/// How long a link counts as alive after its last packet: three rounds.
 const LIVENESS_TIMEOUT: Duration = Duration::from_millis(1_200);
 
-/// Queues a packet on a link. `false`: the link ends, or its queue is full.
+/// Queues a packet on a link. Returns `false` if the link ends, or its queue is full.
 pub(super) type PacketSender = Box<dyn Fn(TunnelPacket) -> bool + Send + Sync>;
 /// The other node, and a number that rises with each link.
 pub(super) type CarrierKey = (NodeId, u64);
 
+/// The direct links that can carry tunnel packets.
 pub(super) struct PacketCarriers {
     pub local_node: NodeId,
     links: BTreeMap<CarrierKey, PacketCarrier>,
@@ -68,7 +70,7 @@ impl PacketCarriers {
         }
     }
 
-    /// Sends a beat on each of the links that `is_selected` selects.
+    /// Sends a heartbeat on each link that `is_selected` accepts.
     pub fn send_heartbeats(&self, is_selected: impl Fn(CarrierKey) -> bool) {
         for (key, link) in self.links.iter().filter(|(key, _)| is_selected(**key)) {
             (link.send)(TunnelPacket {
@@ -78,7 +80,7 @@ impl PacketCarriers {
         }
     }
 
-    /// The nodes with which a link works, in the order of their ids.
+    /// Returns the nodes with a live link, sorted by id.
     pub fn neighbours(&self, now: Instant) -> Vec<NodeId> {
         let working = self.links.iter().filter(|(_, link)| link.is_alive(now));
         working
@@ -88,9 +90,10 @@ impl PacketCarriers {
             .collect()
     }
 
-    /// Sends a packet to the next node of its path. It takes the oldest link that works, so that
-    /// packets stay in order. If none works, the neighbour may only be slow. `false`: no link has
-    /// taken the packet.
+    /// Sends a packet to the next node of its path. Returns `false` if no link accepted it.
+    ///
+    /// Uses the oldest live link, so that packets stay in order. Unresponsive links are the
+    /// fallback, because the neighbour may only be slow.
     pub fn send(&self, packet: &TunnelPacket) -> bool {
         let Some(next) = packet
             .path

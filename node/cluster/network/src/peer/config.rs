@@ -55,21 +55,22 @@ impl PeerLane {
 /// Limits of one link of a lane. They hold on both sides.
 #[derive(Debug, Clone)]
 pub struct LaneLimits {
-    /// Calls that wait to be sent.
+    /// The maximum number of calls that wait to be sent.
     pub queued_calls: usize,
-    /// Bytes of bodies that wait to be sent. An empty queue takes one body of any size.
+    /// The maximum bytes of bodies that wait to be sent. An empty queue takes one body of any size.
     pub queued_bytes: usize,
-    /// Calls without a response, including those that wait to be sent.
+    /// The maximum number of calls without a response, including those that wait to be sent.
     pub pending_calls: usize,
-    /// Longest body of a request or a response.
+    /// The maximum body size of a request or a response.
     pub max_body: usize,
-    /// Sum of the announced lengths of bodies whose parts are still arriving. At least `max_body`.
+    /// The maximum sum of the announced lengths of bodies whose parts are still arriving. At least
+    /// `max_body`.
     pub gathered_bytes: usize,
-    /// Calls of one link that handlers work on, or whose responses wait to be sent. Further calls are
-    /// refused at once.
+    /// The maximum number of calls that are being handled, or whose responses wait to be sent.
+    /// Further calls are refused immediately.
     pub handlers: usize,
-    /// After `keep_alive` without traffic the peer gets a ping. The link ends if the response takes
-    /// longer than this.
+    /// How long the peer may take to respond to a ping before the link ends. It is pinged after
+    /// `keep_alive` without traffic.
     pub keep_alive_timeout: Duration,
 }
 
@@ -84,20 +85,20 @@ pub struct PeerConfig {
     pub bulk: LaneLimits,
     /// Time without traffic after which the peer gets a ping.
     pub keep_alive: Duration,
-    /// Longest time to open a connection to one address.
+    /// The maximum time to open a connection to one address.
     pub connect_timeout: Duration,
-    /// Longest time between opening a connection and the peer's hello. Also how long a connection
-    /// may stay open without a link.
+    /// The maximum time between opening a connection and the peer's hello. Also how long a
+    /// connection may stay open without a link.
     pub hello_timeout: Duration,
     /// How long a call waits for a link that is down.
     pub connect_wait: Duration,
-    /// The same for a call that could also go to another node.
+    /// How long a call that could also go to another node waits for a link that is down.
     pub try_wait: Duration,
-    /// The first pause between two attempts to connect.
+    /// The initial delay between two attempts to connect.
     pub min_backoff: Duration,
-    /// The pause doubles with each failed attempt, up to this.
+    /// The maximum delay between two attempts. The delay doubles with each failure.
     pub max_backoff: Duration,
-    /// A link that lasted this long resets the pause between attempts.
+    /// How long a link must last to reset the backoff.
     pub stable_after: Duration,
     /// How long a lost link is dialled again, counted from the loss or from the last call that
     /// needed the link.
@@ -107,10 +108,10 @@ pub struct PeerConfig {
     pub idle_timeout: Duration,
     /// How often this node measures the offset of the peer's clock, on Raft lanes.
     pub clock_probe_interval: Duration,
-    /// Most accepted links at a time, of all peers together.
+    /// The maximum number of concurrent accepted links, over all peers.
     pub accepted_links: usize,
-    /// Most accepted connections at a time, of all peers together. Those without a request make
-    /// room for new ones.
+    /// The maximum number of concurrent accepted connections, over all peers. Those without a
+    /// request are evicted for new ones.
     pub accepted_connections: usize,
 }
 
@@ -127,8 +128,8 @@ impl PeerConfig {
 
 const MIB: usize = 1 << 20;
 
-/// Large enough for the largest command, and for a piece of a snapshot that ends with the row of
-/// such a command.
+/// The maximum body of the bulk lane: large enough for the largest command, and for a piece of a
+/// snapshot that ends with the row of such a command.
 const MAX_BULK_BODY: usize = 32 * MIB;
 const _: () = assert!(MAX_BULK_BODY > MAX_COMMAND_BYTES + 2 * MIB);
 
@@ -141,16 +142,18 @@ impl Default for PeerConfig {
             max_body: MAX_BODY,
             gathered_bytes: 256 * MIB,
             handlers: 16_384,
-            // When a process ends, its links close at once. This finds machines that have failed. A
-            // busy one answers late, so a shorter timeout would end its calls with an unknown
-            // outcome.
+            // When a process ends, its links close immediately. This timeout detects machines that
+            // have failed. A busy one responds late, so a shorter timeout would end its calls with
+            // an unknown outcome.
             keep_alive_timeout: Duration::from_secs(2),
         };
+
         let raft = LaneLimits {
             pending_calls: 8_192,
             handlers: 4_096,
             ..calls.clone()
         };
+
         let bulk = LaneLimits {
             // A group has up to 64 chunks or appends in flight to one node.
             queued_calls: 1_024,
@@ -163,6 +166,7 @@ impl Default for PeerConfig {
             // buffer.
             keep_alive_timeout: Duration::from_secs(5),
         };
+
         Self {
             raft,
             calls,

@@ -8,7 +8,7 @@ use super::outbox::body_length;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Plain numbers, for the metrics page.
+        /// A snapshot of the link counters, for the metrics page.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct LinkCounts {
             $($(#[$doc])* pub $name: u64,)*
@@ -28,7 +28,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Frames handed to a stream: calls, answers, parts of bodies and control frames.
+    /// Frames handed to a stream: calls, responses, parts of bodies and control frames.
     frames_sent,
     /// Frames read from a stream.
     frames_received,

@@ -1,7 +1,6 @@
-//! Makes a link to an address: connects, exchanges hellos, and checks the peer's hello.
+//! Establishes a link to an address: connects, exchanges hellos, and checks the peer's hello.
 //!
-//! Callers get the link only after this check. So a call to the wrong node fails as one that was
-//! not sent.
+//! Callers get the link only after this check, so a call to the wrong node fails as not sent.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -42,7 +41,7 @@ const REFUSAL_READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// nor accepts.
 pub(super) type LinkSecurity = Arc<RwLock<Option<Option<SecuredLinks>>>>;
 
-/// What is needed to make links.
+/// Establishes outbound links, and holds the state that they share.
 #[derive(Clone)]
 pub(super) struct PeerDialler {
     pub config: Arc<PeerConfig>,
@@ -53,18 +52,19 @@ pub(super) struct PeerDialler {
     pub secured: LinkSecurity,
     pub processes: LinkedProcesses,
     pub tunnels: PeerTunnels,
-    /// See [`NodeLinks::refuse_other_users`](super::NodeLinks::refuse_other_users).
+    /// The check for connections of other users. See
+    /// [`NodeLinks::refuse_other_users`](super::NodeLinks::refuse_other_users).
     pub other_users: Arc<Mutex<Option<OtherUserCheck>>>,
     /// Cuts every link.
     pub cut: CancellationToken,
-    /// Links that were made and have not ended.
+    /// Tracks the established links until they end.
     pub live_links: TaskTracker,
 }
 
 /// The local and the remote address of a TCP connection without encryption.
 type SocketEnds = (SocketAddr, SocketAddr);
 
-/// A link before the peer's hello.
+/// An open stream on which the peer's hello has not arrived yet.
 struct OpenedLink {
     inbound: Streaming<Frames>,
     ends: Option<SocketEnds>,
@@ -75,16 +75,17 @@ struct OpenedLink {
 #[derive(Clone, Copy)]
 pub(super) struct DialTarget<'a> {
     pub address: &'a str,
-    /// `None` when only the address is known.
+    /// The expected node, or `None` if only the address is known.
     pub node: Option<NodeId>,
     pub lane: PeerLane,
 }
 
+/// Why a link could not be established.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LinkDialError {
-    /// There was no valid answer. A later attempt may succeed.
+    /// There was no valid response. A later attempt may succeed.
     Failed(String),
-    /// A node answered, and one of the two refuses the other.
+    /// A node responded, and one of the two refuses the other.
     Refused(HelloRefusal),
 }
 
@@ -98,7 +99,7 @@ impl LinkDialError {
 }
 
 impl PeerDialler {
-    /// Makes a link. A task of its own reads what the peer sends.
+    /// Establishes a link, and spawns a task that reads the peer's messages.
     pub async fn dial(
         &self,
         target: DialTarget<'_>,
@@ -107,7 +108,7 @@ impl PeerDialler {
         self.dial_through(None, target, offsets).await
     }
 
-    /// The same through a tunnel, if one is given.
+    /// Establishes a link like [`Self::dial`], but through `tunnel` if there is one.
     pub async fn dial_through(
         &self,
         tunnel: Option<TcpStream>,
@@ -128,6 +129,7 @@ impl PeerDialler {
             call: 0,
             content: Some(hello),
         };
+
         let limits = self.config.lane(target.lane).clone();
         let link = PeerLink::new(
             limits,
@@ -138,6 +140,7 @@ impl PeerDialler {
         );
         // If this fails or is dropped, the connection must close too.
         let guard = DialGuard(Some(&link));
+
         let OpenedLink {
             mut inbound,
             ends,
@@ -160,6 +163,7 @@ impl PeerDialler {
             }
             FirstResponse::Hello(peer_hello, rest) => (peer_hello, rest),
         };
+
         let checked = hello::check(&identity, target.node, &peer_hello).and_then(|introduction| {
             let process_link = self.processes.register_link(
                 &introduction.peer,
@@ -184,8 +188,10 @@ impl PeerDialler {
                 return Err(LinkDialError::Refused(refusal));
             }
         };
+
         self.generation.record_peer(&identity, &peer);
         self.record_clock_offset(offsets, wall, sent_at, their_wall);
+
         // The peer could open tunnels on a carrier. So it must pass the check for connections that
         // it opens.
         let carrier = (may_carry && !self.belongs_to_other_user(ends).await).then(|| {
@@ -193,10 +199,12 @@ impl PeerDialler {
             self.tunnels
                 .add_carrier(peer.node, Box::new(move |packet| link.send_packet(packet)))
         });
+
         increment(&self.counters.links_dialled);
         if let Some(Some(secured)) = &*self.secured.read() {
             secured.record_link(peer.node, is_encrypted);
         }
+
         self.spawn_reader(
             (link.clone(), process_link, carrier),
             peer.clone(),
@@ -208,6 +216,7 @@ impl PeerDialler {
         Ok((link, peer))
     }
 
+    /// Whether the other end of the connection belongs to another user of this machine.
     async fn belongs_to_other_user(&self, ends: Option<SocketEnds>) -> bool {
         let check = *self.other_users.lock();
         let (Some(check), Some((local, remote))) = (check, ends) else {
@@ -218,6 +227,7 @@ impl PeerDialler {
             .unwrap_or(true)
     }
 
+    /// Connects to `target` and opens the link's stream, which sends this node's hello.
     async fn connect(
         &self,
         tunnel: Option<TcpStream>,
@@ -234,6 +244,7 @@ impl PeerDialler {
                 recovery_generation: 0,
             })
         };
+
         let secured = self
             .secured
             .read()
@@ -243,6 +254,7 @@ impl PeerDialler {
             interval: self.config.keep_alive,
             timeout: self.config.lane(target.lane).keep_alive_timeout,
         };
+
         let connecting = async {
             let through = target.node.filter(|_| tunnel.is_some());
             let (mut tunnel, mut secured) = (tunnel, secured.as_ref());
@@ -256,6 +268,7 @@ impl PeerDialler {
                     .ok()
                     .zip(stream.peer_addr())
                     .filter(|_| secured.is_none());
+
                 match http2::connect(stream, secured, keep_alive, link.cut_token(), &self.tasks)
                     .await
                 {
@@ -266,9 +279,11 @@ impl PeerDialler {
                         if secured.is_some_and(SecuredLinks::is_permissive) => {}
                     Err(error) => return Err(error),
                 }
+                // A permissive node retries without TLS.
                 secured = None;
             }
         };
+
         let connection = tokio::time::timeout(self.config.connect_timeout, connecting).await;
         let connection = connection.map_err(|_| failed("no connection in time".to_owned()))?;
         let (connection, ends, is_encrypted) = connection.map_err(|error| match error {
@@ -276,6 +291,7 @@ impl PeerDialler {
             HandshakeError::Refused(text) => refused(text),
             HandshakeError::NotEncrypted => refused(NOT_ENCRYPTED.to_owned()),
         })?;
+
         let mut client = PeerClient::with_origin(connection, Uri::from_static("http://peer"))
             .max_decoding_message_size(MAX_MESSAGE);
         let opened =
@@ -302,6 +318,7 @@ impl PeerDialler {
                 .await
                 .map_err(|error| HandshakeError::Failed(error.to_string()));
         };
+
         let opened = self.tunnels.open(node, self.config.connect_timeout).await;
         opened
             .map(|(stream, _)| stream)
@@ -324,7 +341,7 @@ impl PeerDialler {
         });
     }
 
-    /// Tells the peer why this node refuses it, and closes the connection afterwards.
+    /// Sends the peer the reason why this node refuses it, and closes the connection afterwards.
     fn send_refusal(
         &self,
         link: &Arc<PeerLink>,
@@ -342,7 +359,7 @@ impl PeerDialler {
             });
     }
 
-    /// Reads the peer's messages until the link ends.
+    /// Spawns the task that reads the peer's messages until the link ends.
     fn spawn_reader(
         &self,
         (link, process_link, carrier): (Arc<PeerLink>, ProcessLink, Option<CarrierLink>),
@@ -361,6 +378,7 @@ impl PeerDialler {
                 let mut ticker = clock::beats(dialler.config.clock_probe_interval);
                 let mut cut = std::pin::pin!(link.wait_for_cut());
                 let mut message = Ok(Some(rest));
+
                 let reason = loop {
                     match message {
                         Ok(Some(frames)) => {
@@ -374,6 +392,7 @@ impl PeerDialler {
                         Ok(None) => break "the peer closed the link".to_owned(),
                         Err(status) => break http2::describe(&status),
                     }
+
                     message = tokio::select! {
                         biased;
                         () = &mut cut => break "the link was cut".to_owned(),
@@ -391,6 +410,7 @@ impl PeerDialler {
                     // Lets other tasks of this thread run even if this peer sends without a pause.
                     tokio::task::coop::consume_budget().await;
                 };
+
                 if !link.is_leaving() {
                     increment(&dialler.counters.links_lost);
                     tracing::debug!(%peer, lane = lane.name(), why = reason, "a link was lost");
@@ -399,10 +419,12 @@ impl PeerDialler {
             });
     }
 
+    /// Passes a message to the link. Fails if the peer has violated the protocol.
     fn on_frames(&self, link: &Arc<PeerLink>, peer: &PeerId, frames: Frames) -> Result<(), String> {
         if frames.frames.is_empty() {
             return Ok(());
         }
+
         match link.on_frames(frames) {
             Ok(None) => Ok(()),
             Ok(Some(refusal)) => {
@@ -437,6 +459,7 @@ async fn read_first_message(
         }
         Err(status) => return Err(LinkDialError::Failed(http2::describe(&status))),
     };
+
     let mut frames = message.frames.into_iter();
     let first = frames.next().and_then(|frame| frame.content);
     match first {
@@ -464,7 +487,7 @@ async fn read_first_message(
     }
 }
 
-/// Ends the link when dropped, unless `keep` was called.
+/// Ends the link when dropped, unless `disarm` was called.
 struct DialGuard<'a>(Option<&'a Arc<PeerLink>>);
 
 impl DialGuard<'_> {
@@ -481,6 +504,7 @@ impl Drop for DialGuard<'_> {
     }
 }
 
+/// Ends the link when the task that reads it ends.
 struct LinkReaderGuard<'a>(&'a Arc<PeerLink>);
 
 impl Drop for LinkReaderGuard<'_> {

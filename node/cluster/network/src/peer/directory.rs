@@ -1,7 +1,7 @@
 //! The addresses at which each node probably listens.
 //!
 //! Gossip, the cluster's registry and joining fill it. Its entries are hints: the hello of the node
-//! that answers shows whether an address is right. A node without an entry is not dialled, and a
+//! that responds shows whether an address is right. A node without an entry is not dialled, and a
 //! node that is removed loses its links.
 
 use std::collections::HashMap;
@@ -12,9 +12,9 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Most addresses that are kept of one node.
+/// The maximum number of addresses for one node.
 const MAX_ADDRESSES: usize = 8;
-/// Most nodes. Further ones are not added.
+/// The maximum number of nodes. Further nodes are not added.
 const MAX_NODES: usize = 4_096;
 
 /// Maps node ids to addresses. Clones share the map.
@@ -26,20 +26,20 @@ pub struct AddressDirectory {
 #[derive(Debug, Default)]
 struct AddressDirectoryInner {
     nodes: RwLock<HashMap<NodeId, AddressEntry>>,
-    /// Rises with every change.
+    /// A counter that is incremented to signal a change.
     changes: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct AddressEntry {
-    /// `host:port`, best first.
+    /// The addresses as `host:port`, best first.
     addresses: Vec<String>,
     /// Cancelled when the node is removed.
     removed: CancellationToken,
 }
 
 impl AddressDirectory {
-    /// A directory without nodes.
+    /// Creates an empty directory.
     pub fn new() -> Self {
         Self::default()
     }
@@ -62,6 +62,7 @@ impl AddressDirectory {
             if current.first() == Some(&address) {
                 return false;
             }
+
             current.retain(|other| *other != address);
             current.insert(0, address);
             current.truncate(MAX_ADDRESSES);
@@ -69,7 +70,7 @@ impl AddressDirectory {
         });
     }
 
-    /// Removes an address at which another node has answered.
+    /// Removes an address at which another node has responded.
     pub fn forget(&self, node: NodeId, address: &str) {
         let mut nodes = self.inner.nodes.write();
         if let Some(entry) = nodes.get_mut(&node) {
@@ -84,7 +85,7 @@ impl AddressDirectory {
         }
     }
 
-    /// `host:port`, best first. Empty for an unknown node.
+    /// Returns the node's addresses as `host:port`, best first. An unknown node has none.
     pub fn addresses(&self, node: NodeId) -> Vec<String> {
         self.inner
             .nodes
@@ -101,7 +102,7 @@ impl AddressDirectory {
         nodes
     }
 
-    /// Cancelled when the node is removed. `None` for a node without an entry.
+    /// Returns a token that is cancelled when the node is removed, or `None` if it has no entry.
     pub(super) fn removal_token(&self, node: NodeId) -> Option<CancellationToken> {
         self.inner
             .nodes
@@ -110,17 +111,19 @@ impl AddressDirectory {
             .map(|entry| entry.removed.clone())
     }
 
-    /// A node has made a link to this one, so it can be reached again. Ends the pause before the
-    /// next attempt to dial it.
+    /// Signals that a node is reachable again, because it has opened a link to this one.
+    ///
+    /// This ends the backoff before the next attempt to dial it.
     pub(super) fn notify_reachable(&self) {
         self.inner.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Changes when an address was added or a node can be reached again.
+    /// Returns a receiver that is notified when an address is added or a node is reachable again.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.inner.changes.subscribe()
     }
 
+    /// Applies `change` to the node's addresses, and notifies watchers if it returns `true`.
     fn change(&self, node: NodeId, change: impl FnOnce(&mut Vec<String>) -> bool) {
         let changed = {
             let mut nodes = self.inner.nodes.write();
@@ -130,6 +133,7 @@ impl AddressDirectory {
             }
             change(&mut nodes.entry(node).or_default().addresses)
         };
+
         if changed {
             self.inner.changes.send_modify(|changes| *changes += 1);
         }

@@ -1,8 +1,8 @@
-//! What a failed call means: is it safe to make the call again?
+//! The errors of calls between nodes, and whether a failed call is safe to retry.
 //!
 //! That depends on where the call was when it failed. As long as its frame waits in this node's own
 //! queue, nothing can have happened: the call is `NotSent`. Once the frame was handed to the
-//! stream, this node cannot know how far it came. Without a response the call is then `Lost` or
+//! stream, this node cannot know how far it got. Without a response the call is then `Lost` or
 //! `TimedOut`. A refusal is a response, and its class says what happened.
 
 use std::fmt::Display;
@@ -13,7 +13,7 @@ use callboard_proto::peer as wire;
 use callboard_types::ErrorClass;
 use prost::Message;
 
-/// Longest text of a failure on the wire, in bytes.
+/// The maximum length of a failure's text on the wire.
 const MAX_TEXT_BYTES: usize = 1 << 10;
 /// Code of failures that the transport itself reports.
 pub const TRANSPORT: u32 = 0;
@@ -28,8 +28,8 @@ pub enum PeerError {
     /// No byte of the call left this node's own queue: it is safe to make it again.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The link ended after the call was sent and before the response came. The call may have had its
-    /// effect.
+    /// The link ended after the call was sent and before the response came. The call may have had
+    /// its effect.
     #[error("lost: {0}")]
     Lost(String),
     /// The call was sent and no response came in time. It may have had its effect.
@@ -40,23 +40,23 @@ pub enum PeerError {
     Refused(PeerFailure),
 }
 
-/// A failure that the other node has answered with.
+/// A failure that the other node returned as its response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text} ({class:?}, {code})")]
 pub struct PeerFailure {
     /// What may have happened at the other node, and so whether the caller may try again.
     pub class: ErrorClass,
-    /// [`TRANSPORT`] for failures of the transport. The two sides of each kind of call agree on the
-    /// other codes.
+    /// The error code, which is [`TRANSPORT`] for failures of the transport. The two sides of each
+    /// kind of call agree on the other codes.
     pub code: u32,
-    /// For logs. Cut to 1 KiB on the wire.
+    /// A description for logs. It is truncated to 1 KiB on the wire.
     pub text: String,
     /// Data for the caller, as large as a body may be.
     pub detail: Bytes,
 }
 
 impl PeerFailure {
-    /// A failure without a detail.
+    /// Creates a failure without a detail.
     pub fn new(class: ErrorClass, code: u32, text: impl Into<String>) -> Self {
         Self {
             class,
@@ -66,12 +66,13 @@ impl PeerFailure {
         }
     }
 
-    /// The request is malformed or does not fit this node. It had no effect.
+    /// Creates the failure for a request that is malformed or does not fit this node, and had no
+    /// effect.
     pub fn rejected(reason: impl Display) -> Self {
         Self::new(ErrorClass::Rejected, PLAIN_CODE, reason.to_string())
     }
 
-    /// The handler cannot do the work now. The caller may ask again.
+    /// Creates the failure for work that the handler cannot do now. The caller may retry.
     pub fn busy(reason: impl Display) -> Self {
         Self::new(ErrorClass::Busy, PLAIN_CODE, reason.to_string())
     }
@@ -87,7 +88,7 @@ impl PeerFailure {
         Self::new(class, TRANSPORT, text)
     }
 
-    /// The failure without its detail, which is sent as the body.
+    /// Encodes the failure without its detail, which is sent as the body.
     pub(super) fn to_wire(&self) -> wire::Failure {
         let class = match self.class {
             ErrorClass::Rejected => wire::Class::Rejected,
@@ -97,6 +98,7 @@ impl PeerFailure {
             ErrorClass::Fenced => wire::Class::Fenced,
             ErrorClass::Fatal => wire::Class::Fatal,
         };
+
         wire::Failure {
             class: class.into(),
             code: self.code,
@@ -116,6 +118,7 @@ impl PeerFailure {
                 ErrorClass::Unknown
             }
         };
+
         Self {
             class,
             code: head.code,
@@ -134,7 +137,7 @@ impl From<ActorError> for PeerFailure {
     }
 }
 
-/// The length to which a text is cut.
+/// Returns the length to which `text` is truncated on the wire.
 fn truncated_len(text: &str) -> usize {
     text.floor_char_boundary(MAX_TEXT_BYTES)
 }

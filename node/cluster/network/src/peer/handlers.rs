@@ -1,4 +1,4 @@
-//! The handlers that answer calls of other nodes.
+//! The handlers for calls from other nodes.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -28,7 +28,7 @@ pub struct PeerCall {
     pub timeout: Duration,
 }
 
-/// Answers calls.
+/// Handles calls from other nodes.
 ///
 /// Calls of one link begin in the order in which they were made. For this, `handle` and the first
 /// poll of its future run on the link's own task and must not block. If the future is not ready
@@ -64,13 +64,14 @@ pub(super) struct HandlerEntry {
 }
 
 impl PeerHandlers {
-    /// No handlers: calls of every kind are rejected.
+    /// Creates an empty set of handlers, which rejects every call.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Requests of type `R` go to `handle`, with a clone of `state`. A request that cannot be
-    /// decoded is refused.
+    /// Registers `handle` for requests of type `R`.
+    ///
+    /// It is called with a clone of `state`. A request that cannot be decoded is refused.
     #[must_use]
     pub fn serve<S, R, W>(
         self,
@@ -87,7 +88,7 @@ impl PeerHandlers {
         })
     }
 
-    /// The same for a handler that needs to know the calling node.
+    /// Registers a handler like [`Self::serve`], and also passes it the calling node.
     #[must_use]
     pub fn serve_from<S, R, F, W>(self, state: &S, response: F) -> Self
     where
@@ -109,18 +110,19 @@ impl PeerHandlers {
                     .map_err(Into::<PeerFailure>::into)
             }
         };
+
         self.register(R::KIND, Arc::new(handler), R::END)
     }
 
-    /// Calls of `kind` go to `handler` as bytes. Its work runs to the end even when the caller has
-    /// left.
+    /// Registers a handler for the raw bytes of calls of `kind`. It runs to completion even if the
+    /// caller has left.
     #[must_use]
     pub fn on(self, kind: Kind, handler: impl PeerHandler) -> Self {
         self.register(kind, Arc::new(handler), CallCancellation::RunToCompletion)
     }
 
-    /// The same, but the work is dropped when its caller leaves, its time is up, or the link is
-    /// lost.
+    /// Registers a raw handler that is cancelled when its caller leaves, the call times out, or the
+    /// link is lost.
     #[must_use]
     pub fn on_cancellable(self, kind: Kind, handler: impl PeerHandler) -> Self {
         self.register(kind, Arc::new(handler), CallCancellation::CancelWithCaller)
@@ -143,15 +145,15 @@ impl PeerHandlers {
         self
     }
 
-    /// From now on `successor` answer instead of these handlers, also on links that are already open.
-    /// Can be called once.
+    /// Replaces these handlers with `successor`, also on links that are already open. Only the
+    /// first call has an effect.
     pub fn hand_over(&self, successor: PeerHandlers) {
         // A second call changes nothing.
         let _ = self.successor.set(successor);
     }
 
-    /// Answers a call of another node that runs in this process, as if it came over a link. If the
-    /// work outlives its caller, it continues in `tasks`.
+    /// Handles a call from another node that runs in this process, as if it came over a link. If
+    /// the work outlives its caller, it continues in `tasks`.
     ///
     /// # Errors
     ///
@@ -161,6 +163,7 @@ impl PeerHandlers {
             let text = format!("calls of kind {:?} are not served", call.kind);
             return Err(PeerFailure::transport(ErrorClass::Rejected, text));
         };
+
         let work = entry.handler.handle(call);
         match entry.cancellation {
             CallCancellation::CancelWithCaller => work.await,

@@ -1,13 +1,12 @@
-//! The first bytes between two nodes: are links encrypted, and which certificate does the other
-//! side show?
+//! The start of a connection between two nodes: detects TLS and verifies the peer's certificate.
 //!
 //! When one node encrypts its links and the other does not, both should log that reason. So the
-//! dialled node looks at the first byte. If a peer sends plain text to a node that encrypts, the
-//! node answers in plain text, with a refusal and nothing else. If a peer sends TLS to a node that
-//! does not encrypt, the node answers with a TLS alert that is used for nothing else.
+//! dialled node inspects the first byte. If a peer sends plain text to a node that encrypts, the
+//! node responds in plain text, with a refusal and nothing else. If a peer sends TLS to a node that
+//! does not encrypt, the node responds with a TLS alert that is used for nothing else.
 //!
-//! A permissive node serves both kinds of peers. It dials with TLS, and after that alert once more
-//! without.
+//! A permissive node serves both kinds of peers. It dials with TLS, and retries without TLS if it
+//! gets that alert.
 
 use std::io;
 use std::sync::Arc;
@@ -26,24 +25,24 @@ use crate::mtls::{SecuredLinks, SpiffeId};
 const TLS_HANDSHAKE_BYTE: u8 = 22;
 /// A TLS record with the fatal alert "no application protocol": links are not encrypted here.
 const NOT_ENCRYPTED_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
-/// More than the first message of a handshake. If the socket is closed with unread bytes, the peer
-/// does not get the alert.
+/// The size of the buffer that consumes the first message of a TLS handshake. If the socket is
+/// closed with unread bytes, the peer does not get the alert.
 const CLIENT_HELLO_BUFFER_BYTES: usize = 4 << 10;
 
 pub(super) type AcceptedStream = Either<TcpStream, server::TlsStream<TcpStream>>;
 pub(super) type DialledStream = Either<TcpStream, client::TlsStream<TcpStream>>;
 
-/// What this node knows of the peer that has dialled it.
+/// The authentication state of a peer that has dialled this node.
 #[derive(Debug, Clone)]
 pub(super) enum DiallerAuth {
     /// Links are not encrypted: every peer may talk, and its identity is not proven.
     Open,
-    /// The peer has shown a valid certificate, which may name an app.
+    /// The peer has presented a valid certificate, which may name an app.
     Verified {
         app: Option<Arc<SpiffeId>>,
         chain: Arc<[CertificateDer<'static>]>,
     },
-    /// The peer only gets this reason.
+    /// The peer is refused, and is sent nothing but this reason.
     Refused(Arc<str>),
 }
 
@@ -65,12 +64,13 @@ pub(super) enum RefusedDialler {
     Refused(String),
 }
 
-/// The dialled side of a connection.
+/// Performs the handshake on an accepted connection.
 pub(super) async fn accept(
     mut stream: TcpStream,
     secured: Option<&SecuredLinks>,
 ) -> Result<(AcceptedStream, DiallerAuth), RefusedDialler> {
     let first_byte = stream.peek().await.ok_or(RefusedDialler::Gone)?;
+
     match (secured, first_byte == TLS_HANDSHAKE_BYTE) {
         (None, false) => Ok((Either::Left(stream), DiallerAuth::Open)),
         (None, true) => {
@@ -103,6 +103,7 @@ pub(super) async fn accept(
                 ),
                 Some(_) | None => RefusedDialler::Gone,
             })?;
+
             let chain: Arc<[_]> = stream
                 .get_ref()
                 .1
@@ -121,7 +122,7 @@ pub(super) async fn accept(
     }
 }
 
-/// Why there is no connection.
+/// Why the handshake of an outbound connection failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum HandshakeError {
     /// A later attempt may succeed.
@@ -135,7 +136,7 @@ pub(super) enum HandshakeError {
 pub(super) const NOT_ENCRYPTED: &str = "this node encrypts its links (mTLS), and the cluster \
      there does not: leave out --enable-mtls and the join token, or add --mtls-permissive";
 
-/// The dialling side.
+/// Performs the handshake on an outbound connection.
 pub(super) async fn connect(
     stream: TcpStream,
     secured: Option<&SecuredLinks>,
@@ -143,6 +144,7 @@ pub(super) async fn connect(
     let Some(secured) = secured else {
         return Ok(Either::Left(stream));
     };
+
     let connected = TlsConnector::from(secured.client())
         .connect(SecuredLinks::server_name(), stream)
         .await;

@@ -23,37 +23,37 @@ use super::config::PeerLane;
 use crate::mtls::SpiffeId;
 use crate::protocol::latest_protocol;
 
-/// Longest name of a cluster or a node, in bytes.
+/// The maximum length of the name of a cluster or a node.
 const MAX_NAME_BYTES: usize = 256;
 
-/// What this node says of itself in its hello.
+/// The identity that this node announces in its hello.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// `None` while the node is in no cluster.
+    /// The id of the node's cluster, or `None` while it is in no cluster.
     pub cluster: Option<ClusterId>,
-    /// `--cluster`. Nodes with different names refuse each other. At most 256 bytes.
+    /// The value of `--cluster`. Nodes with different names refuse each other. At most 256 bytes.
     pub cluster_name: String,
     /// The recovery generation of the cluster.
     pub recovery_generation: u64,
     /// The protocol that the cluster uses: peers must speak it. `OLDEST_PROTOCOL` while the node
     /// does not know it.
     pub protocol: u32,
-    /// Never changes while the process runs.
+    /// The node's id, which never changes while the process runs.
     pub node: NodeId,
-    /// For the logs of other nodes. At most 256 bytes.
+    /// The node's name, for the logs of other nodes. At most 256 bytes.
     pub node_name: String,
 }
 
 /// The node at the other end of a link, as its hello described it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerId {
-    /// If this node has dialled it by id, it is that id.
+    /// The peer's id. If this node dialled the peer by id, the two are equal.
     pub node: NodeId,
-    /// `--node-name`, for logs.
+    /// The peer's `--node-name`, for logs.
     pub name: String,
-    /// `None` if it had not joined a cluster when the link was made.
+    /// The peer's cluster, or `None` if it had not joined one when the link was established.
     pub cluster: Option<ClusterId>,
-    /// Its recovery generation when the link was made.
+    /// The peer's recovery generation when the link was made.
     pub recovery_generation: u64,
     /// The app that the peer's certificate names. Unlike the other fields it is verified. `None`
     /// when links are not encrypted, and for nodes that this one has dialled.
@@ -118,6 +118,7 @@ pub(super) fn build(
 ) -> wire::Hello {
     let cluster = local.cluster.unwrap_or_default().0;
     let (high, low) = ((cluster >> 64) as u64, cluster as u64);
+
     wire::Hello {
         version: local.protocol,
         latest_version: latest_protocol(),
@@ -147,13 +148,16 @@ pub(super) fn check(
             recovery_generation: local.recovery_generation,
         })
     };
+
     // This check comes first: in another version the other fields may have another meaning.
     check_common_protocol(local, hello)?;
+
     let lane = PeerLane::from_wire(hello.lane());
     let longest_name = hello.cluster_name.len().max(hello.node_name.len());
     let (Some(lane), true) = (lane, longest_name <= MAX_NAME_BYTES) else {
         return refuse(Reason::Malformed, "the hello is not valid".to_owned());
     };
+
     let cluster = ClusterId((u128::from(hello.cluster_high) << 64) | u128::from(hello.cluster_low));
     let cluster = (cluster != ClusterId::default()).then_some(cluster);
     let (node, name) = (NodeId(hello.node), hello.node_name.clone());
@@ -165,6 +169,7 @@ pub(super) fn check(
         app: None,
     };
     check_same_cluster(local, &hello.cluster_name, &peer)?;
+
     if peer.node == local.node {
         return refuse(
             Reason::SameNode,
@@ -189,6 +194,7 @@ pub(super) fn check(
         );
         return refuse(Reason::WrongNode, text);
     }
+
     Ok(PeerIntroduction {
         peer,
         lane,
@@ -207,6 +213,7 @@ pub(super) fn check_common_protocol(
     if hello.version > 0 && needed <= spoken {
         return Ok(());
     }
+
     let text = format!(
         "one node uses protocol {needed}, and the other speaks only up to {spoken}: it needs a \
          later version of Callboard. See `callboard help upgrades`"
@@ -232,6 +239,7 @@ pub(super) fn check_same_cluster(
             recovery_generation: local.recovery_generation,
         })
     };
+
     if cluster_name != local.cluster_name {
         let text = format!(
             "{peer} is in cluster {cluster_name:?}, not in {:?}",
@@ -239,6 +247,7 @@ pub(super) fn check_same_cluster(
         );
         return refuse(Reason::ClusterName, text);
     }
+
     if let (Some(local_cluster), Some(peer_cluster)) = (local.cluster, peer.cluster)
         && local_cluster != peer_cluster
     {
@@ -247,6 +256,7 @@ pub(super) fn check_same_cluster(
         );
         return refuse(Reason::ClusterId, text);
     }
+
     // Generations can be compared within one cluster only. A node that has not joined a cluster has
     // none.
     if peer.cluster.is_some()
@@ -260,6 +270,7 @@ pub(super) fn check_same_cluster(
         );
         return refuse(Reason::Generation, text);
     }
+
     Ok(())
 }
 
@@ -280,14 +291,14 @@ impl GenerationSeen {
         });
     }
 
-    /// Takes the generation from a hello, if the peer is certainly in the same cluster.
+    /// Records the generation from a hello, if the peer is certainly in the same cluster.
     pub fn record_peer(&self, local: &NodeIdentity, peer: &PeerId) {
         if local.cluster.is_some() && local.cluster == peer.cluster {
             self.record(peer.recovery_generation);
         }
     }
 
-    /// Takes the generation from a refusal. A peer gives this reason only to a member of its own
+    /// Records the generation from a refusal. A peer gives this reason only to a member of its own
     /// cluster.
     pub fn record_refusal(&self, refusal: &HelloRefusal) {
         if refusal.reason == Reason::Generation {

@@ -26,30 +26,32 @@ use super::handshake::{self, HandshakeError};
 use super::outbox::MAX_MESSAGE;
 use crate::mtls::SecuredLinks;
 
-/// The window of a link for requests, which carry snapshots and entries, and that for answers.
+/// The flow-control window for the requests of a link, which carry snapshots and entries.
 const REQUEST_WINDOW: u32 = 4 << 20;
+/// The flow-control window for the responses of a link.
 const RESPONSE_WINDOW: u32 = 1 << 20;
 /// Bytes that the HTTP/2 layer buffers before it sends them.
 const SEND_BUFFER: usize = 256 << 10;
-/// Most requests at a time on one connection. A link is one request; invocations of apps share
-/// other connections.
+/// The maximum number of concurrent requests on one connection. A link is one request; invocations
+/// of apps share other connections.
 const MAX_STREAMS: u32 = 2_048;
-/// Longest header list. Invocations carry gRPC metadata and headers that nodes add. A longer list
-/// would end the connection and with it all requests that share it.
+/// The maximum size of a header list. Invocations carry gRPC metadata and headers that nodes add. A
+/// longer list would end the connection and with it all requests that share it.
 pub const MAX_HEADER_LIST_BYTES: u32 = 16 << 20;
 
-/// What an accepted connection may use. Sizes are bytes.
+/// The resource limits of an accepted connection. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DiallerLimits {
     streams: u32,
     headers: u32,
     stream_window: u32,
     connection_window: u32,
-    /// One message of a link.
+    /// The maximum size of one message of a link.
     pub message: usize,
 }
 
 impl DiallerLimits {
+    /// The limits for a peer that this node serves.
     pub const MEMBER: Self = Self {
         streams: MAX_STREAMS,
         headers: MAX_HEADER_LIST_BYTES,
@@ -57,8 +59,10 @@ impl DiallerLimits {
         connection_window: CONNECTION_WINDOW,
         message: MAX_MESSAGE,
     };
-    /// Enough to send a hello or the head of an invocation, and to get the refusal. HTTP/2 begins
-    /// with these windows.
+    /// The limits for an unauthenticated client.
+    ///
+    /// They suffice to send a hello or the head of an invocation, and to get the refusal. The
+    /// windows are HTTP/2's initial ones.
     pub const UNAUTHENTICATED: Self = Self {
         streams: 2,
         headers: 16 << 10,
@@ -68,7 +72,7 @@ impl DiallerLimits {
     };
 }
 
-/// When to ping a silent peer, and how long to wait for its response.
+/// When to ping an idle peer, and how long to wait for its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeepAlive {
     pub interval: Duration,
@@ -101,6 +105,7 @@ pub(super) async fn connect(
     tasks: &Tasks,
 ) -> Result<RequestConnection, HandshakeError> {
     let stream = handshake::connect(stream, secured).await?;
+
     let mut builder = hyper::client::conn::http2::Builder::new(TaskSpawner(tasks.clone()));
     builder
         .timer(TokioTimer::new())
@@ -114,6 +119,7 @@ pub(super) async fn connect(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|error| HandshakeError::Failed(describe(&error)))?;
+
     let stopping = tasks.clone();
     tasks.spawn(TaskKind::Work, "peer-connection", async move {
         tokio::select! {
@@ -125,10 +131,11 @@ pub(super) async fn connect(
             },
         }
     });
+
     Ok(RequestConnection(sender))
 }
 
-/// The settings of the accepting side.
+/// Returns a connection builder with the settings of the accepting side.
 pub(super) fn server(
     tasks: &Tasks,
     keep_alive: KeepAlive,
@@ -147,12 +154,13 @@ pub(super) fn server(
     builder
 }
 
-/// The first cause of an error. The texts around it only name parts of the libraries.
+/// Describes the root cause of an error. The outer errors only name parts of the libraries.
 pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
         cause = inner;
     }
+
     cause
         .downcast_ref::<tonic::Status>()
         .map_or_else(|| cause.to_string(), |status| status.message().to_owned())

@@ -31,6 +31,7 @@ use super::error::PeerError;
 use super::hello::HelloRefusal;
 use super::offset::{OffsetEstimator, RoundTrip};
 
+/// An outbound link to a peer, with the calls that are queued or in flight on it.
 pub(super) struct PeerLink {
     state: Mutex<LinkState>,
     counters: Arc<LinkCounters>,
@@ -41,13 +42,13 @@ pub(super) struct PeerLink {
     leaving: CancellationToken,
     /// Cancelled when the link has ended, for any reason.
     ended: CancellationToken,
-    /// The link was used since [`PeerLink::idle`] has last looked.
+    /// Whether the link was used since [`PeerLink::idle`] last checked.
     is_used: AtomicBool,
 }
 
 struct LinkState {
     calls: CallTable<oneshot::Sender<CallResult>>,
-    /// The first message.
+    /// This node's hello, until it is sent as the first message.
     hello: Option<Frame>,
     writer: Option<Waker>,
     /// The latest ping: its number, and this node's wall and monotonic clock when it was sent.
@@ -97,6 +98,7 @@ impl PeerLink {
             .unwrap_or(u32::MAX)
             .max(1);
         self.mark_used();
+
         let (sender, outcome) = oneshot::channel();
         let call =
             self.change(|state| state.calls.submit(kind.into(), timeout_ms, body, sender))?;
@@ -108,7 +110,8 @@ impl PeerLink {
         })
     }
 
-    /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
+    /// Queues a tunnel packet. Returns `false` if the link is ending or has too many packets
+    /// queued.
     pub fn send_packet(&self, packet: TunnelPacket) -> bool {
         self.record_packet(&packet);
         self.change(|state| state.calls.push_packet(packet))
@@ -119,16 +122,15 @@ impl PeerLink {
         self.is_used.store(true, Ordering::Relaxed);
     }
 
-    /// Tunnels and gossip of other nodes may depend on this link. Beats are no use: every link has
-    /// them.
+    /// Counts a tunnel packet as use of the link, since tunnels and gossip of other nodes may
+    /// depend on it. Heartbeats do not count, because every link has them.
     fn record_packet(&self, packet: &TunnelPacket) {
         if packet.step() != TunnelStep::Beat {
             self.mark_used();
         }
     }
 
-    /// Resolves after a whole `period` in which the link was not used and had no call without an
-    /// answer.
+    /// Resolves after a whole `period` in which the link was not used and had no pending call.
     pub async fn idle(&self, period: Duration) {
         loop {
             tokio::time::sleep(period).await;
@@ -139,7 +141,7 @@ impl PeerLink {
         }
     }
 
-    /// Asks the peer for its clock, to measure the offset.
+    /// Requests the peer's time, to measure the clock offset.
     pub fn ping(&self) {
         let (wall, now) = (clock::wall(), clock::monotonic());
         self.change(|state| {
@@ -150,9 +152,10 @@ impl PeerLink {
     }
 
     /// Handles a message of the peer. Fails when the peer broke the protocol. Returns a refusal
-    /// when the peer takes no new calls; it still answers those it has.
+    /// when the peer takes no new calls; it still responds to those it has accepted.
     pub fn on_frames(&self, message: Frames) -> Result<Option<HelloRefusal>, ProtocolViolation> {
         self.counters.record_received(&message);
+
         let mut outcomes = Vec::with_capacity(message.frames.len());
         let mut result = Ok(None);
         {
@@ -178,10 +181,12 @@ impl PeerLink {
                 }
             }
         }
+
         for (waiter, outcome) in outcomes {
             // The caller may have left just now.
             let _ = waiter.send(outcome);
         }
+
         if let Ok(Some(_)) = &result {
             self.retire();
         }
@@ -200,7 +205,7 @@ impl PeerLink {
         }
     }
 
-    /// Takes no new calls. The link ends when those it has are complete.
+    /// Stops accepting new calls. The link ends when its pending calls are complete.
     pub fn retire(&self) {
         // Under one lock: the reader ends a leaving link that has no calls, so no call may slip in
         // between.
@@ -230,7 +235,7 @@ impl PeerLink {
         });
     }
 
-    /// Ends the connection at once when cancelled.
+    /// Returns the token whose cancellation ends the connection immediately.
     pub fn cut_token(&self) -> CancellationToken {
         self.cut.clone()
     }
@@ -240,7 +245,7 @@ impl PeerLink {
         self.cut.cancelled().await;
     }
 
-    /// The stream has ended. Every call without a response ends now.
+    /// Ends the link and fails all its pending calls.
     pub fn end(&self, reason: &str) {
         let ended = self.change(|state| state.calls.end());
         for (waiter, progress) in ended {
@@ -250,6 +255,7 @@ impl PeerLink {
             };
             let _ = waiter.send(Err(error));
         }
+
         self.cut.cancel();
         self.ended.cancel();
     }
@@ -259,7 +265,7 @@ impl PeerLink {
         self.ended.cancelled().await;
     }
 
-    /// Calls without a response.
+    /// The number of calls that await a response.
     pub fn pending(&self) -> usize {
         self.state.lock().calls.pending()
     }
@@ -288,6 +294,7 @@ impl Stream for LinkOutbound {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Frames>> {
         let mut state = self.link.state.lock();
         ready!(state.calls.poll_gathered(cx));
+
         let batch = match state.hello.take() {
             Some(hello) => Some(Frames {
                 frames: vec![hello],
@@ -299,6 +306,7 @@ impl Stream for LinkOutbound {
             self.link.counters.record_sent(&batch);
             return Poll::Ready(Some(batch));
         }
+
         if state.calls.has_sent_all() {
             return Poll::Ready(None);
         }
@@ -310,7 +318,7 @@ impl Stream for LinkOutbound {
     }
 }
 
-/// A call without a response. Dropping it tells the peer that the caller has left.
+/// A call that awaits its response. Dropping it notifies the peer that the caller has left.
 pub(super) struct PendingReply {
     link: Arc<PeerLink>,
     call: u64,
@@ -319,7 +327,8 @@ pub(super) struct PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for the response. At `deadline` it returns whether the call was sent.
+    /// Waits for the response until `deadline`. After a timeout, the error says whether the call
+    /// was sent.
     pub async fn wait_until(mut self, deadline: tokio::time::Instant) -> CallResult {
         let result = tokio::time::timeout_at(deadline, &mut self.outcome).await;
         let outcome = match result {
@@ -334,12 +343,14 @@ impl PendingReply {
                 None => (&mut self.outcome).await,
             },
         };
+
         self.done = true;
         // Each place that removes a waiter from the table sends to it, so this error should not
         // occur.
         outcome.unwrap_or_else(|_| Err(PeerError::Lost("the link has ended".to_owned())))
     }
 
+    /// Gives up on the call, and returns how far it got if it was still pending.
     fn abandon(&mut self) -> Option<CallProgress> {
         self.done = true;
         self.link.change(|state| state.calls.cancel(self.call))

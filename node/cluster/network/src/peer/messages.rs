@@ -14,15 +14,15 @@ use prost::Message;
 
 use super::error::{PeerError, PeerFailure};
 
-/// What one node asks of another. `calls.proto` describes the messages.
+/// A request from one node to another. `calls.proto` describes the messages.
 pub trait PeerRequest: PeerBody + Sync {
     /// Selects the handler. No two requests have the same kind.
     const KIND: Kind;
-    /// Whether the work ends when the caller has left.
+    /// Whether the handler is cancelled when the caller leaves.
     const END: CallCancellation;
-    /// What the handler answers if it succeeds.
+    /// The handler's response on success.
     type Response: PeerBody;
-    /// What it answers otherwise.
+    /// The handler's response on failure.
     type Refusal: PeerRefusal;
 }
 
@@ -37,7 +37,7 @@ macro_rules! requests {
     )*};
 }
 
-// Kind: request -> response, refusal, end of the work.
+// Kind: request -> response, refusal, cancellation.
 requests! {
     // To the owner of a partition.
     ActorRequest: ActorRequest -> wire::ActorResponse, wire::ActorError, CancelWithCaller;
@@ -70,7 +70,7 @@ requests! {
     Members: MembersFollow -> wire::MembersUpdate, PeerFailure, CancelWithCaller;
     Admin: ReportQuery -> wire::Report, PeerFailure, RunToCompletion;
     Recover: Recovery -> wire::Nothing, PeerFailure, RunToCompletion;
-    // Of the registry and the ingress.
+    // For the registry and the ingress.
     Registry: RegistryCall -> wire::RegistryResult, PeerFailure, RunToCompletion;
     RegistryFollow: RegistryFollow -> StoredBody<RegistryUpdate>, PeerFailure, CancelWithCaller;
     RegistryRead: RegistryRead -> wire::RegistryRows, PeerFailure, RunToCompletion;
@@ -81,7 +81,7 @@ requests! {
     BackupChanges: BackupChanges -> wire::BackupCommands, PeerFailure, CancelWithCaller;
 }
 
-/// What ends the work on a call.
+/// Whether the handler of a call is cancelled when its caller leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallCancellation {
     /// The work always runs to its end, even when the caller has left.
@@ -92,10 +92,10 @@ pub enum CallCancellation {
 
 /// A request or a response: a protobuf message, or a [`StoredBody`].
 pub trait PeerBody: Sized + Send + 'static {
-    /// The bytes on the wire.
+    /// Encodes the message for the wire.
     fn to_body(&self) -> Bytes;
 
-    /// The inverse of [`PeerBody::to_body`].
+    /// Decodes the result of [`PeerBody::to_body`].
     ///
     /// # Errors
     ///
@@ -130,7 +130,7 @@ impl<T: Storable + Send + 'static> PeerBody for StoredBody<T> {
 
 /// The error of a handler.
 pub trait PeerRefusal: Into<PeerFailure> + Send + 'static {
-    /// The refusal of a request that cannot be decoded.
+    /// Creates the refusal of a request that cannot be decoded.
     fn malformed(reason: impl Display) -> Self;
 }
 
@@ -150,8 +150,8 @@ impl PeerRefusal for wire::ActorError {
     }
 }
 
-/// Decodes the response to an `R`. A response that cannot be decoded counts as lost: the request may
-/// have had its effect.
+/// Decodes the response to an `R`. A response that cannot be decoded counts as lost: the request
+/// may have had its effect.
 pub(crate) fn decode_response<R: PeerRequest>(body: Bytes) -> Result<R::Response, PeerError> {
     <R::Response as PeerBody>::from_body(body).map_err(|reason| {
         tracing::warn!(kind = ?R::KIND, why = %reason, "the answer of another node cannot be decoded");

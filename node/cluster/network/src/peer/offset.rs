@@ -1,10 +1,10 @@
 //! Measures the offset between a peer's wall clock and this node's.
 //!
 //! A round trip limits the offset: the peer has read its clock between the moment the ping left and
-//! the moment the response came. So the estimate is the middle of the trip, with an error of half the
-//! trip. Of the last few trips the one with the smallest error counts. Each error grows with time,
-//! because the clocks may drift apart. Trips that contradict the latest one were taken before one
-//! of the clocks was set, and are dropped.
+//! the moment the response came. So the estimate is the middle of the trip, with an error of half
+//! the trip. Of the last few trips the one with the smallest error counts. Each error grows with
+//! time, because the clocks may drift apart. Trips that contradict the latest one were taken before
+//! one of the clocks was set, and are dropped.
 //!
 //! Source: NTP computes its offset in the same way, and also prefers the shortest of eight trips
 //! (RFC 5905, sections 8 and 10).
@@ -15,7 +15,7 @@ use std::time::Duration;
 use callboard_types::Timestamp;
 use callboard_util::Instant;
 
-/// Round trips that are kept.
+/// The number of round trips that are kept.
 const MAX_SAMPLES: usize = 8;
 /// Microseconds per second by which two clocks may drift apart.
 const DRIFT_PER_SECOND: u64 = 200;
@@ -23,24 +23,26 @@ const DRIFT_PER_SECOND: u64 = 200;
 /// A peer's wall clock minus this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockOffset {
-    /// Microseconds; positive when the peer's clock is ahead.
+    /// The offset in microseconds, positive when the peer's clock is ahead.
     pub micros: i64,
-    /// The true offset is within this of `micros`.
+    /// The maximum distance between `micros` and the true offset.
     pub error: Duration,
 }
 
-/// One round trip.
+/// The clock readings of one ping and its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoundTrip {
     /// This node's wall clock when the ping left.
     pub sent_wall: Timestamp,
-    /// This node's monotonic clock when the ping left, and when the response came.
+    /// This node's monotonic clock when the ping left.
     pub sent_at: Instant,
+    /// This node's monotonic clock when the response arrived.
     pub received_at: Instant,
     /// The peer's wall clock.
     pub peer_wall: Timestamp,
 }
 
+/// The offset and its error bound according to one round trip, in microseconds.
 #[derive(Debug, Clone, Copy)]
 struct OffsetSample {
     micros: i64,
@@ -78,6 +80,7 @@ impl OffsetSample {
     }
 }
 
+/// Estimates a peer's clock offset from the latest round trips.
 #[derive(Debug, Default)]
 pub(super) struct OffsetEstimator {
     samples: VecDeque<OffsetSample>,
@@ -94,6 +97,7 @@ impl OffsetEstimator {
         self.samples.push_back(latest);
     }
 
+    /// Returns the estimate with the smallest error at `now`.
     pub fn best(&self, now: Instant) -> Option<ClockOffset> {
         let best = self.samples.iter().min_by_key(|sample| sample.error(now))?;
         Some(ClockOffset {

@@ -1,9 +1,9 @@
-//! The frames that wait to be sent on one stream, and the choice of the next message.
+//! Queues the outgoing frames of one stream, and batches them into messages.
 //!
 //! All frames that wait are sent together: under load one message carries many frames and its cost
-//! is paid once. Small bodies are sent whole and in order. A body above [`MAX_PART_BYTES`] is sent in parts,
-//! one part per message, and a few large bodies take turns. So a small call waits for one part of a
-//! large body, not for the whole.
+//! is paid once. Small bodies are sent whole and in order. A body above [`MAX_PART_BYTES`] is sent
+//! in parts, one part per message, and a few large bodies take turns. So a small call waits for one
+//! part of a large body, not for the whole.
 //!
 //! A call is *unsent* until [`FrameOutbox::next_batch`] has returned its first frame. This decides
 //! between "not sent" and "lost" (`calls`), so there is exactly one place where a frame leaves the
@@ -17,25 +17,25 @@ use bytes::Bytes;
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::{Failure, Frame, Frames, Part, Request, Response, TunnelPacket};
 
-/// Longest piece of a body in one frame.
+/// The maximum number of body bytes in one frame.
 pub(super) const MAX_PART_BYTES: usize = 64 << 10;
 /// A message is complete when it has this many bytes or frames. It is then shorter than
 /// [`MAX_MESSAGE`].
 const BATCH_BYTES: usize = 64 << 10;
 const BATCH_FRAMES: usize = 512;
-/// Longest message that either side takes.
+/// The maximum size of a message that either side accepts, in bytes.
 pub(super) const MAX_MESSAGE: usize = 256 << 10;
-/// Most bytes of a frame besides its body and text.
+/// The maximum size of a frame without its body and text, in bytes.
 const FRAME_OVERHEAD: usize = 64;
-/// Most large bodies that are sent at the same time. The peer assembles as many.
+/// The maximum number of large bodies that are sent at the same time. The peer assembles as many.
 pub(super) const MAX_BODIES_IN_FLIGHT: usize = 4;
-/// Most control frames that wait at a time. Further ones are dropped, which does no harm.
+/// The maximum number of queued control frames. Further ones are dropped, which does no harm.
 const MAX_CONTROL_FRAMES: usize = 1_024;
-/// Longest packet of a tunnel.
+/// The maximum size of a tunnel packet, in bytes.
 pub(super) const MAX_PACKET: usize = 24 << 10;
-/// Most bytes of packets that wait. Further ones are refused, which ends their tunnels.
+/// The maximum total size of queued packets. Further ones are refused, which ends their tunnels.
 const MAX_QUEUED_PACKET_BYTES: usize = 16 << 20;
-/// Most empty entries that may stay in the queue before it is cleaned up.
+/// The number of empty entries that may stay in the queue before it is cleaned up.
 const SWEEP_THRESHOLD: usize = 64;
 
 /// What the first frame contains besides the body.
@@ -67,6 +67,7 @@ impl FrameHead {
                 body,
             }),
         };
+
         Frame {
             call,
             content: Some(content),
@@ -84,7 +85,7 @@ impl FrameHead {
 #[derive(Debug)]
 struct WaitingBody {
     call: u64,
-    /// `None` after the call was taken back.
+    /// The head and body, or `None` after the call was withdrawn.
     payload: Option<(FrameHead, Bytes)>,
 }
 
@@ -94,6 +95,7 @@ struct BodyRemainder {
     body: Bytes,
 }
 
+/// The send queue of one stream.
 #[derive(Debug, Default)]
 pub(super) struct FrameOutbox {
     control: VecDeque<Frame>,
@@ -102,18 +104,19 @@ pub(super) struct FrameOutbox {
     packet_bytes: usize,
     /// Bodies that fit into one frame.
     small: VecDeque<WaitingBody>,
+    /// The number of entries in `small` whose call was withdrawn.
     withdrawn: usize,
     /// Unsent bodies that need several frames.
     large: VecDeque<(u64, FrameHead, Bytes)>,
     /// The remaining bytes of bodies whose first part was sent.
     remainders: VecDeque<BodyRemainder>,
     bytes: usize,
-    /// The writer has let other tasks run, and has found frames ever since.
+    /// Whether the writer has yielded to other tasks, and has found frames ever since.
     has_gathered: bool,
 }
 
 impl FrameOutbox {
-    /// Queues a call's body. If calls may be taken back, their numbers must rise.
+    /// Queues a call's body. If calls may be withdrawn, their numbers must increase.
     pub fn push(&mut self, call: u64, head: FrameHead, body: Bytes) {
         self.bytes += body.len();
         if body.len() <= MAX_PART_BYTES {
@@ -133,7 +136,7 @@ impl FrameOutbox {
         }
     }
 
-    /// Queues a packet of a tunnel. `false` when too many wait.
+    /// Queues a tunnel packet. Returns `false` if the queue is full.
     pub fn push_packet(&mut self, packet: TunnelPacket) -> bool {
         let has_capacity = self.packet_bytes < MAX_QUEUED_PACKET_BYTES;
         if has_capacity {
@@ -148,7 +151,7 @@ impl FrameOutbox {
         self.small.len() - self.withdrawn + self.large.len() + self.remainders.len()
     }
 
-    /// Bytes of bodies that wait.
+    /// The total size of the queued bodies.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -172,6 +175,7 @@ impl FrameOutbox {
             self.sweep();
             return true;
         }
+
         let large = self
             .large_index(call)
             .and_then(|index| self.large.remove(index));
@@ -206,7 +210,7 @@ impl FrameOutbox {
         }
     }
 
-    /// The next message; `None` when nothing waits.
+    /// Takes the next message from the queue, or returns `None` if nothing is queued.
     pub fn next_batch(&mut self) -> Option<Frames> {
         let mut frames = Vec::with_capacity((self.control.len() + self.calls()).min(BATCH_FRAMES));
         while frames.len() < BATCH_FRAMES
@@ -215,6 +219,7 @@ impl FrameOutbox {
             frames.push(frame);
         }
         frames.extend(self.next_part());
+
         let mut bytes = 0;
         // Packets leave room for the link's own calls.
         while bytes < BATCH_BYTES / 2
@@ -227,6 +232,7 @@ impl FrameOutbox {
             });
         }
         self.packet_bytes -= bytes;
+
         while bytes < BATCH_BYTES
             && frames.len() < BATCH_FRAMES
             && let Some(WaitingBody {
@@ -242,11 +248,12 @@ impl FrameOutbox {
             self.bytes -= body.len();
             frames.push(head.into_frame(call, body.len(), body));
         }
+
         (!frames.is_empty()).then_some(Frames { frames })
     }
 
-    /// The next part of a large body. Begins another body if few are being sent, else continues the
-    /// one whose turn it is.
+    /// Takes the next part of a large body. Begins another body if few are in flight, and otherwise
+    /// continues them round robin.
     fn next_part(&mut self) -> Option<Frame> {
         let (frame, remainder) = match self
             .large
@@ -274,6 +281,7 @@ impl FrameOutbox {
                 )
             }
         };
+
         self.bytes -= body_length(&frame);
         if !remainder.body.is_empty() {
             self.remainders.push_back(remainder);
@@ -295,7 +303,7 @@ impl FrameOutbox {
             .ok()
     }
 
-    /// Removes the empty entries of calls that were taken back when they are more than half of the
+    /// Removes the empty entries of calls that were withdrawn when they are more than half of the
     /// queue.
     fn sweep(&mut self) {
         if self.withdrawn > SWEEP_THRESHOLD && self.withdrawn > self.small.len() / 2 {

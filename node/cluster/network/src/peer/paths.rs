@@ -15,7 +15,8 @@ use std::time::Duration;
 use callboard_types::NodeId;
 use callboard_util::Instant;
 
-/// Most nodes of a path, with both ends. It crosses any connected cluster of five nodes.
+/// The maximum number of nodes in a path, including both ends. It suffices to cross any connected
+/// cluster of five nodes.
 const MAX_PATH_NODES: usize = 5;
 /// How long a node's list of its neighbours is used.
 const NEIGHBOUR_LIST_TTL: Duration = Duration::from_secs(5);
@@ -28,7 +29,7 @@ pub enum LinkRoute {
     /// This node cannot connect. It uses a connection that is open between the two, usually one
     /// that the other node opened.
     CallBack,
-    /// This node cannot connect. This neighbour passes the traffic on.
+    /// This node cannot connect, and this neighbour relays the traffic.
     Relayed(NodeId),
     /// The last attempt has failed, directly and over other nodes.
     Unreachable,
@@ -47,7 +48,7 @@ impl LinkRoute {
     }
 }
 
-/// What other nodes have said of their neighbours, and when.
+/// The neighbours that each other node has reported, with the time of the report.
 #[derive(Debug, Default)]
 pub(super) struct NeighbourLists(BTreeMap<NodeId, (Instant, Vec<NodeId>)>);
 
@@ -61,9 +62,11 @@ impl NeighbourLists {
             .retain(|_, (reported_at, _)| now.saturating_since(*reported_at) < NEIGHBOUR_LIST_TTL);
     }
 
-    /// A shortest path from `local` to each node that has one. `neighbours` are those of `local`.
+    /// Returns a shortest path from `local` to each reachable node. `neighbours` are those of
+    /// `local`.
     pub fn paths(&self, local: NodeId, neighbours: &[NodeId]) -> BTreeMap<NodeId, Vec<NodeId>> {
         let (mut paths, mut queue) = (BTreeMap::new(), VecDeque::from([(vec![local], neighbours)]));
+
         while let Some((path, next)) = queue.pop_front() {
             for node in next.iter().filter(|node| **node != local) {
                 let Entry::Vacant(entry) = paths.entry(*node) else {
@@ -78,6 +81,7 @@ impl NeighbourLists {
                 entry.insert(longer);
             }
         }
+
         paths
     }
 }
@@ -85,14 +89,14 @@ impl NeighbourLists {
 /// What a node does with a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PacketAction {
-    /// The path ends here. It began at this node.
+    /// The path ends here. The value is the node at which it began.
     Deliver(NodeId),
     Forward,
     Drop,
 }
 
-/// Decides on a packet that the neighbour `from` has sent. Only members of the cluster send, relay
-/// and receive packets.
+/// Decides what to do with a packet that the neighbour `from` has sent. Only members of the cluster
+/// send, relay and receive packets.
 pub(super) fn route_packet(
     path: &[u64],
     from: NodeId,
@@ -105,6 +109,7 @@ pub(super) fn route_packet(
             .all(|node| *node == local.0 || members.contains(&NodeId(*node)))
         && path.iter().collect::<BTreeSet<_>>().len() == path.len()
         && path.windows(2).any(|hop| hop == [from.0, local.0]);
+
     match path {
         [origin, .., last] if is_valid && *last == local.0 => {
             PacketAction::Deliver(NodeId(*origin))

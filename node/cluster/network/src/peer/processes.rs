@@ -1,4 +1,4 @@
-//! Notices when two processes run as one node, because their data directories are copies of one.
+//! Detects when two processes run as one node, because their data directories are copies of one.
 //! Both would vote with the same id, and neither knows what the other has acknowledged.
 
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use super::hello::{HelloRefusal, PeerId};
 /// The process behind each node that has links with this one. Clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct LinkedProcesses {
-    /// A random number, which this process gives in each hello.
+    /// The random id of this process, which it sends in each hello.
     pub local_id: u64,
     others: Arc<Mutex<HashMap<NodeId, LinkedProcess>>>,
 }
@@ -40,11 +40,11 @@ impl LinkedProcesses {
         }
     }
 
-    /// Counts a link with a process that runs as this node.
+    /// Registers a link with the process that runs as `peer`.
     ///
     /// # Errors
     ///
-    /// Another process runs as this node, and has a link.
+    /// Another process runs as that node, and has a link.
     pub fn register_link(
         &self,
         peer: &PeerId,
@@ -57,6 +57,7 @@ impl LinkedProcesses {
             address: address.to_string(),
             links: 0,
         });
+
         if linked.process != process {
             let text = format!("another process runs as {peer}, at {}", linked.address);
             let recovery_generation = peer.recovery_generation;
@@ -66,6 +67,7 @@ impl LinkedProcesses {
                 recovery_generation,
             });
         }
+
         linked.links += 1;
         Ok(ProcessLink {
             processes: self.clone(),

@@ -1,4 +1,4 @@
-//! What the links offer to traffic that does not use calls: gossip, and invocations of apps.
+//! Access to the links for traffic that does not use calls: gossip, and invocations of apps.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 
 use super::remote::RemoteNodes;
 
-/// Reaches nodes whose ports cannot be reached. Clones share the links.
+/// A handle for reaching nodes over existing links when their ports are unreachable. Clones share
+/// the links.
 #[derive(Clone)]
 pub struct PeerReach(pub(super) Arc<RemoteNodes>);
 
@@ -26,7 +27,7 @@ impl PeerReach {
         self.0.is_tunnelled(node)
     }
 
-    /// A connection to the node's peer port through a tunnel. `None` if no links lead there.
+    /// Connects to the node's peer port through a tunnel. Returns `None` if no links lead there.
     pub async fn tunnel(&self, node: NodeId) -> Option<TcpStream> {
         self.0.tunnel(node).await.map(|(stream, _)| stream)
     }
@@ -40,7 +41,7 @@ impl PeerReach {
         self.0.tunnels().send_datagram(node, datagram);
     }
 
-    /// The datagrams that neighbours send from now on.
+    /// Returns a receiver for the datagrams that neighbours send from now on.
     pub(crate) fn datagrams(&self) -> mpsc::Receiver<(NodeId, Bytes)> {
         self.0.tunnels().datagrams()
     }

@@ -1,18 +1,17 @@
-//! The links to other nodes: made when they are needed, closed when they are idle, and made again
-//! when they are lost.
+//! Manages the links to other nodes: opens them on demand, closes idle ones, and redials lost ones.
 //!
-//! Each lane to each node has at most one task that keeps its link. The task dials, publishes the
-//! link, waits for its end, and dials again after a pause. It runs while the link is wanted: from
-//! the first call that finds no link until some time after the last loss or the last such call. A
-//! node that is removed from the directory has no such tasks.
+//! Each lane to each node has at most one *keeper* task. The keeper dials, publishes the link,
+//! waits for its end, and redials after a backoff. It runs while the link is wanted: from the first
+//! call that finds no link until some time after the last loss or the last such call. A node that
+//! is removed from the directory has no keepers.
 //!
-//! The task also ends with an idle link. Otherwise one question to all nodes would leave links
+//! The keeper also ends when its link is idle. Otherwise one query to all nodes would leave links
 //! between all of them, and their number grows with the square of the nodes. Raft lanes stay open:
 //! they measure clocks, and carry elections.
 //!
-//! If the node's port cannot be reached, the link uses a tunnel (`tunnels`). Meanwhile the task
-//! dials the port again and again. When that succeeds, new calls take the direct link, and the
-//! tunnel ends with its last call.
+//! If the node's port cannot be reached, the link uses a tunnel (`tunnels`). Meanwhile the keeper
+//! keeps dialling the port. When that succeeds, new calls take the direct link, and the tunnel ends
+//! with its last call.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -42,6 +41,7 @@ use super::offset::{ClockOffset, OffsetEstimator};
 use super::paths::LinkRoute;
 use super::tunnels::{self, PeerTunnels};
 
+/// The outbound links of this node, by peer and lane.
 pub(super) struct RemoteNodes {
     /// This node.
     local: NodeId,
@@ -58,18 +58,18 @@ pub(super) struct OutgoingCall {
     pub timeout: Duration,
 }
 
-/// One other node.
+/// The lanes to one other node, and its clock offset.
 struct RemoteNode {
     node: NodeId,
     lanes: [LaneSlot; PeerLane::ALL.len()],
     offsets: Arc<Mutex<OffsetEstimator>>,
     /// Cancelled when the node is removed from the directory.
     removed: CancellationToken,
-    /// The log has said that the node's port cannot be reached, and not yet that this is over.
+    /// Whether the node's port was logged as unreachable, and has not been reached since.
     has_warned: AtomicBool,
 }
 
-/// A link that was just made.
+/// A newly established link.
 struct EstablishedLink {
     link: Arc<PeerLink>,
     peer: PeerId,
@@ -99,7 +99,7 @@ impl LinkEnding {
 struct LaneSlot {
     current: watch::Sender<LaneState>,
     demand: Mutex<LaneDemand>,
-    /// `None` until the first attempt after a loss has ended.
+    /// How the lane reaches the node, or `None` until the first attempt after a loss has ended.
     route: Mutex<Option<LinkRoute>>,
 }
 
@@ -110,12 +110,13 @@ enum LaneState {
     Up(Arc<PeerLink>),
 }
 
+/// The demand for a lane's link, which decides how long its keeper runs.
 #[derive(Debug, Default)]
 struct LaneDemand {
-    /// The task that keeps this lane's link is running.
+    /// Whether the lane's keeper task is running.
     has_keeper: bool,
     wanted_at: Instant,
-    /// Calls that wait for a link.
+    /// The number of calls that wait for a link.
     waiting: usize,
 }
 
@@ -135,8 +136,9 @@ impl RemoteNode {
         })
     }
 
-    /// A tunnel counts first: a direct link may be older than the fault. `None` if no lane is
-    /// wanted and was dialled.
+    /// Returns how the node is reached, or `None` if no lane is wanted and was dialled.
+    ///
+    /// A tunnel takes precedence, because a direct link may be older than the fault.
     fn route(&self) -> Option<LinkRoute> {
         let wanted_lanes = self
             .lanes
@@ -169,15 +171,14 @@ impl LaneSlot {
             .send_replace(LaneState::Down(Arc::from(reason)));
     }
 
-    /// Notes that the link is wanted. Returns `true` when the caller must start the task that keeps
-    /// it.
+    /// Records that the link is wanted. Returns `true` if the caller must start the keeper.
     fn mark_wanted(&self) -> bool {
         let mut demand = self.demand.lock();
         demand.wanted_at = clock::monotonic();
         !std::mem::replace(&mut demand.has_keeper, true)
     }
 
-    /// Whether the task that keeps the link continues. If not, the next call starts a new one.
+    /// Decides whether the keeper continues. If not, the next call starts a new one.
     fn is_still_wanted(&self, redial_for: Duration) -> bool {
         let mut demand = self.demand.lock();
         demand.has_keeper =
@@ -191,8 +192,7 @@ impl LaneSlot {
 struct LaneKeeperGuard<'a>(Option<&'a LaneSlot>);
 
 impl LaneKeeperGuard<'_> {
-    /// The task has ended because the link is no longer wanted. A new task may already run, so
-    /// there is nothing to clean up.
+    /// Skips the cleanup when the link is no longer wanted, because a new keeper may already run.
     fn disarm(mut self) {
         self.0 = None;
     }
@@ -268,12 +268,14 @@ impl RemoteNodes {
             return Err(PeerError::NotSent("a node does not call itself".to_owned()));
         }
         self.dialler.check_body_size(lane, &body)?;
+
         let started = clock::runtime();
         let deadline = started + timeout;
         let mut link = self
             .find_remote(to)
             .and_then(|remote| remote.slot(lane).link());
         let (mut remaining, mut body) = (timeout, body);
+
         loop {
             if let Some(link) = &link {
                 match link.submit(kind, remaining, &mut body) {
@@ -286,6 +288,7 @@ impl RemoteNodes {
                     Err(CallSubmitError::Closed) => {}
                 }
             }
+
             let until = deadline.min(started + wait);
             link = Some(
                 self.wait_for_link(&self.get_or_add_remote(to)?, lane, link.as_ref(), until)
@@ -307,12 +310,13 @@ impl RemoteNodes {
             .is_some_and(|remote| remote.slot(lane).link().is_some())
     }
 
-    /// Calls need a link to the node, and there is none.
+    /// Whether calls need a link to the node, and there is none.
     pub fn is_cut_off(&self, node: NodeId) -> bool {
         let remotes = self.remotes.read();
         let Some(remote) = remotes.get(&node) else {
             return false;
         };
+
         // A link for bulk data says little: its loss is noticed seconds later.
         let slots = [PeerLane::Raft, PeerLane::Calls].map(|lane| remote.slot(lane));
         slots.iter().all(|slot| slot.link().is_none())
@@ -368,7 +372,7 @@ impl RemoteNodes {
         }
     }
 
-    /// Notes that a link is wanted, and starts the task that keeps it if none runs.
+    /// Records that a link is wanted, and starts its keeper if none runs.
     fn ensure_keeper(self: &Arc<Self>, remote: &Arc<RemoteNode>, lane: PeerLane) {
         if remote.slot(lane).mark_wanted() {
             let keeper = self.clone().run_keeper(remote.clone(), lane);
@@ -378,7 +382,8 @@ impl RemoteNodes {
         }
     }
 
-    /// The entry of a node that was called before, unless the directory has removed the node since.
+    /// Returns the entry of a node that was called before, unless the directory has removed the
+    /// node since.
     fn find_remote(&self, node: NodeId) -> Option<Arc<RemoteNode>> {
         let remotes = self.remotes.read();
         remotes
@@ -396,6 +401,7 @@ impl RemoteNodes {
                 "no address of node {node} is known"
             )));
         };
+
         let mut remotes = self.remotes.write();
         remotes.retain(|_, remote| !remote.removed.is_cancelled());
         Ok(remotes
@@ -415,6 +421,7 @@ impl RemoteNodes {
         if self.closing.is_cancelled() {
             return Err(PeerError::NotSent("this node is stopping".to_owned()));
         }
+
         let slot = remote.slot(lane);
         let Some(_waiter) = LinkWaiter::try_new(slot, self.dialler.config.lane(lane).queued_calls)
         else {
@@ -423,6 +430,7 @@ impl RemoteNodes {
                 remote.node
             )));
         };
+
         self.ensure_keeper(remote, lane);
         let mut current = slot.current.subscribe();
         let next_link = current.wait_for(|current| match current {
@@ -441,6 +449,7 @@ impl RemoteNodes {
                 Ok(Err(_)) | Err(_) => None,
             },
         };
+
         link.ok_or_else(|| {
             let reason = match &*slot.current.borrow() {
                 LaneState::Down(reason) => reason.to_string(),
@@ -461,6 +470,7 @@ impl RemoteNodes {
         }
     }
 
+    /// Dials, holds and redials the lane's link until it is no longer wanted.
     async fn keep_dialling(&self, remote: &RemoteNode, lane: PeerLane) {
         let (config, slot) = (&self.dialler.config, remote.slot(lane));
         let mut backoff = DialBackoff::new(config.min_backoff, config.max_backoff);
@@ -469,6 +479,7 @@ impl RemoteNodes {
         let mut last_refusal = None;
         let mut was_lost = false;
         *slot.route.lock() = None;
+
         while slot.is_still_wanted(config.redial_for) {
             identity.mark_unchanged();
             addresses.mark_unchanged();
@@ -478,6 +489,7 @@ impl RemoteNodes {
                         increment(&self.dialler.counters.reconnects);
                     }
                     last_refusal = None;
+
                     let connected_at = clock::runtime();
                     let ending = self.hold(remote, lane, established, &mut identity).await;
                     *slot.route.lock() = None;
@@ -486,6 +498,7 @@ impl RemoteNodes {
                     if matches!(ending, LinkEnding::Idle) && !slot.is_still_wanted(Duration::ZERO) {
                         return;
                     }
+
                     slot.mark_wanted();
                     if connected_at.elapsed() >= config.stable_after {
                         backoff.reset();
@@ -506,6 +519,7 @@ impl RemoteNodes {
                     log_dial_error(remote.node, lane, error, &mut last_refusal);
                 }
             }
+
             tokio::select! {
                 biased;
                 () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -539,15 +553,19 @@ impl RemoteNodes {
                 () = active.link.idle(self.dialler.config.idle_timeout), if lane != PeerLane::Raft => break LinkEnding::Idle,
                 direct = self.dial_until_direct(remote, lane, &active), if active.route.is_tunnel() => direct,
             };
+
             active.link.retire();
             active = direct;
         };
+
         active.link.retire();
         ending
     }
 
-    /// Dials the port of a node that answers through a tunnel. It warns only when this fails too:
-    /// the first failure may have been that of a busy or starting node.
+    /// Redials the port of a node that is reached through a tunnel, until that succeeds.
+    ///
+    /// It warns only when a redial fails too: the first failure may have been that of a busy or
+    /// starting node.
     async fn dial_until_direct(
         &self,
         remote: &RemoteNode,
@@ -560,6 +578,7 @@ impl RemoteNodes {
                 Ok(direct) => return direct,
                 Err(error) => error,
             };
+
             if !remote.has_warned.swap(true, Ordering::Relaxed) {
                 let (peer, addresses) = (
                     &tunnelled.peer,
@@ -586,6 +605,7 @@ impl RemoteNodes {
         {
             return Ok(established);
         }
+
         match self.dial(remote, lane).await {
             Err(error @ LinkDialError::Failed(_)) => {
                 self.dial_tunnel(remote, lane).await.ok_or(error)
@@ -607,6 +627,7 @@ impl RemoteNodes {
             node: Some(remote.node),
             lane,
         };
+
         let (link, peer) = self
             .dialler
             .dial_through(Some(stream), target, &remote.offsets)
@@ -616,6 +637,7 @@ impl RemoteNodes {
         Some(EstablishedLink { link, peer, route })
     }
 
+    /// Tries the node's addresses in order, and forgets those at which another node responds.
     async fn dial(
         &self,
         remote: &RemoteNode,
@@ -650,6 +672,7 @@ impl RemoteNodes {
                 }
             }
         }
+
         Err(last_error)
     }
 }
@@ -661,6 +684,7 @@ impl PeerDialler {
         if body.len() <= max_body {
             return Ok(());
         }
+
         let text = format!(
             "the body has {} bytes, and at most {max_body} are allowed",
             body.len()
@@ -672,8 +696,9 @@ impl PeerDialler {
     }
 }
 
-/// Logs once why a node refuses this one or is refused. The part of the node that watches its peers
-/// logs that one cannot be reached.
+/// Logs a failed dial, and warns only once about the same refusal.
+///
+/// An unreachable node is reported by the part of the node that watches its peers.
 fn log_dial_error(
     node: NodeId,
     lane: PeerLane,

@@ -10,14 +10,14 @@ use crate::mtls::SpiffeId;
 /// Serves HTTP requests of other nodes that are not calls. Their bodies are streamed in both
 /// directions.
 pub trait PeerRequests: Send + Sync + 'static {
-    /// Answers one request. [`caller`] says which app has sent it.
+    /// Handles one request. [`caller`] says which app has sent it.
     fn serve(
         &self,
         request: http::Request<Incoming>,
     ) -> BoxFuture<'static, http::Response<tonic::body::Body>>;
 }
 
-/// The app whose node has sent such a request. For calls see [`PeerId::app`](super::PeerId::app).
+/// The app whose node has sent an invocation. For calls see [`PeerId::app`](super::PeerId::app).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestCaller {
     /// Links are not encrypted: only the request itself names its caller.
@@ -27,8 +27,9 @@ pub enum RequestCaller {
     Proven(Option<Arc<SpiffeId>>),
 }
 
-/// What the link has proved about the sender of a request. `Unproven` for a request that came in
-/// another way.
+/// Returns what the connection has proved about the sender of a request.
+///
+/// A request that arrived by another route is `Unproven`.
 pub fn caller<B>(request: &http::Request<B>) -> RequestCaller {
     request
         .extensions()
@@ -37,5 +38,5 @@ pub fn caller<B>(request: &http::Request<B>) -> RequestCaller {
         .unwrap_or(RequestCaller::Unproven)
 }
 
-/// The path prefix of such requests. The rest of the path is for the app.
+/// The path prefix of invocations. The rest of the path is for the app.
 pub const INVOKE_PATH: &str = "/callboard.peer.v1.Invoke";

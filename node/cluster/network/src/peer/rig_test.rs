@@ -49,6 +49,7 @@ pub(super) fn config() -> PeerConfig {
     }
 }
 
+/// A node that serves peer links on a loopback port.
 pub(super) struct PeerNode {
     pub peers: NodeLinks,
     pub tasks: Tasks,
@@ -83,9 +84,11 @@ impl PeerNode {
         let tasks = Tasks::new();
         let peers = NodeLinks::new(config, identity, AddressDirectory::new(), tasks.clone());
         peers.secure(secured);
+
         let listener = std::net::TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
         peers.serve(listener, handlers).unwrap();
+
         Self {
             peers,
             tasks,
@@ -125,7 +128,7 @@ impl PeerNode {
     }
 }
 
-/// Answers each call with its own body.
+/// Returns handlers that respond to each call with its own body.
 pub(super) fn echo() -> PeerHandlers {
     PeerHandlers::new().on(
         Kind::ActorRequest,
@@ -133,7 +136,7 @@ pub(super) fn echo() -> PeerHandlers {
     )
 }
 
-/// Two nodes. The first has the address of the second.
+/// Starts two nodes. The first has the address of the second.
 pub(super) fn pair(handlers: PeerHandlers) -> (PeerNode, PeerNode) {
     let (a, b) = (
         PeerNode::new(1, PeerHandlers::new()),
@@ -181,6 +184,7 @@ impl Gate {
                 self.0.fetch_add(1, Ordering::SeqCst);
             }
         }
+
         let gate = self.clone();
         move |call: PeerCall| {
             let gate = gate.clone();
@@ -225,6 +229,7 @@ impl LinkProxy {
             address: listener.local_addr().unwrap(),
             state: Arc::default(),
         };
+
         let state = proxy.state.clone();
         tokio::spawn(async move {
             loop {
@@ -252,6 +257,7 @@ impl LinkProxy {
                 });
             }
         });
+
         proxy
     }
 
@@ -271,12 +277,13 @@ impl LinkProxy {
         cut.cancel();
     }
 
-    /// Number of connections so far.
+    /// The number of connections made so far.
     pub fn connection_count(&self) -> usize {
         self.state.connection_count.load(Ordering::SeqCst)
     }
 }
 
+/// Copies bytes in one direction until either side closes. Waits while the proxy is held.
 async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: Arc<LinkProxyState>) {
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -285,6 +292,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: Arc<Lin
             released.await;
             continue;
         }
+
         // While held, the proxy reads at most one more buffer.
         match from.read(&mut buffer).await {
             Ok(0) | Err(_) => return,
@@ -326,6 +334,7 @@ impl RawLink {
         let connection = super::http2::connect(stream, None, keep_alive, cut.clone(), tasks)
             .await
             .unwrap();
+
         let (outgoing, outgoing_receiver) = mpsc::channel(16);
         outgoing.send(first).await.unwrap();
         let mut client = PeerClient::with_origin(connection, "http://peer".parse().unwrap());
@@ -334,6 +343,7 @@ impl RawLink {
                 outgoing_receiver,
             ))
             .await;
+
         Ok(Self {
             outgoing,
             incoming: opened?.into_inner(),
@@ -350,6 +360,7 @@ impl RawLink {
         )
         .await
         .unwrap();
+
         let greeting = raw.receive().await;
         assert!(
             matches!(greeting.frames[0].content, Some(Content::Hello(_))),
@@ -358,7 +369,7 @@ impl RawLink {
         raw
     }
 
-    /// The next message.
+    /// Receives the next message.
     pub async fn receive(&mut self) -> Frames {
         let message = tokio::time::timeout(LONG_TIMEOUT, self.incoming.message())
             .await
@@ -366,7 +377,7 @@ impl RawLink {
         message.unwrap().expect("the link has ended")
     }
 
-    /// All frames until the link ends, and how it ends.
+    /// Reads until the link ends, and returns all frames and how it ended.
     pub async fn read_to_end(&mut self) -> (Vec<Frame>, Result<(), tonic::Status>) {
         let mut frames = Vec::new();
         let ended = tokio::time::timeout(LONG_TIMEOUT, async {
@@ -378,6 +389,7 @@ impl RawLink {
                 }
             }
         });
+
         let ended = ended.await.expect("the link does not end");
         (frames, ended)
     }

@@ -42,14 +42,14 @@ use super::tunnels::{self, CarrierLink, PeerTunnels};
 use crate::foreign::{ForeignContact, ForeignContacts};
 use crate::mtls::SecuredLinks;
 
-/// When the switch to mTLS is complete, running invocations without it get this long to end.
+/// How long unencrypted invocations may continue once the switch to mTLS is complete.
 const PLAINTEXT_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed accept. The usual reason is a lack of file descriptors.
+/// The delay after a failed accept. The usual reason is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Refused peers that are remembered, so that each refusal is logged once.
+/// The maximum number of refused peers that are remembered, so that each refusal is logged once.
 const MAX_REFUSED_PEERS: usize = 256;
-/// Refused connections that are served at a time, to tell them the reason. Further ones are just
-/// closed.
+/// The maximum number of refused connections that are kept open to send them the reason. Further
+/// ones are just closed.
 pub(super) const MAX_REFUSED_CONNECTIONS: usize = 128;
 /// How long a dismissed peer has to close the link itself.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,9 +76,11 @@ pub(super) struct LinkAcceptor {
     pub closing: CancellationToken,
     /// When cancelled, the remaining connections are cut.
     pub cut: CancellationToken,
-    /// See [`NodeLinks::refuse_other_users`](super::NodeLinks::refuse_other_users).
+    /// The check for connections of other users. See
+    /// [`NodeLinks::refuse_other_users`](super::NodeLinks::refuse_other_users).
     pub other_users: Arc<Mutex<Option<OtherUserCheck>>>,
-    /// See [`NodeLinks::foreign_contacts`](super::NodeLinks::foreign_contacts).
+    /// The contacts from other clusters. See
+    /// [`NodeLinks::foreign_contacts`](super::NodeLinks::foreign_contacts).
     pub foreign: ForeignContacts,
     /// Refused peers, by id or by IP address, with the reason.
     refused_peers: Arc<Mutex<HashSet<(String, String)>>>,
@@ -87,7 +89,7 @@ pub(super) struct LinkAcceptor {
 }
 
 impl LinkAcceptor {
-    /// Shares with `dialler` what the node says and knows.
+    /// Creates an acceptor that shares its identity and state with `dialler`.
     pub fn new(
         dialler: &PeerDialler,
         directory: AddressDirectory,
@@ -104,6 +106,7 @@ impl LinkAcceptor {
             cut,
             ..
         } = dialler.clone();
+
         Self {
             connections: ConnectionTable::new(config.accepted_connections),
             links: Arc::new(Semaphore::new(config.accepted_links)),
@@ -126,7 +129,7 @@ impl LinkAcceptor {
         }
     }
 
-    /// Requests under [`INVOKE_PATH`] go to `requests`.
+    /// Sets the handler for requests under [`INVOKE_PATH`].
     pub fn set_request_handler(&self, requests: Arc<dyn PeerRequests>) {
         // This is set once, when the node starts.
         let _ = self.requests.set(requests);
@@ -142,6 +145,7 @@ impl LinkAcceptor {
             from: None,
             is_tunnel: false,
         };
+
         self.tasks
             .spawn(tasks::TaskKind::Service, "peer", async move {
                 tokio::select! {
@@ -175,10 +179,12 @@ impl LinkAcceptor {
             // reason for a warning.
             return;
         }
+
         let mut refused_peers = self.refused_peers.lock();
         if refused_peers.len() >= MAX_REFUSED_PEERS {
             refused_peers.clear();
         }
+
         let node = node.to_string();
         if refused_peers.insert((node.clone(), refusal.to_string())) {
             tracing::warn!(node, why = %refusal, "this node refuses links with another node");
@@ -191,11 +197,11 @@ impl LinkAcceptor {
 struct PeerListener {
     acceptor: LinkAcceptor,
     handlers: Arc<PeerHandlers>,
-    /// What is known of the peer of this connection.
+    /// The authentication state of this connection's peer.
     auth: DiallerAuth,
     /// The peer's IP address.
     from: Option<IpAddr>,
-    /// The connection has come through a tunnel, and not to the port.
+    /// Whether the connection came through a tunnel, and not to the port.
     is_tunnel: bool,
 }
 
@@ -221,6 +227,7 @@ impl PeerListener {
                 ..self.clone()
             },
         );
+
         if let Some(mut opened) = acceptor.tunnels.listen() {
             while let Some(key) = opened.recv().await {
                 let from = acceptor
@@ -236,11 +243,13 @@ impl PeerListener {
                     .await;
             }
         }
+
         std::future::pending::<()>().await;
     }
 
     async fn on_connection(&self, stream: TcpStream, from: SocketAddr) {
-        // A connection for which no other one makes room is closed. The peer dials again later.
+        // If the table is full and no connection can be evicted, this one is closed. The peer
+        // redials later.
         let Some(slot) = self
             .acceptor
             .connections
@@ -251,6 +260,7 @@ impl PeerListener {
             increment(&self.acceptor.counters.links_too_many);
             return;
         };
+
         let service = self.clone();
         self.acceptor
             .tasks
@@ -276,6 +286,7 @@ impl PeerListener {
         let Some(secured) = self.acceptor.secured.read().clone() else {
             return;
         };
+
         let local = stream.local_addr();
         let handshake = handshake::accept(stream, secured.as_ref());
         let stream = match tokio::time::timeout(self.acceptor.config.hello_timeout, handshake).await
@@ -297,6 +308,7 @@ impl PeerListener {
             }
             Ok(Err(RefusedDialler::Gone)) | Err(_) => return,
         };
+
         // A tunnel arrives on a link that has passed this check.
         let is_open = matches!(self.auth, DiallerAuth::Open);
         if is_open && !self.is_tunnel && self.belongs_to_other_user(local, from).await {
@@ -305,6 +317,7 @@ impl PeerListener {
                        token: see `callboard help mtls`";
             self.auth = DiallerAuth::Refused(reason.into());
         }
+
         let is_refused = matches!(self.auth, DiallerAuth::Refused(_));
         let Ok(_refused_permit) = is_refused
             .then(|| self.acceptor.refused_connections.try_acquire())
@@ -338,6 +351,7 @@ impl PeerListener {
             }
             tracing::warn!(%from, "a node has missed changes of the cluster's keys; its connection is closed");
         };
+
         tokio::select! {
             biased;
             () = distrusted => {}
@@ -350,6 +364,7 @@ impl PeerListener {
             return false;
         };
         let Ok(local) = local else { return true };
+
         tokio::task::spawn_blocking(move || check(local, from))
             .await
             .unwrap_or(true)
@@ -371,6 +386,7 @@ impl PeerListener {
             // dead link by its own pings.
             timeout: config.bulk.keep_alive_timeout,
         };
+
         let traffic = Arc::<RequestTraffic>::default();
         let is_refused = matches!(self.auth, DiallerAuth::Refused(_));
         let limits = if is_refused {
@@ -389,6 +405,7 @@ impl PeerListener {
         // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat
         // its invocations.
         let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
+
         let service = {
             let traffic = traffic.clone();
             let invocations = self.acceptor.requests.clone();
@@ -408,6 +425,7 @@ impl PeerListener {
                 if caller != RequestCaller::Unproven {
                     request.extensions_mut().insert(caller.clone());
                 }
+
                 async move {
                     let response = match invocations {
                         _ if egress::is_marked(request.headers()) => forbidden(),
@@ -428,9 +446,10 @@ impl PeerListener {
                 }
             })
         };
+
         let stream = match self.auth {
-            // Strangers can fill the memory for large heads. That must not end the connection of a
-            // proven member.
+            // Unauthenticated clients can exhaust the memory for large request heads. That must not
+            // end the connection of a proven member.
             DiallerAuth::Verified { .. } => Either::Left(stream),
             DiallerAuth::Open | DiallerAuth::Refused(_) => Either::Right(HeaderGuard::new(stream)),
         };
@@ -443,18 +462,20 @@ impl PeerListener {
             let ended = tokio::select! {
                 biased;
                 () = &mut closing, if !is_closing => {
-                    // If the node goes on, the first request may be on its way, and a reset would
-                    // lose it.
+                    // If the node keeps running, the first request may be on its way, and a reset
+                    // would lose it.
                     if self.acceptor.closing.is_cancelled() && !traffic.is_in_use(&mut 0) {
                         return;
                     }
-                    // It takes no more requests, and ends when the last response is written.
+                    // The connection accepts no more requests, and ends when the last response is
+                    // written.
                     is_closing = true;
                     connection.as_mut().graceful_shutdown();
                     continue;
                 }
                 ended = tokio::time::timeout(config.hello_timeout, connection.as_mut()) => ended,
             };
+
             match ended {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => {
@@ -474,7 +495,7 @@ impl PeerListener {
     }
 }
 
-/// The dialler tries again, as it does after a closed connection.
+/// Builds a response that makes the dialler retry, as it does after a closed connection.
 fn unavailable() -> http::Response<tonic::body::Body> {
     tonic::Status::unavailable("this connection ends").into_http()
 }
@@ -497,10 +518,12 @@ impl Peer for PeerListener {
         let mut inbound = request.into_inner();
         let mut identity = acceptor.identity.subscribe();
         let local_identity = identity.borrow_and_update().clone();
+
         let peer_hello =
             tokio::time::timeout(acceptor.config.hello_timeout, read_hello(&mut inbound)).await;
         let peer_hello =
             peer_hello.map_err(|_| Status::deadline_exceeded("no hello in time"))??;
+
         if let Some(from) = self
             .from
             .filter(|_| hello::is_foreign(&local_identity, &peer_hello))
@@ -524,6 +547,7 @@ impl Peer for PeerListener {
             acceptor.record_refusal(node, &refusal);
             return Ok(Response::new(SessionOutbound::refusal(&refusal)));
         }
+
         let checked = hello::check(&local_identity, None, &peer_hello).and_then(|introduction| {
             let from = self.from.map_or_else(String::new, |from| from.to_string());
             let process_link =
@@ -539,6 +563,7 @@ impl Peer for PeerListener {
                 return Ok(Response::new(SessionOutbound::refusal(&refusal)));
             }
         };
+
         let busy = |text: &str| {
             let refusal = HelloRefusal {
                 reason: Reason::Busy,
@@ -554,6 +579,7 @@ impl Peer for PeerListener {
             increment(&acceptor.counters.links_too_many);
             return busy("too many links");
         };
+
         if let RequestCaller::Proven(app) = self.auth.caller() {
             peer.app = app;
         }
@@ -561,6 +587,7 @@ impl Peer for PeerListener {
         increment(&acceptor.counters.links_accepted);
         acceptor.directory.notify_reachable();
         tracing::debug!(%peer, lane = lane.name(), "a link was accepted");
+
         let hello = Content::Hello(hello::build(
             &local_identity,
             acceptor.processes.local_id,
@@ -598,6 +625,7 @@ impl Peer for PeerListener {
         acceptor
             .tasks
             .spawn(tasks::TaskKind::Work, "peer-session", reader.read(inbound));
+
         let is_open = matches!(self.auth, DiallerAuth::Open);
         let permitted_by = acceptor
             .secured
@@ -644,12 +672,14 @@ impl FrameReader {
         let mut gathering = session.gathering();
         let (peer, lane) = (session.peer().clone(), self.lane.name());
         let mut dismissed = std::pin::pin!(self.wait_until_dismissed());
+
         loop {
             let message = tokio::select! {
                 biased;
                 () = &mut dismissed => return,
                 message = next_message(&session, &mut inbound) => message,
             };
+
             // Lets other tasks of this thread run even if this peer sends without a pause.
             tokio::task::coop::consume_budget().await;
             match message {
@@ -666,7 +696,7 @@ impl FrameReader {
                     }
                 }
                 Ok(None) => {
-                    // The writer ends the session when all calls are answered.
+                    // The writer ends the session when all calls have their responses.
                     session.on_peer_finished();
                     guard.disarm();
                     return;
@@ -705,6 +735,7 @@ impl FrameReader {
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = cut.cancelled() => {}
@@ -724,7 +755,7 @@ impl FrameReader {
     }
 }
 
-/// Waits for room for more answers, then for the next message.
+/// Waits until the session has capacity for more responses, then reads the next message.
 async fn next_message(
     session: &PeerSession,
     inbound: &mut Streaming<Frames>,
@@ -733,10 +764,11 @@ async fn next_message(
     inbound.message().await
 }
 
+/// Ends the session when dropped, unless it is disarmed.
 struct SessionReaderGuard<'a>(Option<&'a PeerSession>);
 
 impl SessionReaderGuard<'_> {
-    /// The writer ends the session when it has sent everything.
+    /// Leaves it to the writer to end the session once it has sent everything.
     fn disarm(&mut self) {
         self.0 = None;
     }

@@ -1,13 +1,13 @@
-//! One link on the node that has accepted it: calls come in, answers go out.
+//! The accepting side of a link: receives calls, runs their handlers, and sends the responses.
 //!
 //! A call occupies one of the link's slots from its beginning until its response was handed to the
-//! stream. So a peer that sends calls and reads no responses runs out of slots, and this node keeps a
-//! limited amount of data for it. Further calls are refused at once. The refusals are limited too:
-//! this node stops reading while too many answers wait to be sent.
+//! stream. So a peer that sends calls and reads no responses runs out of slots, and this node keeps
+//! a limited amount of data for it. Further calls are refused immediately. The refusals are limited
+//! too: this node stops reading while too many responses are queued.
 //!
-//! A call begins on the task that reads the link, in order. It moves to a task of its own only if
-//! it is not ready at once. Its work ends with its caller only if the handler was registered like
-//! that. A turn of an actor always runs to its end.
+//! Calls begin in order on the task that reads the link. A call moves to its own task only if it is
+//! not ready on the first poll. It is cancelled with its caller only if the handler was registered
+//! as cancellable. A turn of an actor always runs to completion.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -41,6 +41,7 @@ use crate::mtls::SecuredLinks;
 type PeerHandlerResult = Result<Bytes, PeerFailure>;
 type PendingWork = CatchUnwind<AssertUnwindSafe<BoxFuture<'static, PeerHandlerResult>>>;
 
+/// An accepted link, with its running calls and queued responses.
 pub(super) struct PeerSession {
     peer: Arc<PeerId>,
     limits: LaneLimits,
@@ -48,13 +49,13 @@ pub(super) struct PeerSession {
     tasks: Tasks,
     counters: Arc<LinkCounters>,
     state: Mutex<SessionState>,
-    /// Notified when there is room for more answers again.
+    /// Notified when the outbox has capacity for more responses again.
     capacity_freed: Notify,
 }
 
 struct SessionState {
     outbox: FrameOutbox,
-    /// Calls whose handlers run.
+    /// The number of calls whose handlers are running.
     running: usize,
     /// Running calls that end when their callers leave.
     cancellable: HashMap<u64, AbortHandle>,
@@ -67,7 +68,7 @@ enum SessionPhase {
     Open,
     /// No new call begins, for this reason. Running calls still get their responses.
     Dismissed(String),
-    /// The peer sends no more. The stream ends when all running calls are answered.
+    /// The peer sends no more. The stream ends when all running calls have their responses.
     Ending,
     /// The peer broke the protocol. The stream ends with this error.
     Violated(ProtocolViolation),
@@ -98,6 +99,7 @@ impl PeerSession {
             phase: SessionPhase::Open,
             writer: None,
         };
+
         Arc::new(Self {
             peer,
             limits,
@@ -113,12 +115,13 @@ impl PeerSession {
         &self.peer
     }
 
-    /// Assembles request bodies that come in parts. The task that reads the link owns it.
+    /// Creates the assembler for request bodies that come in parts. The task that reads the link
+    /// owns it.
     pub fn gathering(&self) -> BodyAssembler<RequestHead> {
         BodyAssembler::new(self.limits.max_body, self.limits.gathered_bytes)
     }
 
-    /// Waits until few enough answers wait to be sent, so that another message can be read.
+    /// Waits until few enough responses are queued that another message can be read.
     pub async fn wait_for_capacity(&self) {
         loop {
             let notified = self.capacity_freed.notified();
@@ -142,6 +145,7 @@ impl PeerSession {
         message: Frames,
     ) -> Result<(), ProtocolViolation> {
         self.counters.record_received(&message);
+
         let mut responses = Vec::with_capacity(message.frames.len());
         let mut result = Ok(());
         for Frame { call, content } in message.frames {
@@ -152,6 +156,7 @@ impl PeerSession {
                 break;
             }
         }
+
         if !responses.is_empty() {
             self.change(|state| {
                 responses
@@ -162,6 +167,7 @@ impl PeerSession {
         result
     }
 
+    /// Handles one frame. Responses that are ready immediately are added to `responses`.
     fn on_frame(
         self: &Arc<Self>,
         gathering: &mut BodyAssembler<RequestHead>,
@@ -249,6 +255,7 @@ impl PeerSession {
         if let Err(failure) = self.take_slot() {
             return Some((call, Err(failure)));
         }
+
         let mut work = self.invoke_handler(entry, &head, body);
         // A no-op waker is enough: work that is not ready is polled again by its own task.
         match work.poll_unpin(&mut Context::from_waker(Waker::noop())) {
@@ -258,6 +265,7 @@ impl PeerSession {
             }
             Poll::Pending => {}
         }
+
         match entry.cancellation {
             CallCancellation::RunToCompletion => {
                 let slot = HandlerSlot {
@@ -273,27 +281,29 @@ impl PeerSession {
             CallCancellation::CancelWithCaller => {
                 let (work, abort) = abortable(work);
                 if let Some(other) = self.state.lock().cancellable.insert(call, abort) {
-                    // The peer has used a call number twice and could not tell the two answers
+                    // The peer has used a call number twice and could not tell the two responses
                     // apart.
                     other.abort();
                 }
+
                 let slot = HandlerSlot {
                     session: self.clone(),
                     call,
                 };
                 self.tasks
                     .spawn(tasks::TaskKind::Work, "peer-call", async move {
-                        // Otherwise the caller has left, or its time is up. Then it needs no
-                        // answer.
+                        // If the caller has left or the call has timed out, no response is needed.
                         if let Ok(Ok(outcome)) = tokio::time::timeout(head.timeout, work).await {
                             slot.respond(flatten_panic(outcome));
                         }
                     });
             }
         }
+
         None
     }
 
+    /// Invokes the handler, and catches panics of both the handler and its future.
     fn invoke_handler(&self, entry: &HandlerEntry, head: &RequestHead, body: Bytes) -> PendingWork {
         let call = PeerCall {
             from: self.peer.clone(),
@@ -301,6 +311,7 @@ impl PeerSession {
             body,
             timeout: head.timeout,
         };
+
         let invoked = std::panic::catch_unwind(AssertUnwindSafe(|| entry.handler.handle(call)));
         let work = invoked
             .unwrap_or_else(|panic| Box::pin(async move { Err(failure_from_panic(&*panic)) }));
@@ -315,6 +326,7 @@ impl PeerSession {
         if state.running + state.outbox.calls() >= self.limits.handlers {
             return Err(self.busy("too many calls are running"));
         }
+
         state.running += 1;
         Ok(())
     }
@@ -324,12 +336,13 @@ impl PeerSession {
         PeerFailure::transport(ErrorClass::Busy, reason)
     }
 
-    /// Queues a packet of a tunnel. `false` if the link ends, or has too many.
+    /// Queues a tunnel packet. Returns `false` if the link is ending or has too many packets
+    /// queued.
     pub fn send_packet(&self, packet: TunnelPacket) -> bool {
         self.change(|state| state.phase == SessionPhase::Open && state.outbox.push_packet(packet))
     }
 
-    /// Begins no new calls and tells the peer, which can then call another node.
+    /// Stops accepting calls and notifies the peer, which can then call another node.
     pub fn dismiss(&self, refusal: &HelloRefusal) {
         self.change(|state| {
             if state.phase == SessionPhase::Open {
@@ -343,7 +356,7 @@ impl PeerSession {
         });
     }
 
-    /// The peer has ended its side of the stream.
+    /// Records that the peer has ended its side of the stream.
     pub fn on_peer_finished(&self) {
         self.change(|state| match state.phase {
             SessionPhase::Open | SessionPhase::Dismissed(_) => state.phase = SessionPhase::Ending,
@@ -351,12 +364,12 @@ impl PeerSession {
         });
     }
 
-    /// The peer broke the protocol.
+    /// Ends the session because the peer has violated the protocol.
     pub fn on_violation(&self, violation: ProtocolViolation) {
         self.end_as(SessionPhase::Violated(violation));
     }
 
-    /// The stream has ended.
+    /// Ends the session: drops its queued responses and aborts its cancellable calls.
     pub fn end(&self) {
         self.end_as(SessionPhase::Ended);
     }
@@ -369,6 +382,7 @@ impl PeerSession {
             state.outbox = FrameOutbox::default();
             std::mem::take(&mut state.cancellable)
         });
+
         cancellable.into_values().for_each(|abort| abort.abort());
         self.capacity_freed.notify_one();
     }
@@ -393,6 +407,7 @@ impl SessionState {
             // The stream has ended, so the response cannot be sent.
             SessionPhase::Violated(_) | SessionPhase::Ended => return,
         }
+
         match outcome {
             Ok(body) => self.outbox.push(call, FrameHead::Response, body),
             Err(failure) => {
@@ -437,6 +452,7 @@ fn failure_from_panic(panic: &(dyn std::any::Any + Send)) -> PeerFailure {
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     tracing::error!(panic = text, "the handler of another node's call panicked");
+
     // The handler may have had an effect before it panicked.
     PeerFailure::transport(ErrorClass::Unknown, "the handler of the call panicked")
 }
@@ -452,8 +468,8 @@ pub(super) struct SessionGuard {
     session: Arc<PeerSession>,
     /// Counts the link as open until the stream ends.
     _link: tokio::sync::OwnedSemaphorePermit,
-    /// The node's own links, if they have mTLS and this one has not. The stream ends when they are
-    /// not permissive.
+    /// The node's mTLS state, if it has mTLS and this link is unencrypted. The stream ends when the
+    /// node is no longer permissive.
     permitted_by: Option<SecuredLinks>,
 }
 
@@ -490,8 +506,8 @@ impl Stream for SessionOutbound {
             })),
             Self::Session(guard) => {
                 let batch = ready!(guard.session.poll_batch(cx));
-                // The connection closes a moment later. A response of that moment may contain the
-                // cluster's keys.
+                // The connection closes a moment later. A response sent in the meantime may contain
+                // the cluster's keys.
                 let is_permitted = guard
                     .permitted_by
                     .as_ref()
@@ -512,6 +528,7 @@ impl PeerSession {
     fn poll_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Frames, Status>>> {
         let mut state = self.state.lock();
         ready!(state.outbox.poll_gathered(cx));
+
         let was_congested = self.is_congested(&state);
         if let Some(batch) = state.outbox.next_batch() {
             let has_drained = was_congested && !self.is_congested(&state);
@@ -522,6 +539,7 @@ impl PeerSession {
             self.counters.record_sent(&batch);
             return Poll::Ready(Some(Ok(batch)));
         }
+
         match &state.phase {
             SessionPhase::Open | SessionPhase::Dismissed(_) => {}
             SessionPhase::Ending if state.running > 0 => {}
@@ -532,6 +550,7 @@ impl PeerSession {
                 return Poll::Ready(Some(Err(status)));
             }
         }
+
         match &mut state.writer {
             Some(writer) => writer.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Debug, Default)]
 pub(super) struct RequestTraffic {
     open: AtomicUsize,
-    /// All requests since the connection was made.
+    /// The number of requests since the connection was made.
     begun: AtomicUsize,
 }
 

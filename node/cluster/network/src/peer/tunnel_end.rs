@@ -17,14 +17,16 @@ use tokio::io::ReadBuf;
 
 use super::carriers::PacketCarriers;
 
+/// The maximum number of bytes that are sent and not yet read by the other end.
 const WINDOW: u64 = 256 << 10;
-/// Most bytes in one packet.
+/// The maximum number of data bytes in one packet.
 const MAX_PAYLOAD_BYTES: usize = 16 << 10;
-/// Each end sends a packet in each round. A tunnel ends when none has arrived for this long.
+/// How long a tunnel lasts without receiving a packet. Each end sends one in each round.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The receive buffer and flow-control state of one end of a tunnel.
 pub(super) struct TunnelEnd {
-    /// From this node to the other end.
+    /// The nodes from this node to the other end.
     path: Vec<u64>,
     number: u64,
     /// Bytes that have arrived and were not read yet.
@@ -60,13 +62,15 @@ impl TunnelEnd {
         }
     }
 
-    /// Takes a packet with data. `false`: bytes are missing, or the other end ignores the window.
+    /// Handles a data packet. Returns `false` if the tunnel has ended, bytes are missing, or the
+    /// other end ignores the window.
     pub fn on_data(&mut self, packet: &TunnelPacket, now: Instant) -> bool {
         let buffered = self.inbox.len() as u64;
         let is_next = packet.offset == self.read + buffered;
         if self.is_closed || !is_next || buffered + packet.body.len() as u64 > WINDOW {
             return false;
         }
+
         self.inbox.extend(packet.body.iter());
         self.acknowledged = packet.read.clamp(self.acknowledged, self.sent);
         (self.last_received, self.is_accepted) = (now, true);
@@ -74,7 +78,7 @@ impl TunnelEnd {
         true
     }
 
-    /// Shows the other end that this one is there, or ends a silent tunnel.
+    /// Sends a keep-alive packet, or closes the tunnel if the other end is unresponsive.
     pub fn on_round(&mut self, carriers: &PacketCarriers, now: Instant) {
         if now.saturating_since(self.last_received) < RECEIVE_TIMEOUT {
             self.send(carriers, TunnelStep::Data, Bytes::new());
@@ -83,7 +87,7 @@ impl TunnelEnd {
         }
     }
 
-    /// The nodes from this end to the other one. `None`: the tunnel has ended.
+    /// The nodes from this end to the other one, or `None` if the tunnel has ended.
     pub fn path(&self) -> Option<&[u64]> {
         (!self.is_closed).then_some(&self.path)
     }
@@ -93,6 +97,7 @@ impl TunnelEnd {
         if self.is_closed {
             return;
         }
+
         let packet = TunnelPacket {
             path: self.path.clone(),
             step: step.into(),
@@ -104,18 +109,19 @@ impl TunnelEnd {
         };
         self.sent += packet.body.len() as u64;
         self.reported = self.read;
+
         if !carriers.send(&packet) {
             self.end();
         }
     }
 
-    /// Ends the tunnel in both directions, and tells the other end.
+    /// Ends the tunnel in both directions, and notifies the other end.
     pub fn close(&mut self, carriers: &PacketCarriers) {
         self.send(carriers, TunnelStep::Close, Bytes::new());
         self.end();
     }
 
-    /// The tunnel has ended. The bytes that have arrived can still be read.
+    /// Marks the tunnel as ended. The bytes that have arrived can still be read.
     pub fn end(&mut self) {
         self.is_closed = true;
         self.wake();
@@ -129,7 +135,7 @@ impl TunnelEnd {
             .for_each(Waker::wake);
     }
 
-    /// Whether the other end has accepted the tunnel.
+    /// Polls whether the other end has accepted the tunnel.
     pub fn poll_accepted(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         if self.is_accepted || self.is_closed {
             return Poll::Ready(!self.is_closed);
@@ -138,7 +144,7 @@ impl TunnelEnd {
         Poll::Pending
     }
 
-    /// The next byte. `None`: the tunnel has ended.
+    /// Polls for the next byte without consuming it. Yields `None` if the tunnel has ended.
     pub fn poll_peek(&mut self, cx: &mut Context<'_>) -> Poll<Option<u8>> {
         if self.inbox.is_empty() && !self.is_closed {
             self.reader = Some(cx.waker().clone());
@@ -154,11 +160,14 @@ impl TunnelEnd {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<()> {
         std::task::ready!(self.poll_peek(cx));
+
         let first = self.inbox.as_slices().0;
         let length = first.len().min(buf.remaining());
         buf.put_slice(&first[..length]);
         self.inbox.drain(..length);
         self.read += length as u64;
+
+        // An empty packet reports the progress, which reopens the sender's window.
         if self.read - self.reported >= WINDOW / 4 {
             self.send(carriers, TunnelStep::Data, Bytes::new());
         }
@@ -177,11 +186,13 @@ impl TunnelEnd {
                 "the tunnel has ended",
             )));
         }
+
         let free_bytes = (WINDOW - (self.sent - self.acknowledged)) as usize;
         if free_bytes == 0 {
             self.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let length = buf.len().min(free_bytes).min(MAX_PAYLOAD_BYTES);
         self.send(
             carriers,

@@ -6,7 +6,7 @@
 //! passes the packet to a member with which it has a link, or reports that it cannot.
 //!
 //! A tunnel is tried only along a known path (`paths`). A dead node has none. It costs a few
-//! questions per round, and no time of the attempts to dial it.
+//! queries per round, and does not delay the attempts to dial it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,19 +41,19 @@ pub(super) const ROUND_INTERVAL: Duration = Duration::from_millis(400);
 /// The address of both ends of a tunnel.
 pub(super) const NO_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-/// Most tunnels that end at this node.
+/// The maximum number of tunnels that end at this node.
 const MAX_TUNNELS: usize = 1_024;
-/// Most datagrams that wait for gossip.
+/// The maximum number of datagrams that wait for gossip.
 const MAX_QUEUED_DATAGRAMS: usize = 512;
-/// Most nodes that are asked for their neighbours in one round.
+/// The maximum number of nodes that are queried for their neighbours in one round.
 const MAX_QUERIES_PER_ROUND: usize = 16;
-/// Most neighbours in a response.
+/// The maximum number of neighbours in a response.
 const MAX_LISTED_NEIGHBOURS: usize = 2_048;
 /// During a search, a node makes links to this many members. Without them there may be no path.
 const WANTED_NEIGHBOURS: usize = 8;
 /// How long the search for paths continues after an attempt that found none.
 const SEARCH_DURATION: Duration = Duration::from_secs(5);
-/// For this long after a new fault, a node asks in each round. Later it asks in one of
+/// How long a node sends queries in every round after a new fault. Later it does so once in
 /// [`SLOW_ROUNDS`].
 const FAST_SEARCH_DURATION: Duration = Duration::from_secs(10);
 const SLOW_ROUNDS: usize = 5;
@@ -71,14 +71,15 @@ struct TunnelTable {
     carriers: PacketCarriers,
     lists: NeighbourLists,
     ends: BTreeMap<TunnelKey, TunnelEnd>,
-    /// Begins at a random number, so that two nodes, or two starts of one, do not use the same.
+    /// The number of the last tunnel that this node opened. It begins at a random value, so that
+    /// two nodes, or two starts of one, do not use the same numbers.
     last_number: u64,
     accepted: Option<mpsc::Sender<TunnelKey>>,
     datagrams: Option<mpsc::Sender<(NodeId, Bytes)>>,
     round: usize,
     search_until: Instant,
     fast_until: Instant,
-    /// Until then another node searches, and may need this one as a relay.
+    /// The time until which another node searches for paths, and may need this one as a relay.
     peer_search_until: Instant,
 }
 
@@ -110,24 +111,26 @@ impl PeerTunnels {
         if table.members.contains(&node) {
             table.carriers.send_heartbeats(|link| link == key);
         }
+
         CarrierLink {
             tunnels: self.clone(),
             key,
         }
     }
 
-    /// The tunnels that other nodes open. Only the first caller gets them.
+    /// Returns a receiver for the tunnels that other nodes open. Only the first caller gets one.
     pub fn listen(&self) -> Option<mpsc::Receiver<TunnelKey>> {
         let mut table = self.0.lock();
         if table.accepted.is_some() {
             return None;
         }
+
         let (sender, receiver) = mpsc::channel(MAX_TUNNELS);
         table.accepted = Some(sender);
         Some(receiver)
     }
 
-    /// The stream of a tunnel that [`listen`](Self::listen) has reported.
+    /// Returns the stream of a tunnel that [`listen`](Self::listen) has reported.
     pub fn accept(&self, key: TunnelKey) -> TcpStream {
         TcpStream::from_stream(TunnelStream {
             tunnels: self.clone(),
@@ -135,14 +138,15 @@ impl PeerTunnels {
         })
     }
 
-    /// Opens a tunnel to the port of `node`. `None` at once if no path is known; then the search
-    /// for one continues.
+    /// Opens a tunnel to the port of `node`. Returns `None` immediately if no path is known; then
+    /// the search for one continues.
     pub async fn open(&self, node: NodeId, timeout: Duration) -> Option<(TcpStream, LinkRoute)> {
         let (key, route) = self.0.lock().open(node, clock::monotonic())?;
         let stream = TunnelStream {
             tunnels: self.clone(),
             key,
         };
+
         let accepted = poll_fn(|cx| {
             stream
                 .with_end(|end, _| end.poll_accepted(cx))
@@ -154,7 +158,7 @@ impl PeerTunnels {
         is_accepted.then(|| (TcpStream::from_stream(stream), route))
     }
 
-    /// A link was lost, or could not be made for the first time. Paths may be needed soon.
+    /// Starts a search for paths, because a link was lost or its first dial has failed.
     pub fn record_fault(&self) {
         let (mut table, now) = (self.0.lock(), clock::monotonic());
         (table.search_until, table.fast_until) = (
@@ -184,6 +188,7 @@ impl PeerTunnels {
             || vec![table.carriers.local_node.0, node.0],
             <[u64]>::to_vec,
         );
+
         let step = TunnelStep::Datagram.into();
         table.carriers.send(&TunnelPacket {
             path,
@@ -193,14 +198,15 @@ impl PeerTunnels {
         });
     }
 
-    /// The datagrams of neighbours. Only the last caller gets them.
+    /// Returns a receiver for the datagrams of neighbours. Only the last caller gets them.
     pub fn datagrams(&self) -> mpsc::Receiver<(NodeId, Bytes)> {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         self.0.lock().datagrams = Some(sender);
         receiver
     }
 
-    /// Sends beats and questions. Returns the nodes to which this one should make a link.
+    /// Sends heartbeats and neighbour queries. Returns the nodes to which this one should make a
+    /// link.
     pub fn on_round(&self) -> Vec<NodeId> {
         self.0.lock().on_round(clock::monotonic())
     }
@@ -218,6 +224,7 @@ impl TunnelTable {
             .paths(now)
             .remove(&node)
             .filter(|_| self.ends.len() < MAX_TUNNELS)?;
+
         self.last_number = self.last_number.wrapping_add(1);
         let mut end = TunnelEnd::new(to_wire_path(&path), self.last_number, now);
         end.send(&self.carriers, TunnelStep::Open, Bytes::new());
@@ -233,6 +240,7 @@ impl TunnelTable {
         for end in self.ends.values_mut() {
             end.on_round(&self.carriers, now);
         }
+
         if now < self.search_until
             && (now < self.fast_until || self.round.is_multiple_of(SLOW_ROUNDS))
         {
@@ -241,6 +249,7 @@ impl TunnelTable {
         if now >= self.search_until.max(self.peer_search_until) {
             return Vec::new();
         }
+
         // Each node takes the members after it, so that no member gets the links of all.
         let (local, neighbours) = (self.carriers.local_node, self.carriers.neighbours(now));
         let successors = self
@@ -255,9 +264,11 @@ impl TunnelTable {
             .collect()
     }
 
+    /// Requests the neighbour lists of some reachable nodes, rotating through them by round.
     fn query_neighbours(&self, now: Instant) {
         let paths = self.paths(now);
         let first = self.round.wrapping_mul(MAX_QUERIES_PER_ROUND) % paths.len().max(1);
+
         for path in paths
             .values()
             .cycle()
@@ -273,10 +284,12 @@ impl TunnelTable {
         }
     }
 
+    /// Relays a packet, or handles it if its path ends at this node.
     fn on_packet(&mut self, link: CarrierKey, packet: &TunnelPacket, now: Instant) {
         if packet.encoded_len() > MAX_PACKET {
             return;
         }
+
         let origin = match paths::route_packet(
             &packet.path,
             link.0,
@@ -292,6 +305,7 @@ impl TunnelTable {
             }
             PacketAction::Drop => return,
         };
+
         self.carriers.record_received(link, now);
         let key = (origin, packet.tunnel);
         match packet.step() {
@@ -344,6 +358,7 @@ impl TunnelTable {
         let Entry::Vacant(entry) = self.ends.entry(key) else {
             return;
         };
+
         if has_capacity
             && self
                 .accepted

@@ -1,5 +1,5 @@
 //! The final decision on a reset. The node makes it at its start, while its store is closed and it
-//! answers no other node.
+//! responds to no other node.
 
 use std::io;
 use std::path::Path;
@@ -25,14 +25,15 @@ use super::reset_files::{
 use crate::keyring::{self, KeySource, Keyring};
 use crate::status_report;
 
-/// A running node answers a node that starts within this time.
+/// How long a starting node waits for another node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a starting node asks the others. They may still be receiving its last writes.
+/// How many times a starting node queries the others. They may still be receiving its last writes.
 const MAX_ATTEMPTS: usize = 3;
-/// Pause between two of these questions.
+/// The delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether an error means that data on disk is damaged. Data of a newer program is not damaged.
+/// Whether an error means that data on disk is corrupt. Data written by a newer version is not
+/// corrupt.
 pub fn is_corruption(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         // An `io::Error` does not list its own content as a cause.
@@ -50,12 +51,14 @@ pub fn is_corruption(error: &anyhow::Error) -> bool {
     })
 }
 
-/// If the last run has requested a reset, grants it if the other nodes have all data, and refuses
-/// it otherwise. True: there was a request, and the process starts again in either case.
+/// Decides on the reset that the last run has requested, if any.
+///
+/// The reset is granted if the other nodes have all data, and refused otherwise. Returns `true` if
+/// there was a request; the process then restarts in either case.
 ///
 /// # Errors
 ///
-/// Its small files cannot be written.
+/// The files that record the decision cannot be written.
 pub async fn decide_requested_reset(
     dir: &Path,
     peers: &NodeLinks,
@@ -66,6 +69,7 @@ pub async fn decide_requested_reset(
     if !request_file.exists() {
         return Ok(false);
     }
+
     let check = async {
         let membership = read_membership(&request_file)?.context("it has just gone")?;
         anyhow::Ok(
@@ -77,6 +81,7 @@ pub async fn decide_requested_reset(
         tracing::warn!("the other nodes cannot be asked for the data of this one: {error:#}");
         false
     });
+
     if is_granted {
         std::fs::rename(&request_file, dir.join(RESET_GRANTED_FILE))
             .context("leave the damaged data")?;
@@ -89,6 +94,7 @@ pub async fn decide_requested_reset(
         write_line(&dir.join(RESET_REFUSED_FILE), "")
             .and_then(|()| std::fs::rename(&request_file, dir.join(MEMBERSHIP_FILE)))?;
     }
+
     shutdown.restart();
     Ok(true)
 }
@@ -98,7 +104,7 @@ pub async fn decide_requested_reset(
 ///
 /// # Errors
 ///
-/// As [`decide_requested_reset`].
+/// The same as for [`decide_requested_reset`].
 pub async fn decide_reset_without_store(
     dir: &Path,
     peers: &NodeLinks,
@@ -109,6 +115,7 @@ pub async fn decide_reset_without_store(
     else {
         return Ok(());
     };
+
     if others_have_everything(dir, &membership, peers, keyring).await? {
         std::fs::rename(dir.join(MEMBERSHIP_FILE), dir.join(RESET_GRANTED_FILE))
             .context("leave the damaged data")?;
@@ -141,6 +148,7 @@ async fn others_have_everything(
             local_token: keyring::read_token(&dir.join(keyring::TOKEN))?,
         },
     )?);
+
     for attempt in 0..MAX_ATTEMPTS {
         if attempt > 0 {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -152,6 +160,8 @@ async fn others_have_everything(
     Ok(false)
 }
 
+/// Fetches the latest meta state and the other nodes' reports, and returns whether `node` can be
+/// spared.
 async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &NodeLinks) -> bool {
     let call_all = async |kind, body: Vec<u8>| {
         let body = Bytes::from(body);
@@ -165,6 +175,7 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
             .flatten()
             .collect::<Vec<_>>()
     };
+
     let states = call_all(Kind::Meta, wire::MetaFollow::default().encode_to_vec()).await;
     let states = states.iter().filter_map(|(_, response)| {
         MetaUpdate::decode(response)
@@ -174,6 +185,7 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
     let Some((_, state)) = states.max_by_key(|(index, _)| *index) else {
         return false;
     };
+
     let responses = call_all(Kind::Admin, Vec::new()).await.into_iter();
     let reports = responses
         .filter_map(|(peer, response)| {
@@ -183,6 +195,7 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
             ))
         })
         .collect();
+
     have_applied(&membership.applied, &reports)
         && can_spare(&state, node, &reports, DrainStage::Moved)
 }

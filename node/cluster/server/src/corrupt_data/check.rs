@@ -1,4 +1,4 @@
-//! Finds damaged or older data on a running node, and restarts the node for a reset.
+//! Finds corrupt or outdated data on a running node, and restarts the node for a reset.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,17 +28,17 @@ use super::reset_files::{
 use crate::reports::{ReportClient, corruption_problem};
 use crate::status_report::StatusReport;
 
-/// How often the node checks whether a read has found damage.
+/// How often the node checks whether a read has found corruption.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The first check of a node comes this long after its start, unless it is to check more often.
+/// The delay from the start to the first check, unless the configured interval is shorter.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(600);
 /// How fast the node reads its data for a check.
 const BYTES_PER_SECOND: u64 = 16 << 20;
-/// A node that has just started does not start again before this time.
+/// How long a node keeps running before it restarts for a reset.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
-/// The same for a node that has already asked the others in vain and has kept its data.
+/// The restart delay of a node whose last reset was refused.
 const RESTART_DELAY_AFTER_REFUSAL: Duration = Duration::from_secs(3_600);
-/// Pause between two questions of a running node to the others.
+/// The interval at which a node with corrupt data queries the others.
 const QUERY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Watches the data of a running node.
@@ -56,19 +56,19 @@ pub struct DataCheck {
     pub shutdown: ShutdownSignal,
 }
 
-/// Damage that the node has found, and still has.
+/// The schedule for repairing corruption that the node has found.
 #[derive(Clone, Copy)]
 struct PendingRepair {
     /// The node does not restart for a reset before this time.
     restart_at: Instant,
-    /// When it asks the other nodes next.
+    /// When the node next queries the other nodes.
     query_at: Instant,
-    /// What their last answers have shown.
+    /// The remedy according to their last responses.
     remedy: Option<CorruptionRemedy>,
 }
 
 impl DataCheck {
-    /// Checks the data of this node from time to time, and when a read has found damage.
+    /// Checks this node's data periodically, and whenever a read has found corruption.
     pub async fn run(self, tasks: Tasks) {
         tokio::select! {
             biased;
@@ -84,6 +84,7 @@ impl DataCheck {
         let mut membership = None;
         let mut repair: Option<PendingRepair> = None;
         self.groups.set_kept_stores(kept_stores(&self.dir));
+
         loop {
             clock::next_beat(POLL_INTERVAL).await;
             self.save_membership(&mut membership).await;
@@ -93,6 +94,7 @@ impl DataCheck {
             if self.has_older_data() {
                 self.restart_for_older_data().await;
             }
+
             let is_due = !interval.is_zero() && clock::monotonic() >= next_check;
             let is_suspect = self.groups.is_corrupt()
                 || callboard_storage::corruption_count() != seen_corruptions;
@@ -106,6 +108,7 @@ impl DataCheck {
                 next_check = clock::monotonic().saturating_add(interval);
                 repair = is_corrupt.then(|| repair.unwrap_or_else(|| self.plan_repair()));
             }
+
             match &mut repair {
                 Some(repair) => self.try_repair(repair, problems).await,
                 None => problems.clear(ProblemKind::DamagedCopy, ""),
@@ -113,12 +116,12 @@ impl DataCheck {
         }
     }
 
-    /// Reads all data, and returns whether the node has damage.
+    /// Reads all data, and returns whether any of it is corrupt.
     async fn verify(&self) -> bool {
         match self.groups.verify(BYTES_PER_SECOND).await {
             Ok(()) => {
                 callboard_storage::clear_corruptions();
-                // A witness stays one, even if the damaged file is gone.
+                // A witness stays one, even if the corrupt file is gone.
                 if !self.groups.is_corrupt() {
                     self.remove_corrupt_store().await;
                 }
@@ -144,19 +147,21 @@ impl DataCheck {
         }
     }
 
-    /// Tells the operator what the damage needs. If the other nodes have everything, it restarts
-    /// this node, which requests the reset while it drains.
+    /// Reports the corruption and its remedy to the operator. If the other nodes have everything,
+    /// it restarts this node, which requests the reset while it drains.
     async fn try_repair(&self, repair: &mut PendingRepair, problems: &NodeProblems) {
         let now = clock::monotonic();
         if now < repair.query_at {
             return;
         }
         repair.query_at = now.saturating_add(QUERY_INTERVAL);
+
         let reports = self.fetch_peer_reports().await;
         let mut remedy = CorruptionRemedy::for_node(&self.meta.state(), self.node, &reports);
         if remedy == CorruptionRemedy::Reset && !self.may_reset() {
             remedy = CorruptionRemedy::ResetByHand;
         }
+
         problems.raise(corruption_problem(
             &self.groups.witnesses(),
             remedy.advice(),
@@ -167,7 +172,8 @@ impl DataCheck {
                 self.restart_if_read_only().await;
             }
         }
-        // A node that was told to stop asks the others at its next start.
+
+        // A node that is already stopping queries the others at its next start.
         if remedy == CorruptionRemedy::Reset
             && now >= repair.restart_at
             && !self.shutdown.graceful.is_cancelled()
@@ -180,9 +186,11 @@ impl DataCheck {
         }
     }
 
-    /// A compaction that meets damage makes the store refuse all writes until it is opened again.
-    /// By then it is marked, and compacts nothing. So after a restart, an only copy serves all that
-    /// it can read.
+    /// Restarts the node, once, if corruption has made its store read-only.
+    ///
+    /// A compaction that hits corruption makes the store refuse all writes until it is reopened. By
+    /// then the store is marked, and compacts nothing. So after a restart, a sole replica serves
+    /// all that it can read.
     async fn restart_if_read_only(&self) {
         let reopened = self.dir.join(REOPENED_FILE);
         if reopened.exists() || self.config.data == DataDir::Ephemeral {
@@ -191,6 +199,7 @@ impl DataCheck {
         let Some(state) = self.state.upgrade() else {
             return;
         };
+
         let flushed = tokio::task::spawn_blocking(move || state.flush()).await;
         let is_read_only = matches!(flushed, Ok(Err(error)) if error.is_corruption());
         if is_read_only
@@ -204,16 +213,18 @@ impl DataCheck {
         }
     }
 
-    /// Whether the node has lost writes that it had confirmed. With `--unsafe-no-sync`, each power
-    /// cut does that. Or whether it has writes that the others have lost: then its state is not
-    /// that of the cluster either.
+    /// Whether the node has lost writes that it had acknowledged, or has writes that the others
+    /// have lost.
+    ///
+    /// In both cases its state differs from the cluster's. The first is ignored with
+    /// `--unsafe-no-sync`, where each power cut causes it.
     fn has_older_data(&self) -> bool {
         (self.config.sync_log && self.groups.has_lost_entries())
             || self.groups.data_alarms().has_dropped_writes
     }
 
     /// Restarts this node for a reset of its older data, if the other nodes have everything and
-    /// were not asked in vain before.
+    /// no earlier reset was refused.
     async fn restart_for_older_data(&self) {
         tokio::time::sleep(RESTART_DELAY).await;
         let skip_restart =
@@ -224,6 +235,7 @@ impl DataCheck {
         {
             return;
         }
+
         tracing::warn!(
             "this node runs with an older copy of its data: it starts again, and gets all from \
              the others"
@@ -231,8 +243,9 @@ impl DataCheck {
         self.shutdown.restart();
     }
 
-    /// For a node that has drained: if its data is damaged or older and no group needs it, this
-    /// writes down the request for a reset. The next start decides on it.
+    /// Records a reset request if the node's data is corrupt or outdated and no group needs it.
+    ///
+    /// Called after the node has drained. The next start decides on the request.
     pub async fn request_reset_if_needed(&self) {
         let is_intact = callboard_storage::corruption_count() == 0
             && !self.groups.is_corrupt()
@@ -240,8 +253,10 @@ impl DataCheck {
         if is_intact || !self.may_reset() {
             return;
         }
-        // No signal or request has told the node to stop: the damage has ended its Raft groups. It
-        // starts again, but only once: a node that has already asked in vain would do so for ever.
+
+        // If no signal or request has stopped the node, the corruption has ended its Raft groups.
+        // It restarts, but only once: a node whose reset was refused would otherwise restart for
+        // ever.
         let should_restart =
             !self.shutdown.graceful.is_cancelled() && !self.dir.join(RESET_REFUSED_FILE).exists();
         // Such a node may have started a moment ago, and not know the others yet. Their response at
@@ -256,6 +271,7 @@ impl DataCheck {
             }
             return;
         }
+
         let membership = self.current_membership();
         // A store with dropped writes is never removed, so the others need not have all that it has
         // applied.
@@ -268,6 +284,7 @@ impl DataCheck {
             .iter()
             .map(|status| (status.group.to_string(), status.applied))
             .collect();
+
         match write_membership(
             &self.dir.join(RESET_REQUESTED_FILE),
             &FormerMembership {
@@ -283,7 +300,8 @@ impl DataCheck {
         }
     }
 
-    /// Keeps the node's place in a file: the store that has it may not open at the next start.
+    /// Saves the node's membership to a file if it has changed, because the store may not open at
+    /// the next start.
     async fn save_membership(&self, written: &mut Option<FormerMembership>) {
         let membership = self.current_membership();
         if written.as_ref() == Some(&membership) {
@@ -303,6 +321,7 @@ impl DataCheck {
             .nodes
             .iter()
             .filter(|(other, record)| **other != node && !record.address.is_empty());
+
         FormerMembership {
             node: node.to_string(),
             cluster: state
@@ -335,6 +354,7 @@ impl DataCheck {
         let others = view
             .nodes()
             .filter(|report| report.node != local_node && report.presence == NodePresence::Up);
+
         let queries = others.map(|report| async {
             Some((
                 report.node,
@@ -344,7 +364,8 @@ impl DataCheck {
         join_all(queries).await.into_iter().flatten().collect()
     }
 
-    /// Removes a store that was damaged, once the cluster has all its replicas again.
+    /// Removes the corruption markers, and the corrupt store once the cluster has all its replicas
+    /// again.
     async fn remove_corrupt_store(&self) {
         let dir = &self.dir;
         for file in [RESET_REFUSED_FILE, REOPENED_FILE] {
@@ -352,6 +373,7 @@ impl DataCheck {
                 tracing::debug!(%error, "the node still takes its data for damaged");
             }
         }
+
         let aside = dir.join(CORRUPT_STORE_DIR);
         let state = self.meta.state();
         let is_up = |node: &NodeId| *node == self.node || self.view.borrow().is_up(*node);
@@ -360,6 +382,7 @@ impl DataCheck {
         if !aside.exists() || !is_fully_replicated {
             return;
         }
+
         match ignore_missing(tokio::fs::remove_dir_all(&aside).await) {
             Ok(()) => tracing::info!(
                 "the damaged data of this node is removed: the cluster has all its copies again"

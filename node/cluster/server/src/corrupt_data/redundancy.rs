@@ -1,5 +1,5 @@
-//! Whether the other nodes have everything that this one has. Pure: this decides by their reports,
-//! and asks no node.
+//! Decides from the other nodes' reports whether they have everything that this node has. It does
+//! no I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,18 @@ use callboard_types::NodeId;
 use crate::recovery::{self, losses};
 use crate::status_report::StatusReport;
 
-/// Whether a node has given its groups away.
+/// Whether a node has already handed over its groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrainStage {
-    /// Where it has the only vote, a node with a copy gets that vote when this one drains.
+    /// The node has not drained yet. Where it has the only vote, another replica gets that vote
+    /// during the drain.
     AboutToMove,
+    /// The node has handed over its groups.
     Moved,
 }
 
-/// Whether every group has a majority and a sound copy among the nodes of `reports`, which are all
-/// nodes but `node`.
+/// Whether every group has a majority and an intact replica among the nodes of `reports`, which are
+/// all nodes but `node`.
 pub fn can_spare(
     state: &MetaState,
     node: NodeId,
@@ -28,6 +30,7 @@ pub fn can_spare(
     if !have_intact_replicas(state, node, reports) {
         return false;
     }
+
     match losses(state, reports, 0) {
         Err(recovery::Error::Unharmed) => true,
         Ok(losses) if stage == DrainStage::AboutToMove && losses.gone.is_empty() => {
@@ -41,8 +44,8 @@ pub fn can_spare(
     }
 }
 
-/// Whether each group of `node` has a copy without known damage among `reports`, which are those of
-/// the other nodes.
+/// Whether each group of `node` has a replica without known corruption among `reports`, which are
+/// those of the other nodes.
 fn have_intact_replicas(
     state: &MetaState,
     node: NodeId,
@@ -58,22 +61,22 @@ fn have_intact_replicas(
     })
 }
 
-/// How the damaged data of a node can be replaced.
+/// How the corrupt data of a node can be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CorruptionRemedy {
     /// The node resets by itself.
     Reset,
     /// The others can spare the node, but its disk or its kind of store allows no reset.
     ResetByHand,
-    /// Other nodes have copies, but too few of them run.
+    /// Other nodes have replicas, but too few of them run.
     StartOthers,
-    /// Some group has no other copy that may be sound.
+    /// Some group has no other replica that may be intact.
     Restore,
 }
 
 impl CorruptionRemedy {
-    /// The remedy for `node`, if its disk allows a reset. `reports` are those of the other nodes
-    /// that answer.
+    /// Chooses the remedy for `node`, assuming that its disk allows a reset. `reports` are those of
+    /// the other nodes that respond.
     pub fn for_node(
         state: &MetaState,
         node: NodeId,
@@ -82,6 +85,7 @@ impl CorruptionRemedy {
         if can_spare(state, node, reports, DrainStage::AboutToMove) {
             return Self::Reset;
         }
+
         let may_be_intact = |other: NodeId| {
             other != node && !reports.get(&other).is_some_and(StatusReport::is_corrupt)
         };
@@ -119,8 +123,8 @@ impl CorruptionRemedy {
     }
 }
 
-/// Whether some other sound node has every entry that this one had applied. A majority alone does
-/// not prove this: one of its nodes may run on an older copy of its data.
+/// Whether some other node with intact data has every entry that this one had applied. A majority
+/// alone does not prove this: one of its nodes may run on an older copy of its data.
 pub fn have_applied(
     applied: &BTreeMap<String, u64>,
     reports: &BTreeMap<NodeId, StatusReport>,

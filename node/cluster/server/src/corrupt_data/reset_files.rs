@@ -1,4 +1,4 @@
-//! The files by which a node remembers its place in the cluster, and how far its reset has come.
+//! The files in which a node records its cluster membership and the progress of its reset.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,27 +15,27 @@ use crate::disk::STORE;
 
 /// The file with the node's [`FormerMembership`].
 pub const MEMBERSHIP_FILE: &str = "place";
-/// The same, written by a node that has met damage and has drained: it asks the others at its next
-/// start.
+/// The membership file of a node that has found corruption and has drained. The node queries the
+/// others at its next start.
 pub const RESET_REQUESTED_FILE: &str = "damage-found";
-/// The same, from the moment when the node may set its store aside until it has joined the cluster
-/// again.
+/// The membership file of a node that may set its store aside. It exists until the node has
+/// rejoined the cluster.
 pub const RESET_GRANTED_FILE: &str = "place-left";
-/// This file exists if the others did not have everything at the last start.
+/// The marker that a reset was refused, because the others did not have everything.
 pub const RESET_REFUSED_FILE: &str = "damage-kept";
-/// This file exists if the node has restarted because its damaged store refused all writes. It does
+/// The marker that the node has restarted because its corrupt store refused all writes. It does
 /// that only once.
 pub const REOPENED_FILE: &str = "damage-reopened";
-/// Where the damaged store stays until the next check has found no damage.
+/// The directory that holds the corrupt store until the next check finds no corruption.
 pub const CORRUPT_STORE_DIR: &str = "damaged";
-/// How the name of a directory begins whose store has writes that the cluster has lost. Only the
+/// The name prefix of a directory whose store has writes that the cluster has lost. Only the
 /// operator removes it.
 const LOST_WRITES_PREFIX: &str = "lost-writes-";
 
-/// What a node needs to know to take its place in the cluster again.
+/// What a node needs to rejoin its cluster without its store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerMembership {
-    /// The node that the damaged store belongs to.
+    /// The node that the corrupt store belongs to.
     pub node: String,
     /// Its cluster. Another one may have its name and the addresses of its nodes by now.
     pub cluster: String,
@@ -47,13 +47,13 @@ pub struct FormerMembership {
     /// The last entry that the node has applied in each of its groups. Empty if it had no time to
     /// write them down.
     pub applied: BTreeMap<String, u64>,
-    /// Whether its store has committed entries that the cluster has gone on without.
+    /// Whether its store has committed entries that the cluster has lost.
     #[serde(default)]
     pub has_dropped_writes: bool,
 }
 
-/// Sets a damaged store aside, if the other nodes have said at the last start that they have
-/// everything. Returns the place that the node then takes again.
+/// Sets a corrupt store aside if the last start has granted a reset. Returns the membership with
+/// which the node rejoins.
 pub fn set_aside(dir: &Path) -> anyhow::Result<Option<FormerMembership>> {
     let Some(membership) = read_membership(&dir.join(RESET_GRANTED_FILE))? else {
         return Ok(None);
@@ -62,7 +62,8 @@ pub fn set_aside(dir: &Path) -> anyhow::Result<Option<FormerMembership>> {
         archive_store(dir, &membership.node).context("keep the data aside")?;
         return Ok(Some(membership));
     }
-    // If this exists, the last start has set the damaged store aside, but has not joined. `store`
+
+    // If this exists, the last start has set the corrupt store aside, but has not joined. `store`
     // is the new one.
     let aside = dir.join(CORRUPT_STORE_DIR);
     if !aside.exists() && dir.join(STORE).exists() {
@@ -83,6 +84,7 @@ fn archive_store(dir: &Path, node: &str) -> io::Result<()> {
     if directory.join(STORE).exists() || !dir.join(STORE).exists() {
         return Ok(());
     }
+
     std::fs::create_dir_all(&directory)?;
     std::fs::rename(dir.join(STORE), directory.join(STORE))?;
     tracing::error!(
@@ -93,7 +95,7 @@ fn archive_store(dir: &Path, node: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The directories in `dir` whose stores have writes that the cluster has lost.
+/// Lists the directories in `dir` whose stores have writes that the cluster has lost.
 pub fn kept_stores(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let stores = entries.filter(|entry| {
@@ -119,10 +121,11 @@ pub fn read_membership(file: &Path) -> anyhow::Result<Option<FormerMembership>> 
         .with_context(|| format!("read {}", file.display()))
 }
 
-/// Whether the node with this directory may reset. The shared store of a machine may not, because
-/// it never joins a cluster. A node that still has the damaged store of its last reset may not,
-/// because its disk may be failing. And the disk must have room for the damaged store beside the
-/// new one.
+/// Whether the node with this directory may reset.
+///
+/// The shared store of a machine may not, because it never joins a cluster. A node that still has
+/// the corrupt store of its last reset may not, because its disk may be failing. And the disk must
+/// have space for the corrupt store beside the new one.
 pub fn may_reset(dir: &Path) -> bool {
     let has_space = || {
         disk_space::free_bytes(dir)
@@ -131,7 +134,7 @@ pub fn may_reset(dir: &Path) -> bool {
     !data_dir::is_shared_store(dir) && !dir.join(CORRUPT_STORE_DIR).exists() && has_space()
 }
 
-/// Notes that the node has joined a cluster again. If that is not its old one, the damaged data is
+/// Records that the node has rejoined a cluster. If that is not its old one, the corrupt data is
 /// never removed.
 pub fn record_rejoined(
     dir: &Path,
@@ -143,6 +146,7 @@ pub fn record_rejoined(
     if former.cluster == cluster.to_string() {
         return Ok(());
     }
+
     let archive = dir.join(format!("{CORRUPT_STORE_DIR}-{}", former.cluster));
     tracing::error!(%cluster, at = %archive.display(), "this node has joined another cluster than before: its old data stays");
     ignore_missing(std::fs::rename(dir.join(CORRUPT_STORE_DIR), archive))

@@ -1,9 +1,9 @@
-//! When a node gives way to another cluster of its name.
+//! Decides when a node yields to another cluster of the same name.
 //!
-//! The more a node has to lose, the more it asks for. A node without a cluster gives way to a hello
-//! that passes its mTLS, and to a node with other keys: it may have lost the keys of its cluster.
-//! The only member of a cluster gives way only to a list of members that it has read itself, over a
-//! link that is encrypted if its own links are. A cluster of several members never gives way. A
+//! The more a node has to lose, the more evidence it requires. A node without a cluster yields to a
+//! hello that passes its mTLS, and to a node with other keys: it may have lost the keys of its
+//! cluster. The only member of a cluster yields only to a list of members that it has read itself,
+//! over a link that is encrypted if its own links are. A cluster of several members never yields. A
 //! datagram or a refused hello alone has no effect.
 
 use std::net::SocketAddr;
@@ -55,16 +55,17 @@ pub enum ClaimEvidence {
     Listed,
     /// Its cluster does not list this address.
     NotListed,
-    /// It has dialled this address for another node, and has shown no list of members.
+    /// It has dialled this address for another node, and has provided no list of members.
     Dialled,
-    /// It sends to this address, and this node lacks the keys to read its members.
+    /// It sends to this address, and this node does not have the keys to read its members.
     OtherKeys,
-    /// No node of another cluster answers there.
+    /// No node of another cluster responds there.
     Nothing,
 }
 
 impl ClaimEvidence {
-    /// `peer_state`: the state that the sender has answered. `cluster`: that of this node.
+    /// Derives the evidence from the meta state that the sender has returned. `cluster` is this
+    /// node's cluster.
     pub fn from_members(
         peer_state: &MetaState,
         cluster: Option<ClusterId>,
@@ -84,7 +85,8 @@ impl ClaimEvidence {
         }
     }
 
-    /// Adds what the contact itself shows. A hello counts only if its sender has shown no list.
+    /// Adds what the contact itself shows. A hello counts only if its sender has provided no list
+    /// of members.
     pub fn with_contact(self, contact: ForeignContact) -> Self {
         match (self, contact) {
             (_, ForeignContact::RefusedHello(_)) => self,
@@ -96,7 +98,7 @@ impl ClaimEvidence {
     }
 }
 
-/// How much a node has to lose.
+/// How established a node's own cluster is, and so how much it loses by yielding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MembershipStage {
     /// It has no cluster yet.
@@ -108,7 +110,7 @@ pub enum MembershipStage {
 }
 
 impl MembershipStage {
-    /// The stage of `node`, whose cluster has this state.
+    /// Returns the stage of `node`, whose cluster has this state.
     pub fn for_node(state: &MetaState, node: NodeId, own: &OwnAddresses) -> Self {
         let is_alone = match own.scope {
             MemberScope::Node => state.nodes.keys().all(|other| *other == node),
@@ -125,6 +127,7 @@ impl MembershipStage {
                         <= 1
             }
         };
+
         if is_alone {
             Self::Alone
         } else {
@@ -132,7 +135,8 @@ impl MembershipStage {
         }
     }
 
-    /// Whether the node makes no cluster, or stops serving.
+    /// Whether the node must yield on this evidence: it then bootstraps no cluster, or stops
+    /// serving.
     pub fn must_yield(self, evidence: ClaimEvidence) -> bool {
         match self {
             Self::Empty => !matches!(evidence, ClaimEvidence::NotListed | ClaimEvidence::Nothing),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use callboard_types::{GroupId, NodeId};
 use callboard_util::Instant;
 
-/// The wait after the first attempt. It doubles with each further one, up to the longest.
+/// The delay after the first attempt. It doubles with each further one, up to the maximum.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(16);
 /// Attempts are forgotten when there has been none for this long.
@@ -24,7 +24,7 @@ pub(super) struct TransferTarget {
     pub node_start: u64,
 }
 
-/// The recent attempts of this node.
+/// The backoff state of this node's recent leadership transfers.
 #[derive(Debug, Default)]
 pub(super) struct TransferBackoff {
     /// When the last attempt has ended, and how long the next one waits after it.
@@ -39,7 +39,7 @@ impl TransferBackoff {
             .is_none_or(|(ended, wait)| now.saturating_since(*ended) >= *wait)
     }
 
-    /// An attempt has ended, with any result.
+    /// Records that an attempt has ended, with any result.
     pub fn record_attempt(&mut self, target: TransferTarget, now: Instant) {
         self.attempts
             .retain(|_, (ended, _)| now.saturating_since(*ended) < ATTEMPT_TTL);
@@ -50,8 +50,8 @@ impl TransferBackoff {
         self.attempts.insert(target, (now, wait));
     }
 
-    /// The node was too slow for an attempt. No call has waited for that, so the wait does not
-    /// grow.
+    /// Postpones the next attempt, because the node was too slow for this one. No call was paused,
+    /// so the delay does not grow.
     pub fn postpone(&mut self, target: TransferTarget, now: Instant) {
         self.attempts
             .entry(target)

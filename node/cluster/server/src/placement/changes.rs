@@ -1,4 +1,4 @@
-//! The pause between two rounds of a placement loop.
+//! The wait between two rounds of a placement loop.
 
 use callboard_base::clock;
 use std::time::Duration;
@@ -7,10 +7,11 @@ use tokio::sync::watch;
 
 use crate::joined_node::JoinedNode;
 
-/// The loops look again at least this often.
+/// The maximum time between two rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Waits for a change of the groups or the table, [`POLL_INTERVAL`] at most. False: the node stops.
+/// Waits at most [`POLL_INTERVAL`] for a change of the groups or the table. Returns `false` if the
+/// node is stopping.
 pub async fn wait_for_change(joined: &JoinedNode, changes: &mut watch::Receiver<u64>) -> bool {
     let mut meta = joined.meta.watch();
     meta.mark_unchanged();

@@ -27,11 +27,14 @@ use crate::clock_offsets::skewed_clocks;
 use crate::health::is_keeping_up;
 use crate::joined_node::JoinedNode;
 
-/// How long a node leads a group before it gives way to the preferred leader. The move of a replica
+/// How long a node leads a group before it yields to the preferred leader. The move of a replica
 /// may need two hand-overs, and no call should wait for both.
 const MIN_LEADERSHIP_DURATION: Duration = Duration::from_secs(1);
-/// How long a damaged leader leaves its partition without an owner while a sound copy catches up.
-/// That copy may never do so: its disk may be full, or it may need a snapshot of the damaged rows.
+/// How long a corrupt leader leaves its partition without an owner while an intact replica catches
+/// up.
+///
+/// That replica may never do so: its disk may be full, or it may need a snapshot of the corrupt
+/// rows.
 const INTACT_REPLICA_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes the steps of the groups that this node leads.
@@ -54,11 +57,13 @@ impl GroupDriver {
         let busy: Arc<Mutex<BTreeSet<GroupId>>> = Arc::default();
         let backoff: Arc<Mutex<TransferBackoff>> = Arc::default();
         let mut leads_since = BTreeMap::new();
+
         loop {
             let state = self.joined.meta.state();
             self.gossip.observe(&mut nodes, &state);
             let mut transfers_left = self.limits.transfers;
             let skewed = skewed_clocks(&self.joined, &state);
+
             for (group, row) in state.placement_rows() {
                 let Some(status) = self
                     .joined
@@ -69,6 +74,7 @@ impl GroupDriver {
                     leads_since.remove(&group);
                     continue;
                 };
+
                 let now = clock::monotonic();
                 let led_for = now.saturating_since(*leads_since.entry(group).or_insert(now));
                 let successor = self.intact_successor(&status, &skewed);
@@ -92,6 +98,7 @@ impl GroupDriver {
                 if !is_table_recent(&state, (self.joined.node(), self.node_start), &status) {
                     continue;
                 }
+
                 let limits = CatchUpLimits {
                     nodes: &nodes,
                     caught_up: self.limits.caught_up,
@@ -99,10 +106,10 @@ impl GroupDriver {
                 };
                 let mut seen = observed(&status, row);
                 if !self.gossip.is_disk_slow(self.joined.node()) {
-                    // An idle copy on a disk that hangs looks current. It must not get a vote.
+                    // An idle replica on a disk that hangs looks current. It must not get a vote.
                     seen.lag.retain(|node, _| !self.gossip.is_disk_slow(*node));
                 }
-                // A damaged voter must not get the leadership.
+                // A corrupt voter must not get the leadership.
                 seen.lag.retain(|node, _| {
                     !(seen.voters.contains(node) && self.gossip.is_corrupt(*node))
                 });
@@ -114,6 +121,7 @@ impl GroupDriver {
                         node_start,
                     }
                 };
+
                 let decision = step::next(&to_target_row(row), &seen, limits);
                 let is_preference = matches!(decision, StepDecision::Prefer(_));
                 let step = match decision {
@@ -149,6 +157,7 @@ impl GroupDriver {
                     }
                     StepDecision::Step(step) => Some(step),
                 };
+
                 let transfer = if let Some(PlacementStep::TransferLeader(node)) = step {
                     Some(target(node))
                 } else {
@@ -158,12 +167,13 @@ impl GroupDriver {
                 let row = row.clone();
                 let backoff = backoff.clone();
                 self.spawn_step(group, &busy, async move {
-                    // The group is well where it is, so it does not move to a slow node.
+                    // A mere preference does not justify a move to a slow node.
                     if let Some(target) = transfer.filter(|_| is_preference)
                         && !driver.leadership.is_prompt(group, target.node).await
                     {
                         return backoff.lock().postpone(target, clock::monotonic());
                     }
+
                     match step {
                         Some(step) => driver.take_step(group, &row, &status, step).await,
                         None => drop(
@@ -182,6 +192,7 @@ impl GroupDriver {
                     }
                 });
             }
+
             if !wait_for_change(&self.joined, &mut changes).await {
                 return;
             }
@@ -206,8 +217,8 @@ impl GroupDriver {
         }
     }
 
-    /// If this node's data is damaged: the voter that is to lead in its place. `skewed` are the nodes
-    /// with wrong clocks.
+    /// Chooses the voter that leads instead of this node, if this node's data is corrupt. `skewed`
+    /// holds the nodes with wrong clocks.
     fn intact_successor(
         &self,
         status: &GroupStatus,
@@ -220,6 +231,7 @@ impl GroupDriver {
         if !self.joined.groups().is_corrupt() {
             return None;
         }
+
         let is_current = |replica| {
             replica != status.replica
                 && has_recent_contact(status, replica)
@@ -230,6 +242,7 @@ impl GroupDriver {
             .filter_map(|replica| Some((*status.members.get(replica)?, *replica)));
         let candidates =
             voters.filter(|(node, replica)| is_current(*replica) && self.can_own(*node, skewed));
+        // Prefer a node whose disk is not slow, and then the smallest lag.
         candidates
             .min_by_key(|(node, replica)| (self.gossip.is_disk_slow(*node), status.lag(*replica)))
     }
@@ -240,7 +253,7 @@ impl GroupDriver {
             && !skewed.contains_key(&node)
     }
 
-    /// Takes one step with a group that this node leads. After a failure the next look finds the
+    /// Takes one step with a group that this node leads. After a failure the next round finds the
     /// same step again.
     async fn take_step(
         &self,
@@ -263,6 +276,7 @@ impl GroupDriver {
                     .map(|placed| placed.replica)
             })
         };
+
         let result = match &step {
             PlacementStep::AddLearner(node) => {
                 // The membership may still have an older replica of that node, which has to go
@@ -317,14 +331,15 @@ impl GroupDriver {
             // The node of that replica drops it by itself (`sync_replicas`).
             PlacementStep::DropReplica(_) => Ok(()),
         };
+
         if let Err(error) = result {
             tracing::debug!(%group, ?step, %error, "a step towards the placement table has failed");
         }
     }
 }
 
-/// Whether a damaged copy that has `led_for` for this long waits for another one: for a voter that
-/// still has to catch up, or for a current copy that still has to get a vote.
+/// Whether a corrupt replica that has led for `led_for` waits for an intact one: for a voter that
+/// still has to catch up, or for a current replica that still has to get a vote.
 pub fn awaits_intact_replica(
     status: &GroupStatus,
     led_for: Duration,
@@ -343,7 +358,7 @@ pub fn awaits_intact_replica(
 }
 
 /// Whether the table is recent enough for a group that this node leads. After a start, the node's
-/// table may be a minute old, and an old row would take away votes and copies that the group has
+/// table may be a minute old, and an old row would take away votes and replicas that the group has
 /// got since. A table that has this start is new enough, unless a member of the group has a replica
 /// id that it has not given out yet.
 pub fn is_table_recent(

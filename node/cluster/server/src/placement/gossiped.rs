@@ -1,4 +1,4 @@
-//! What gossip says about the nodes, as far as placement depends on it. Each response may be out of
+//! What gossip says about the nodes, as far as placement depends on it. Each result may be out of
 //! date.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 use tokio::sync::watch;
 
-/// Reads the latest view at each call.
+/// The state of the nodes according to gossip. Each call reads the latest view.
 #[derive(Clone)]
 pub struct GossipedNodes {
     /// This node. It counts as live, whatever the view says.
@@ -50,6 +50,7 @@ impl GossipedNodes {
             .is_some_and(|report| report.data_corrupt)
     }
 
+    /// Records in `nodes` which registered nodes are currently live.
     pub fn observe(&self, nodes: &mut LivenessTracker, state: &MetaState) {
         nodes.observe(clock::monotonic(), state.nodes.keys().copied(), |node| {
             self.is_live(node)

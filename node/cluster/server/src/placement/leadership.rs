@@ -1,7 +1,7 @@
 //! Hands the leadership of groups over to other nodes.
 //!
 //! The owner of a partition first asks the other node whether it can take over. Only then does it
-//! end its epoch and send its notice, so a slow or dead successor costs no call any time. The
+//! end its epoch and send its notice, so a slow or dead successor delays no call. The
 //! transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section
 //! 3.10).
 
@@ -21,23 +21,23 @@ use super::changes::wait_for_change;
 use crate::health::is_keeping_up;
 use crate::joined_node::JoinedNode;
 
-/// A replica that has answered within this time can lead at once.
+/// The maximum age of a replica's last response for it to take the leadership immediately.
 const MAX_CONTACT_AGE: Duration = Duration::from_millis(500);
-/// How long a hand-over waits for a response of the next leader, and how often it looks.
+/// How long a hand-over waits for a response from the next leader.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A node that needs longer for a response is slow. Calls wait for several of its responses during a
-/// hand-over, and as a leader it would hardly keep its lease.
+/// The response time above which a node counts as slow. Calls wait for several of its responses
+/// during a hand-over, and as a leader it would hardly keep its lease.
 const PROMPT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Gives away groups that this node leads. Clones share it.
+/// Hands over the groups that this node leads. Clones share it.
 #[derive(Clone)]
 pub struct GroupLeadership {
     joined: Arc<JoinedNode>,
     view: watch::Receiver<Arc<ClusterView>>,
     limits: MoveLimits,
-    /// Set when this node hands over what it leads, because it is about to stop: the running turns
-    /// of its partitions must end by then.
+    /// The deadline for the running turns of this node's partitions. It is set when the node begins
+    /// its hand-over for a stop.
     turn_deadline: Arc<OnceLock<Instant>>,
 }
 
@@ -56,7 +56,7 @@ impl GroupLeadership {
         self.turn_deadline.get().is_some()
     }
 
-    /// Whether a replica of a group that this node leads has answered lately.
+    /// Whether a replica of a group that this node leads has responded recently.
     pub(super) fn is_responsive(&self, group: GroupId, replica: ReplicaId) -> bool {
         self.joined
             .groups()
@@ -64,7 +64,8 @@ impl GroupLeadership {
             .is_some_and(|status| has_recent_contact(&status, replica))
     }
 
-    /// The same, but it waits a moment, because a busy node may answer late.
+    /// Waits a moment for a replica to be responsive, because a busy node may respond late. Returns
+    /// whether it is.
     async fn wait_until_responsive(&self, group: GroupId, replica: ReplicaId) -> bool {
         let leads = || {
             self.joined
@@ -77,11 +78,12 @@ impl GroupLeadership {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
+
         let _in_time = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
         self.is_responsive(group, replica)
     }
 
-    /// Whether the node answers within `limit` that it can take the group. No turn stops for this.
+    /// Whether the node confirms within `limit` that it can take the group. No turn stops for this.
     async fn accepts(&self, group: GroupId, to: NodeId, limit: Duration) -> bool {
         let GroupId::Partition(partition) = group else {
             return true;
@@ -161,6 +163,7 @@ impl GroupLeadership {
         let GroupId::Partition(partition) = group else {
             return transfer.await;
         };
+
         let cause = self
             .turn_deadline
             .get()
@@ -183,9 +186,10 @@ impl GroupLeadership {
         futures_util::future::join_all(led.map(|status| self.leave(status))).await;
     }
 
-    /// Does the same for a node that is about to stop, and waits until no group needs it. Where it
-    /// has the only vote, the planner gives that to another node with a copy: it knows that this
-    /// node stops. Each partition moves as soon as its jobs have ended, or at `turn_deadline`.
+    /// Hands over all groups of a node that is about to stop, and waits until no group needs it.
+    ///
+    /// Where the node has the only vote, the planner knows of the stop and gives the vote to
+    /// another replica. Each partition moves as soon as its jobs have ended, or at `turn_deadline`.
     pub async fn stop(&self, turn_deadline: Instant) {
         let _set_before = self.turn_deadline.set(turn_deadline);
         let mut visited = BTreeSet::new();
@@ -200,6 +204,7 @@ impl GroupLeadership {
             if groups.is_empty() {
                 return;
             }
+
             futures_util::future::join_all(
                 groups.into_iter().map(|group| self.leave_until_done(group)),
             )
@@ -208,7 +213,8 @@ impl GroupLeadership {
         }
     }
 
-    /// If a partition has just split here, its child is about to elect this node.
+    /// Waits briefly for a split that has just happened here to finish, because its child is about
+    /// to elect this node.
     async fn wait_for_child(&self) {
         let has_split = |parent: HashRange| {
             self.joined
@@ -216,6 +222,7 @@ impl GroupLeadership {
                 .status(GroupId::Partition(parent.partition))
                 .is_some_and(|status| status.modulus > Some(parent.modulus))
         };
+
         let mut states = self.joined.meta.watch();
         let has_row = states.wait_for(|state| {
             !state
@@ -227,8 +234,10 @@ impl GroupLeadership {
             .is_ok();
     }
 
-    /// On a busy machine, the other replicas may have been silent for too long to lead at once. So
-    /// this tries again.
+    /// Retries the hand-over of `group` until the group does not need this node.
+    ///
+    /// On a busy machine, the other replicas may have been unresponsive for too long to lead
+    /// immediately.
     async fn leave_until_done(&self, group: GroupId) {
         let mut changes = self.joined.groups().changes();
         let status = || self.joined.groups().status(group);
@@ -245,7 +254,7 @@ impl GroupLeadership {
     }
 
     /// Whether the group would stop without this node, at least until an election, and another node
-    /// that stays up has a copy.
+    /// that stays up has a replica.
     fn needs_this_node(&self, status: &GroupStatus) -> bool {
         // Until the change that takes this node's vote away is agreed, the group needs that vote.
         let decides_alone = !status.is_membership_committed
@@ -256,8 +265,9 @@ impl GroupLeadership {
         if !decides_alone && !status.is_leader() {
             return false;
         }
+
         let view = self.view.borrow();
-        // A node that has just started answers heartbeats before gossip knows it.
+        // A node that has just started responds to heartbeats before gossip knows it.
         let stays = |replica, node| match view.node(node).map(|report| report.presence) {
             Some(NodePresence::Up) => true,
             Some(NodePresence::Leaving) => false,
@@ -269,6 +279,7 @@ impl GroupLeadership {
             .any(|(replica, node)| *node != self.joined.node() && stays(*replica, *node))
     }
 
+    /// Hands one group over to the best successor that accepts it, if there is one.
     async fn leave(&self, status: GroupStatus) {
         let lag = |replica: &ReplicaId| status.lag(*replica).unwrap_or(u64::MAX);
         let view = self.view.borrow().clone();
@@ -298,8 +309,8 @@ impl GroupLeadership {
             .iter()
             .all(|voters| *voters == [status.replica]);
         let candidates: Vec<ReplicaId> = if decides_alone {
-            // A group has one vote or three. Until a third node has a copy, the only vote can move
-            // to a node that is to have one.
+            // A group has one vote or three. Until a third node has a replica, the only vote can
+            // move to a node that is to have one.
             let state = self.joined.meta.state();
             let row = state
                 .placement_rows()
@@ -331,6 +342,7 @@ impl GroupLeadership {
                 let first = partition.0 as usize % voters.len();
                 voters.rotate_left(first);
             }
+
             voters.sort_by_key(|replica| (is_corrupt(replica), lag(replica)));
             let has_intact_voter = voters.first().is_some_and(|replica| !is_corrupt(replica));
             voters.retain(|replica| !has_intact_voter || !is_corrupt(replica));
@@ -339,6 +351,7 @@ impl GroupLeadership {
         let Some((replica, node)) = self.choose_successor(&status, &candidates).await else {
             return;
         };
+
         let result = if decides_alone {
             self.hand_over_only_vote(status.group, node, replica).await
         } else {
@@ -355,7 +368,7 @@ impl GroupLeadership {
         }
     }
 
-    /// The first of the candidates that answers promptly, else the first that answers at all.
+    /// Returns the first candidate that accepts promptly, or else the first that accepts at all.
     async fn choose_successor(
         &self,
         status: &GroupStatus,
@@ -374,7 +387,7 @@ impl GroupLeadership {
     }
 }
 
-/// Whether a replica has answered its leader lately.
+/// Whether a replica has responded to its leader recently.
 pub fn has_recent_contact(status: &GroupStatus, replica: ReplicaId) -> bool {
     status
         .since_last_ack

@@ -1,7 +1,7 @@
 //! Changes the placement table where the nodes have changed, a few rows at a time.
 //!
-//! Every node runs the planner, so that it knows since when a node is silent. Only the leader of
-//! the meta group proposes.
+//! Every node runs the planner, so that it knows since when a node is unresponsive. Only the leader
+//! of the meta group proposes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const LOST_AFTER: Duration = Duration::from_secs(300);
 pub struct PlacementPlanner {
     pub joined: Arc<JoinedNode>,
     pub gossip: GossipedNodes,
-    /// It knows before gossip that this node stops.
+    /// The hand-over state, which shows earlier than gossip that this node is stopping.
     pub leadership: GroupLeadership,
     pub limits: MoveLimits,
 }
@@ -48,10 +48,12 @@ impl PlacementPlanner {
         });
         let mut voter_liveness = LivenessTracker::new(voters::LIVENESS);
         let mut changes = self.joined.groups().changes();
+
         loop {
             let state = self.joined.meta.state();
             self.gossip.observe(&mut liveness, &state);
             self.gossip.observe(&mut voter_liveness, &state);
+
             let status = self
                 .joined
                 .groups()
@@ -100,17 +102,20 @@ impl PlacementPlanner {
                     continue;
                 }
             }
+
             if !wait_for_change(&self.joined, &mut changes).await {
                 return;
             }
         }
     }
 
+    /// Chooses the next split or move of a partition.
+    ///
     /// Splits come before moves, because the table for fewer partitions would move more data. But
-    /// they do not hold up the moves that a node needs which is down, leaves or has trouble with
+    /// they do not hold up the moves away from a node that is down, is leaving or has trouble with
     /// its disk.
     fn next_change(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
-        // A new node counts at once. So it gets its share of the halves, and not first a copy of
+        // A new node counts at once. So it gets its share of the halves, and not first a replica of
         // the whole.
         let is_responsive = |member: &&PlacementNode| {
             matches!(member.standing, NodeStanding::Live | NodeStanding::Down)
@@ -125,6 +130,7 @@ impl PlacementPlanner {
                 && !self.gossip.is_disk_short(node)
                 && !self.gossip.is_disk_slow(node)
         };
+
         let split = target_for_nodes(state, members.iter().filter(is_responsive).count())
             .or_else(|| next_split(state, is_fit));
         let all_are_fit = || {
@@ -144,7 +150,7 @@ impl PlacementPlanner {
         })
     }
 
-    /// The next move, as long as few enough groups move.
+    /// Returns the next move, unless too many groups are moving.
     fn next_row(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
         let settings = state.settings.as_ref()?;
         let moving = state
@@ -159,6 +165,7 @@ impl PlacementPlanner {
         if !state.partitions.values().any(may_change) {
             return None;
         }
+
         let table = propose(
             members,
             &table(state),
@@ -171,8 +178,8 @@ impl PlacementPlanner {
             .filter(|(_, row)| may_change(row))
             .find_map(|(&partition, row)| {
                 let replicas = changed_replicas(row, table.row(partition)?, state.next_replica)?;
-                // A row that splits keeps its replicas. Its only vote may still move, if that copy
-                // is damaged and cannot split.
+                // A row that splits keeps its replicas. Its only vote may still move, if that
+                // replica is corrupt and cannot split.
                 let is_kept = |placed: &ReplicaPlacement| {
                     row.replicas.iter().any(|old| old.replica == placed.replica)
                 };
@@ -186,8 +193,8 @@ impl PlacementPlanner {
             })
     }
 
-    /// Where groups have one voter, a damaged node gives its votes to a node with a copy, as one
-    /// that stops does.
+    /// Whether `node` has corrupt data while groups have a single voter. It then gives its votes to
+    /// another replica, as a stopping node does.
     fn is_corrupt_with_sole_votes(&self, node: NodeId, state: &MetaState) -> bool {
         self.gossip.is_corrupt(node) && state.meta.voters().count() == 1
     }
@@ -207,9 +214,11 @@ impl PlacementPlanner {
     }
 }
 
-/// Removes a node from the registry that has been down for long and holds no replica. Otherwise
-/// apps that come and go, each with a node of its own, would make the registry grow for ever, and
-/// each new owner waits for the leases of all nodes in it. A node that comes back registers again.
+/// Returns the command that unregisters a node that has long been down and holds no replica.
+///
+/// Otherwise apps that come and go, each with a node of its own, would make the registry grow for
+/// ever, and each new owner waits for the leases of all nodes in it. A node that comes back
+/// registers again.
 pub fn next_node_removal(
     state: &MetaState,
     is_lost: impl Fn(NodeId) -> bool,
@@ -219,6 +228,7 @@ pub fn next_node_removal(
             .placement_rows()
             .any(|(_, row)| row.possible_replica_on(node).is_some())
     };
+
     let node = state
         .nodes
         .keys()

@@ -13,10 +13,10 @@ use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 use super::rows::{changed_replicas, is_stuck, to_target_row};
 use crate::joined_node::JoinedNode;
 
-/// The pause after a failed attempt to form the group.
+/// The delay after a failed attempt to form the group.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The next change of the registry's row.
+/// Returns the next change of the registry's row.
 pub(super) fn next_registry_row(
     state: &MetaState,
     members: &[PlacementNode],
@@ -24,6 +24,7 @@ pub(super) fn next_registry_row(
     if !state.meta.is_settled() {
         return None;
     }
+
     let row = state.partitions.get(&PartitionId::REGISTRY);
     let replicas = match row {
         Some(row) if !row.initialized && !is_stuck(row, members) => return None,
@@ -50,6 +51,7 @@ pub(super) fn next_registry_row(
             }]
         }
     };
+
     let version = row.map_or(0, |row| row.version) + 1;
     Some(MetaCommand::Place {
         partition: PartitionId::REGISTRY,
@@ -81,6 +83,7 @@ pub(super) async fn form_registry(joined: Arc<JoinedNode>) {
                 None => drop(meta.changed().await),
             }
         };
+
         tokio::select! {
             biased;
             () = joined.tasks().stopping() => return,
@@ -89,6 +92,7 @@ pub(super) async fn form_registry(joined: Arc<JoinedNode>) {
     }
 }
 
+/// Initialises the registry's group with `replica`, and reports that to the meta group.
 async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
     let partition = PartitionId::REGISTRY;
     if let Err(error) = joined
@@ -106,6 +110,7 @@ async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
     {
         tracing::info!(%error, "the registry's group waits for the meta group");
     }
+
     // This node learns of the response a little later.
     let is_formed = |row: &PartitionRecord| forming_replica(row, joined.node()).is_none();
     let mut meta = joined.meta.watch();

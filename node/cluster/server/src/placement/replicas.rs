@@ -32,6 +32,7 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
                 is_settled: row.is_settled() && !row.is_splitting,
                 next_replica: state.next_replica,
             };
+
             let result = match holding::next(held, row) {
                 ReplicaAction::Unchanged => Ok(()),
                 ReplicaAction::Take(replica) => joined.groups().hold(group, replica).await,
@@ -43,6 +44,7 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
                 tracing::warn!(%group, %error, "this node does not hold what the placement table says yet");
             }
         }
+
         if !wait_for_change(&joined, &mut changes).await {
             return;
         }

@@ -1,4 +1,4 @@
-//! Converts the placement table and the groups to the types of the core, and its responses to rows of
+//! Converts the placement table and the groups to the types of the core, and its results to rows of
 //! the table.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,8 @@ use callboard_types::{NodeId, PartitionId, ReplicaId};
 
 use crate::health::is_keeping_up;
 
-/// The registered nodes. `standing` tells the state of those that may hold replicas.
+/// Converts the registered nodes for the planner. `standing` gives the state of those that may hold
+/// replicas.
 pub(super) fn members(
     state: &MetaState,
     standing: impl Fn(NodeId) -> NodeStanding,
@@ -31,7 +32,7 @@ pub(super) fn members(
     state.nodes.iter().map(member).collect()
 }
 
-/// The committed table, in the types of the core.
+/// Converts the committed table to the type of the core.
 pub fn table(state: &MetaState) -> PlacementTable {
     let count = state
         .settings
@@ -49,7 +50,7 @@ pub fn table(state: &MetaState) -> PlacementTable {
     }
 }
 
-/// A row in the types of the core.
+/// Converts a row to the type of the core.
 pub(super) fn to_target_row(row: &PartitionRecord) -> TargetRow {
     let replica = |placed: &ReplicaPlacement| Replica {
         node: placed.node,
@@ -60,6 +61,7 @@ pub(super) fn to_target_row(row: &PartitionRecord) -> TargetRow {
         },
     };
     let replicas: Vec<_> = row.replicas.iter().map(replica).collect();
+
     let leader = replicas
         .iter()
         .find(|replica| replica.role == VotingRole::Voter)
@@ -68,8 +70,8 @@ pub(super) fn to_target_row(row: &PartitionRecord) -> TargetRow {
     TargetRow { replicas, leader }
 }
 
-/// The replicas that `row` should have. A replica that stays keeps its id. `None`: the row has them
-/// already.
+/// Returns the replicas that `row` needs to match `target`, or `None` if it already has them. A
+/// replica that stays keeps its id.
 pub(super) fn changed_replicas(
     row: &PartitionRecord,
     target: &TargetRow,
@@ -84,6 +86,7 @@ pub(super) fn changed_replicas(
             replica.node != target.leader,
         )
     });
+
     let mut placement = |replica: &Replica| {
         let held = row
             .possible_replica_on(replica.node)
@@ -99,6 +102,7 @@ pub(super) fn changed_replicas(
         }
     };
     let replicas: Vec<_> = ordered.into_iter().map(&mut placement).collect();
+
     let is_same = |a: &[ReplicaPlacement], b: &[ReplicaPlacement]| {
         let set = |row: &[ReplicaPlacement]| {
             row.iter()
@@ -111,7 +115,7 @@ pub(super) fn changed_replicas(
     (!is_same(&replicas, &row.replicas)).then_some(replicas)
 }
 
-/// A group as its leader sees it, with nodes instead of replica ids.
+/// Describes a group as its leader sees it, with nodes instead of replica ids.
 pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedGroup {
     let node = |replica: &ReplicaId| status.members.get(replica).copied();
     let nodes = |replicas: &[ReplicaId]| replicas.iter().filter_map(node).collect::<Vec<_>>();
@@ -119,8 +123,9 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
     let voters = sets.next().map(|set| nodes(set)).unwrap_or_default();
     let incoming = sets.next().map(|set| nodes(set));
     let learners = nodes(&status.learners());
-    // A replica that does not answer, or lacks old entries, gets neither a vote nor the leadership,
-    // however few they are.
+
+    // A replica that does not respond, or is missing old entries, gets neither a vote nor the
+    // leadership, however few they are.
     let behind: BTreeMap<_, _> = status
         .members
         .iter()
@@ -129,6 +134,7 @@ pub(super) fn observed(status: &GroupStatus, row: &PartitionRecord) -> ObservedG
         .collect();
     let mut holders: Vec<_> = status.members.values().copied().collect();
     holders.extend(row.replicas.iter().map(|placed| placed.node));
+
     ObservedGroup {
         voters,
         incoming,

@@ -1,5 +1,5 @@
-//! When partitions split. `raft/machine/src/meta/split.rs` has the steps, and the owner of each
-//! partition carries them out.
+//! Decides when partitions split. `raft/machine/src/meta/split.rs` has the steps, and the owner of
+//! each partition carries them out.
 //!
 //! Few partitions are best for speed, because each commit then carries more writes. More are needed
 //! to give each node its share, and to keep a copy small enough to move.
@@ -17,20 +17,21 @@ use callboard_util::Instant;
 use super::changes::wait_for_change;
 use crate::joined_node::JoinedNode;
 
-/// With fewer, some nodes would own twice as many partitions as others, or none.
+/// The minimum number of partitions per storage node. With fewer, some nodes would own twice as
+/// many partitions as others, or none.
 const PARTITIONS_PER_NODE: usize = 2;
-/// How often a node looks at the size of its partitions.
+/// How often a node measures the size of its partitions.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a node with a running split looks whether it owns the child.
+/// How often a node with a running split checks whether it owns the child.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A split usually takes less than a second. One that waits for a hanging subscriber takes about 45
-/// s.
+/// The time after which a step counts as stalled. A split usually takes less than a second. One
+/// that waits for a hanging subscriber takes about 45 s.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// Notices when the wanted splits make no progress.
+/// Detects when pending splits make no progress.
 #[derive(Default)]
 pub(super) struct SplitProgress {
-    /// The present step, and when it began. `None`: no split is wanted.
+    /// The current step and when it began, or `None` if no split is pending.
     waiting: Option<(SplitStep, Instant)>,
 }
 
@@ -41,7 +42,7 @@ struct SplitStep {
 }
 
 impl SplitProgress {
-    /// Notes the table of this moment. Returns a problem if the next step is overdue.
+    /// Records the current state of the table. Returns a problem if the next step is overdue.
     pub fn observe(&mut self, state: &MetaState, now: Instant) -> Option<Problem> {
         let (map, target) = (state.partition_map(), state.target_partitions());
         let count = map.count();
@@ -57,6 +58,7 @@ impl SplitProgress {
         if self.waiting.is_none() || now.saturating_since(since) < STALLED_AFTER {
             return None;
         }
+
         let (overdue, advice) = if step.is_running {
             (
                 "ended",
@@ -79,8 +81,8 @@ impl SplitProgress {
     }
 }
 
-/// For the planner: raises the target if so many storage nodes need more partitions. A single node
-/// needs only one.
+/// Returns the command that raises the target, if `nodes` storage nodes need more partitions. A
+/// single node needs only one.
 pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCommand> {
     let min_partitions = u32::try_from(PARTITIONS_PER_NODE * nodes)
         .ok()
@@ -88,8 +90,8 @@ pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCo
     raise_target(state, min_partitions)
 }
 
-/// For the planner: begins the next split, if one is wanted, and its partition is at rest on nodes
-/// that are `fit`.
+/// Returns the command that begins the next split, if one is pending and its partition is idle on
+/// nodes that pass `is_fit`.
 pub(super) fn next_split(
     state: &MetaState,
     is_fit: impl Fn(NodeId) -> bool,
@@ -108,15 +110,16 @@ pub(super) fn next_split(
     )
 }
 
-/// Tells the meta group what only the leaders of partitions know, and lists a stalled split, until
-/// the tasks stop.
+/// Reports to the meta group what only the leaders of partitions know, and lists a stalled split,
+/// until the tasks stop.
 pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
     let mut measure_at = clock::runtime() + MEASURE_INTERVAL;
     let mut progress = SplitProgress::default();
+
     loop {
         let state = joined.meta.state();
-        // The few nodes of the meta group are enough to say it.
+        // The few nodes of the meta group are enough to report it.
         let stalled = progress
             .observe(&state, clock::monotonic())
             .filter(|_| state.meta.replica_on(joined.node()).is_some());
@@ -124,6 +127,7 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
             .tasks()
             .problems()
             .set(ProblemKind::SplitStalled, stalled);
+
         let child = state.running_split().map(|(parent, _)| parent.child());
         let child = child.filter(|child| joined.groups().partition(*child).is_some());
         let mut command = match child {
@@ -137,6 +141,7 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
             measure_at = clock::runtime() + MEASURE_INTERVAL;
             command = target_for_size(&joined, &state).await;
         }
+
         if let Some(command) = command {
             let response = joined.meta.propose(command).await;
             tracing::debug!(answer = ?response, "the placement table changes");
@@ -144,6 +149,7 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
                 tracing::info!(%child, target = state.target_partitions(), "a partition has split");
             }
         }
+
         // The beginning of an epoch is no change of a group.
         let keep_running = tokio::select! {
             biased;
@@ -156,8 +162,9 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     }
 }
 
-/// The mean counts, and not the largest partition: no split makes one large bucket or topic
-/// smaller.
+/// Returns the command that raises the target, if the mean partition size exceeds the split size.
+///
+/// The largest partition does not decide: no split makes one large bucket or topic smaller.
 async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaCommand> {
     let count = state.partition_map().count();
     if !is_auto_split_enabled(state)
@@ -166,12 +173,14 @@ async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaC
     {
         return None;
     }
+
     let bytes = joined.groups().mean_partition_bytes().await?;
     raise_target(state, count + 1).filter(|_| bytes > joined.local.config.split_size)
 }
 
-/// After a recovery, the table may be older than a split. It then goes through the steps again, and
-/// finds the child.
+/// Returns the command that raises the target to cover a split that the table does not know. After
+/// a recovery, the table may be older than a split. It then goes through the steps again, and finds
+/// the child.
 fn forgotten_split(state: &MetaState, statuses: &[GroupStatus]) -> Option<MetaCommand> {
     let is_known = |status: &&GroupStatus| matches!(status.group, GroupId::Partition(id) if state.partitions.contains_key(&id));
     raise_target(

@@ -1,4 +1,4 @@
-//! Runs a recovery on the node that the operator has asked.
+//! Runs a recovery on the node that has received the operator's request.
 //!
 //! It has the two phases of a two-phase commit (Gray, "Notes on Data Base Operating Systems",
 //! 1978): every node that is left writes the proposal to disk, and only then does any of them
@@ -25,17 +25,18 @@ use crate::health::running_nodes;
 use crate::reports::{ReportClient, local_report};
 use crate::store::OpenedStore;
 
-/// A node writes the recovery to disk within this time. This is shorter than `GRACE` in
-/// `generation`: the first nodes have started again by then, and the node that still sends the
-/// recovery to others must not stop as one that was given up.
+/// How long to wait for a node to write the recovery to disk.
+///
+/// This is shorter than `GRACE_PERIOD` in `generation`: the first nodes have restarted by then, and
+/// the node that still sends the recovery to others must not stop as one that was given up.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Finds out what is lost, and proposes the recovery to all nodes that are left.
+/// Determines what is lost, and proposes the recovery to all surviving nodes.
 #[derive(Clone)]
 pub struct RecoveryCoordinator {
     pub store: OpenedStore,
     pub meta: MetaClient,
-    /// They know the generations of this node and of its peers.
+    /// The links, which know the generations of this node and of its peers.
     pub peers: NodeLinks,
     pub links: Arc<dyn NodeClient>,
     pub reports: ReportClient,
@@ -45,7 +46,7 @@ pub struct RecoveryCoordinator {
 }
 
 impl RecoveryCoordinator {
-    /// Asks every registered node what it has. This changes nothing.
+    /// Fetches the reports of all nodes and computes what is lost, without changing anything.
     pub async fn losses(&self) -> Result<RecoveryLosses, Error> {
         let (local_node, state) = (self.store.node, self.meta.state());
         // Nodes may have joined since this node last received the registry.
@@ -63,6 +64,7 @@ impl RecoveryCoordinator {
         {
             return Err(Error::Ephemeral);
         }
+
         let others = state
             .nodes
             .keys()
@@ -90,14 +92,16 @@ impl RecoveryCoordinator {
             .identity()
             .recovery_generation
             .max(*self.peers.generation_seen().borrow());
-        // The first answers are seconds old by now: their leaders may have heard a node just before
-        // it was lost.
+
+        // The first responses are seconds old by now: their leaders may have heard a node just
+        // before it was lost.
         let responders = reports.keys().filter(|node| **node != local_node);
         let fresh = join_all(
             responders.map(|node| async move { Some((*node, self.reports.fetch(*node).await?)) }),
         )
         .await;
         reports.extend(fresh.into_iter().flatten());
+
         let running = running_nodes(&reports, &self.view.borrow());
         let unresponsive = state
             .nodes
@@ -109,6 +113,7 @@ impl RecoveryCoordinator {
         if !unresponsive.is_empty() {
             return Err(Error::Unresponsive(unresponsive.join(", ")));
         }
+
         let now = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
         losses(
             &state,
@@ -117,14 +122,15 @@ impl RecoveryCoordinator {
         )
     }
 
-    /// Has all nodes that are left continue without the lost ones. All of them start again, this
-    /// node included.
+    /// Makes the surviving nodes continue without the lost ones. All of them restart, this node
+    /// included.
     pub async fn recover(&self) -> Result<RecoveryLosses, Error> {
         let losses = self.losses().await?;
-        // Nodes that start again do not answer: a second recovery would count them as lost.
+        // Nodes that are restarting do not respond: a second recovery would count them as lost.
         if self.participant.has_begun() {
             return Err(Error::InProgress);
         }
+
         let state = self.meta.state();
         let name = |node: NodeId| {
             state
@@ -143,6 +149,7 @@ impl RecoveryCoordinator {
                 why: error.to_string(),
             })?;
         }
+
         tracing::warn!(
             generation = losses.recovery_generation,
             lost = losses.lost.len(),
@@ -153,7 +160,7 @@ impl RecoveryCoordinator {
             ..proposed
         };
         // This node first: from here on the recovery has begun, even if this node fails before it
-        // has told the others.
+        // has notified the others.
         match self.participant.begin(losses.recovery_generation).await {
             Ok(true) => {}
             Ok(false) => return Err(Error::InProgress),
@@ -164,6 +171,7 @@ impl RecoveryCoordinator {
                 tracing::warn!(%node, %error, "the node takes part as soon as it meets one of the others");
             }
         }
+
         self.participant.restart();
         Ok(losses)
     }

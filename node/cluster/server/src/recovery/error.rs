@@ -1,9 +1,9 @@
 //! Why a recovery does not begin.
 
-/// Why a recovery does not begin. The text is for the operator who has asked for it.
+/// Why a recovery does not begin. The text is for the operator who has requested it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// Every group has a majority among the nodes that have answered.
+    /// Every group has a majority among the nodes that have responded.
     #[error(
         "every group has its majority: there is nothing to recover. Nodes that are down for good \
          leave by themselves. If the status says that a node has lost writes, see `callboard \

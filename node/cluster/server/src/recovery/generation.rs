@@ -38,7 +38,7 @@ pub async fn follow_generation(
         let (identity, now) = (peers.identity(), clock::monotonic());
         let generation = meta.state().recovery_generation;
         if generation > identity.recovery_generation {
-            // First to disk: after a crash the node must not fall back to the old generation.
+            // Persist it first: after a crash the node must not fall back to the old generation.
             let persisted = match groups.flush().await {
                 Ok(()) => write_generation(dir, generation).await,
                 Err(error) => Err(io::Error::other(error)),
@@ -54,13 +54,15 @@ pub async fn follow_generation(
             }
             continue;
         }
+
         let highest_seen = *peers.generation_seen().borrow();
         if highest_seen <= identity.recovery_generation {
             behind_since = None;
             continue;
         }
-        // The node that runs the recovery may have failed before it told this one that the recovery
-        // has begun.
+
+        // The node that runs the recovery may have failed before it notified this one that the
+        // recovery has begun.
         match participant.begin(highest_seen).await {
             Ok(true) => {
                 tracing::warn!(
@@ -75,6 +77,7 @@ pub async fn follow_generation(
                 tracing::error!(%error, "it cannot be read whether this node takes part in a recovery")
             }
         }
+
         if now.saturating_since(*behind_since.get_or_insert(now)) < GRACE_PERIOD {
             continue;
         }

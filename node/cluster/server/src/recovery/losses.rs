@@ -1,5 +1,4 @@
-//! What a cluster has lost, computed from the reports of the nodes that are left. Pure: this asks
-//! no node.
+//! Computes what a cluster has lost from the reports of the surviving nodes. It does no I/O.
 //!
 //! [`callboard_cluster_core::recovery`] decides the fate of each group.
 
@@ -17,22 +16,22 @@ use crate::status_report::StatusReport;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryLosses {
     /// The generation after the recovery: the wall clock in microseconds, and above every
-    /// generation that the node has met.
+    /// generation that the node has seen.
     pub recovery_generation: u64,
-    /// Registered nodes that have not answered. The recovery gives them up for good.
+    /// Registered nodes that have not responded. The recovery gives them up for good.
     pub lost: BTreeSet<NodeId>,
-    /// Nodes that have answered, this one included.
+    /// Nodes that have responded, this one included.
     pub survivors: BTreeSet<NodeId>,
     /// Groups without a majority, each with the replica that continues alone.
     pub alone: BTreeMap<GroupId, (NodeId, ReplicaId)>,
     /// Groups that have their majority and were moving to nodes that are all lost, each with a
     /// replica that it still has.
     pub stranded: BTreeMap<GroupId, (NodeId, ReplicaId)>,
-    /// Partitions without any copy: they begin empty.
+    /// Partitions without any replica: they begin empty.
     pub gone: BTreeSet<PartitionId>,
 }
 
-/// What is lost if only the nodes of `reports` are left. Fails with [`Error::Unharmed`] or
+/// Computes what is lost if only the nodes of `reports` are left. Fails with [`Error::Unharmed`] or
 /// [`Error::NoRegistry`].
 pub(crate) fn losses(
     state: &MetaState,
@@ -55,13 +54,14 @@ pub(crate) fn losses(
         stranded,
         gone: BTreeSet::new(),
     };
+
     let map = state.partition_map();
-    // The child of a split may have no row: it is too new, or the table is too old. Its copies
+    // The child of a split may have no row: it is too new, or the table is too old. Its replicas
     // began as those of its parent.
     let without_row = (map.count()..map.max_count())
         .map(PartitionId)
         .map(|child| (GroupId::Partition(child), None));
-    // The keys that the latest copy of each partition has.
+    // The keys that the latest replica of each partition has.
     let mut ranges: BTreeMap<PartitionId, HashRange> = BTreeMap::new();
     for (group, row) in state
         .placement_rows()
@@ -102,14 +102,15 @@ pub(crate) fn losses(
                 .map(|(candidate, _)| *candidate)
                 .collect::<Vec<_>>(),
         );
+
         if let GroupId::Partition(partition) = group {
             let parent = map.parent_range(partition).map(|parent| parent.partition);
             let unsplit = parent
                 .and_then(|parent| ranges.get(&parent))
                 .filter(|range| range.covers(partition));
             match (unsplit.copied(), latest) {
-                // No copy is needed: the parent's has these keys. It splits again if the table has
-                // the child, or waits for it.
+                // No replica is needed: the parent's has these keys. It splits again if the table
+                // has the child, or waits for it.
                 (Some(range), _) if fate == GroupFate::Gone || row.is_none() => {
                     let is_due = row.is_some() || is_running_child(state, partition);
                     let survivor = parent
@@ -129,6 +130,7 @@ pub(crate) fn losses(
                 _ => {}
             }
         }
+
         match (fate, group) {
             (GroupFate::Unharmed, _)
                 if row.is_none()
@@ -164,6 +166,7 @@ pub(crate) fn losses(
             }
         }
     }
+
     match losses.alone.is_empty() && losses.gone.is_empty() {
         true => Err(Error::Unharmed),
         false => Ok(losses),
@@ -177,7 +180,7 @@ fn is_running_child(state: &MetaState, partition: PartitionId) -> bool {
 }
 
 impl RecoveryLosses {
-    /// The recovery as the nodes send and store it.
+    /// Encodes the recovery as the nodes send and store it.
     pub(super) fn to_wire(&self, state: &MetaState) -> wire::Recovery {
         let meta_survivor = self.alone.get(&GroupId::Meta).map(|(node, _)| *node);
         let is_storage = |node: &&NodeId| {
@@ -189,6 +192,7 @@ impl RecoveryLosses {
         let finisher = meta_survivor
             .or_else(|| self.survivors.iter().find(is_storage).copied())
             .unwrap_or_default();
+
         let survivor = |begun| {
             move |(group, (node, replica)): (&GroupId, &(NodeId, ReplicaId))| wire::SoleVoter {
                 partition: match group {
@@ -205,6 +209,7 @@ impl RecoveryLosses {
             self.alone.iter().map(survivor(false)),
             self.stranded.iter().map(survivor(true)),
         );
+
         wire::Recovery {
             generation: self.recovery_generation,
             lost: self.lost.iter().map(|node| node.0).collect(),

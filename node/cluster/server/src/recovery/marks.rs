@@ -1,4 +1,4 @@
-//! The files in which a node keeps its recovery and the highest generation that it has met.
+//! The files in which a node keeps its recovery and the highest generation that it has seen.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +15,7 @@ use prost::Message;
 pub const RECOVERY_FILE: &str = "recovery";
 /// The first byte of the file. The message and its checksum follow.
 const FORMAT_MARKER: u8 = 0xff;
-/// The file of the highest generation that this node has met.
+/// The file of the highest generation that this node has seen.
 pub const GENERATION_FILE: &str = "generation";
 
 /// What the node's data directory says about recoveries.
@@ -23,7 +23,7 @@ pub const GENERATION_FILE: &str = "generation";
 pub struct RecoveryMarks {
     pub(super) dir: PathBuf,
     pub(super) recovery: Option<wire::Recovery>,
-    /// The highest generation that the node has met.
+    /// The highest generation that the node has seen.
     highest_seen: u64,
 }
 
@@ -43,7 +43,7 @@ impl RecoveryMarks {
         })
     }
 
-    /// Groups that continue with nothing but their replica on `node`.
+    /// Returns the groups that continue with nothing but their replica on `node`.
     pub fn sole_voter_groups(&self, node: NodeId) -> BTreeSet<GroupId> {
         let alone = self.recovery.iter().flat_map(|recovery| &recovery.alone);
         alone
@@ -52,12 +52,13 @@ impl RecoveryMarks {
             .collect()
     }
 
-    /// Notes that these groups have continued alone. They may get other replicas from now on, so
-    /// the next start must not repeat it.
+    /// Records that the groups whose sole voter is on `node` have continued alone. They may get
+    /// other replicas from now on, so the next start must not repeat it.
     pub fn confirm_begun(&mut self, node: NodeId) -> anyhow::Result<()> {
         let Some(recovery) = &mut self.recovery else {
             return Ok(());
         };
+
         for survivor in recovery
             .alone
             .iter_mut()
@@ -70,8 +71,8 @@ impl RecoveryMarks {
             .context("write down how far the recovery is")
     }
 
-    /// The generation of this node, by its store and by the recovery in which it takes part. Fails
-    /// if it has met a higher one.
+    /// Returns this node's generation, from its store and from the recovery in which it takes part.
+    /// Fails if it has seen a higher one.
     pub fn recovery_generation(&self, stored: u64) -> anyhow::Result<u64> {
         let generation = stored.max(
             self.recovery
@@ -93,6 +94,7 @@ pub fn survivor_group(survivor: &wire::SoleVoter) -> GroupId {
     })
 }
 
+/// Explains to the operator that the cluster was recovered without this node.
 pub fn superseded_text(generation: u64, highest_seen: u64) -> String {
     format!(
         "the cluster was recovered without this node (generation {highest_seen}, this node is of {generation}): \
@@ -102,7 +104,7 @@ pub fn superseded_text(generation: u64, highest_seen: u64) -> String {
     )
 }
 
-/// The recovery in which the node takes part, if that is not complete.
+/// Reads the recovery in which the node takes part, if that is not complete.
 pub fn read_marks(dir: &Path) -> io::Result<Option<wire::Recovery>> {
     read_recovery(&dir.join(RECOVERY_FILE))
 }
@@ -113,6 +115,7 @@ pub fn read_recovery(file: &Path) -> io::Result<Option<wire::Recovery>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     let message =
         checksum::open_bytes(&bytes).and_then(|bytes| bytes.strip_prefix(&[FORMAT_MARKER]));
     wire::Recovery::decode(message.ok_or_else(checksum::CorruptFile::checksum_mismatch)?)
@@ -126,7 +129,7 @@ pub fn write_recovery(file: &Path, recovery: &wire::Recovery) -> io::Result<()> 
     write_atomic(file, &checksum::seal_bytes(bytes))
 }
 
-/// Writes down the highest generation that the node has met.
+/// Persists the highest generation that the node has seen.
 pub async fn write_generation(dir: &Path, generation: u64) -> io::Result<()> {
     let file = dir.join(GENERATION_FILE);
     tokio::task::spawn_blocking(move || write_line(&file, &generation.to_string()))

@@ -1,9 +1,9 @@
-//! A recovery is proposed to every node that is left, and begins only when all of them have written
-//! it to disk.
+//! A node's part in the two phases of a recovery.
 //!
-//! So no node is left behind when the one that runs the recovery fails halfway: a node that has the
-//! proposal, and meets its generation on another node, takes part by itself. Of two recoveries that
-//! are asked for at once, one begins at most, because a node accepts one proposal at a time.
+//! A recovery is proposed to every surviving node, and begins only when all of them have written it
+//! to disk. So no node is left behind when the coordinator fails halfway: a node that has the
+//! proposal, and sees its generation on another node, takes part by itself. At most one of two
+//! concurrent recoveries begins, because a node accepts one proposal at a time.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,11 +22,11 @@ use super::marks::{RECOVERY_FILE, read_recovery, write_recovery};
 
 /// The file of a proposal, which may have begun on other nodes.
 const PROPOSAL_FILE: &str = "recovery-proposed";
-/// A node accepts no other proposal for this long. That is longer than it takes to tell all nodes
+/// How long a node accepts no other proposal. That is longer than it takes to notify all nodes
 /// twice.
 const PROPOSAL_TTL: Duration = Duration::from_secs(15);
 
-/// A node's part in a recovery: it writes down the proposal, and starts again when the recovery
+/// A node's part in a recovery: it persists the proposal, and restarts when the recovery
 /// begins. Clones share it.
 #[derive(Clone)]
 pub struct RecoveryParticipant {
@@ -54,7 +54,7 @@ impl RecoveryParticipant {
         self.shutdown.restart();
     }
 
-    /// Writes down a proposal.
+    /// Accepts and persists a proposal, unless another recovery is in progress.
     pub(super) async fn accept_proposal(&self, recovery: &wire::Recovery) -> Result<(), Error> {
         let mut accepted = self.accepted.lock().await;
         let now = clock::monotonic();
@@ -63,6 +63,7 @@ impl RecoveryParticipant {
         if self.has_begun() || accepted.is_some_and(is_other) {
             return Err(Error::InProgress);
         }
+
         let (file, proposal) = (self.dir.join(PROPOSAL_FILE), recovery.clone());
         run_blocking(move || write_recovery(&file, &proposal))
             .await
@@ -71,8 +72,8 @@ impl RecoveryParticipant {
         Ok(())
     }
 
-    /// Has the node take part in the recovery from its next start on. False: it has no such
-    /// proposal.
+    /// Makes the node take part in the recovery from its next start on. Returns `false` if it has
+    /// no such proposal.
     pub(super) async fn begin(&self, generation: u64) -> io::Result<bool> {
         let _one_at_a_time = self.accepted.lock().await;
         let dir = self.dir.clone();
@@ -93,7 +94,7 @@ impl RecoveryParticipant {
         .await
     }
 
-    /// Adds the messages of a recovery.
+    /// Registers the handler for the messages of a recovery.
     pub fn serve(&self, handlers: PeerHandlers) -> PeerHandlers {
         handlers.serve_from(self, Self::handle)
     }

@@ -1,5 +1,5 @@
-//! What is left to do when the nodes have started again: the placement table must name no lost
-//! node, and partitions without any copy must begin empty.
+//! Completes a recovery after the nodes have restarted: removes the lost nodes from the placement
+//! table, and recreates partitions without any replica as empty ones.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,9 +20,9 @@ use super::marks::{
 };
 use crate::store::OpenedStore;
 
-/// The pause before the next attempt to reset a partition.
+/// The delay before the next attempt to reset a partition.
 const RESET_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The pause between two commands for the meta group.
+/// The delay between two commands for the meta group.
 const COMMAND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Completes the recovery, if this node is the one to do so, and removes its file when the store
@@ -40,10 +40,11 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
                     reset_partitions(&recovery.gone, recovery.fresh_from, &store, &meta).await;
                 tokio::time::sleep(RESET_RETRY_DELAY).await;
             }
-            // This is written down, because the next start must not repeat it: these partitions get
+            // This is persisted, because the next start must not repeat it: these partitions get
             // other replicas now.
             update_recovery_file(&marks.dir, generation, Some(recovery.clone())).await?;
         }
+
         let _ = meta
             .watch()
             .wait_for(|state| state.recovery_generation >= generation)
@@ -52,6 +53,7 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
         write_generation(&marks.dir, generation).await?;
         update_recovery_file(&marks.dir, generation, None).await
     };
+
     tokio::select! {
         biased;
         () = tasks.stopping() => {}
@@ -82,6 +84,7 @@ async fn update_recovery_file(
     replaced.await.map_err(io::Error::other)?
 }
 
+/// Proposes commands until the table names no lost node, except where a command is refused.
 async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClient) {
     let mut refused = BTreeSet::new();
     loop {
@@ -89,6 +92,7 @@ async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClien
         let Some((target, command)) = next_command(recovery, &state, store.node, &refused) else {
             return;
         };
+
         match meta.propose(command).await {
             Ok(MetaResponse::Done) => {}
             // This node's copy of the state does not have its last command yet.
@@ -107,7 +111,7 @@ async fn settle(recovery: &wire::Recovery, store: &OpenedStore, meta: &MetaClien
     }
 }
 
-/// Resets partitions that have lost all copies: each gets an empty replica on this node. Returns
+/// Resets partitions that have lost all replicas: each gets an empty replica on this node. Returns
 /// those to try again.
 async fn reset_partitions(
     gone: &[u32],
@@ -125,6 +129,7 @@ async fn reset_partitions(
         let Some(placed) = placed.filter(|placed| placed.replica.0 >= fresh_from) else {
             continue;
         };
+
         match store
             .groups
             .reset(GroupId::Partition(partition), placed.replica)
@@ -143,10 +148,11 @@ async fn reset_partitions(
     remaining
 }
 
-/// A row, or a node, whose command was refused and is not repeated.
+/// What a command repairs: the row of a group (`Ok`) or the record of a node (`Err`). It identifies
+/// refused commands, which are not repeated.
 pub(super) type RepairTarget = Result<GroupId, NodeId>;
 
-/// The next command towards a table that names no lost node.
+/// Returns the next command towards a table that names no lost node.
 pub(super) fn next_command(
     recovery: &wire::Recovery,
     state: &MetaState,
@@ -161,6 +167,7 @@ pub(super) fn next_command(
             },
         ));
     }
+
     // The child of a running split has no row. It needs one to begin empty.
     let child = state.running_split().map(|(parent, _)| parent.child());
     if let Some(child) = child.filter(|child| recovery.gone.contains(&child.0)) {
@@ -169,7 +176,8 @@ pub(super) fn next_command(
             MetaCommand::FinishSplit { child },
         ));
     }
-    // Marked as leaving, they get no replicas from the planner.
+
+    // Mark the lost nodes as leaving, so that the planner gives them no replicas.
     let lost = || {
         recovery
             .lost
@@ -191,6 +199,8 @@ pub(super) fn next_command(
         };
         return Some((Err(node), MetaCommand::PutNode { node, record }));
     }
+
+    // Remove the lost nodes from the rows.
     for (group, row) in state
         .placement_rows()
         .filter(|(group, _)| !refused.contains(&Ok(*group)))
@@ -209,6 +219,8 @@ pub(super) fn next_command(
             return Some((Ok(group), command));
         }
     }
+
+    // Unregister the lost nodes that no row names any more.
     let is_free = |node: &NodeId| {
         state
             .placement_rows()
@@ -218,8 +230,8 @@ pub(super) fn next_command(
     Some((Err(node), MetaCommand::RemoveNode { node }))
 }
 
-/// The replicas that a row keeps. The planner may have added new ones since the recovery: they
-/// stay. A group that was moving to lost nodes only stays where it is.
+/// Returns the replicas that a row keeps. The planner may have added new ones since the recovery:
+/// they stay. A group that was moving to lost nodes only stays where it is.
 fn remaining_replicas(
     recovery: &wire::Recovery,
     state: &MetaState,
@@ -234,7 +246,8 @@ fn remaining_replicas(
     let is_survivor = |placed: &&ReplicaPlacement| {
         survivor.is_some_and(|survivor| survivor.replica == placed.replica.0)
     };
-    // An empty copy may be left of such a partition. It waits for a leader that will never come.
+    // A partition that is gone may still have an empty replica. It waits for a leader that will
+    // never come.
     let is_gone =
         matches!(group, GroupId::Partition(partition) if recovery.gone.contains(&partition.0));
     let is_kept = |placed: &&ReplicaPlacement| {
@@ -242,6 +255,7 @@ fn remaining_replicas(
         !recovery.lost.contains(&placed.node.0)
             && (is_fresh || (survivor.is_none() && !is_gone) || is_survivor(placed))
     };
+
     let former = row.former.iter().filter(is_survivor);
     let mut replicas: Vec<ReplicaPlacement> = row
         .replicas
@@ -250,6 +264,7 @@ fn remaining_replicas(
         .chain(former)
         .copied()
         .collect();
+
     if replicas.is_empty() {
         let may_take = |node: &NodeId| {
             let is_storage = state
@@ -270,6 +285,8 @@ fn remaining_replicas(
             learner: false,
         });
     }
+
+    // A group needs at least one voter.
     if replicas.iter().all(|placed| placed.learner) {
         replicas[0].learner = false;
     }

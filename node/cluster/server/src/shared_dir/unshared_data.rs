@@ -14,10 +14,11 @@ use callboard_os::shell::quote;
 
 use crate::import_mark::imported_into;
 
-/// A file in the shared store's directory: the directories, one per line.
+/// The file in the shared store's directory that lists the unshared directories, one per line.
 const UNSHARED_LIST_FILE: &str = "apart";
 
-/// Adds the directories of stopped nodes that are beside the shared store's `directory` to its list.
+/// Adds the directories of stopped nodes that are beside the shared store's `directory` to its
+/// list.
 pub fn record_stopped_nodes(directory: &Path) -> anyhow::Result<()> {
     let Some(nodes) = directory.parent() else {
         return Ok(());
@@ -33,6 +34,7 @@ pub fn record_stopped_nodes(directory: &Path) -> anyhow::Result<()> {
 pub fn record(directory: &Path, mut data: BTreeSet<PathBuf>) -> io::Result<()> {
     let existing = fs::read_to_string(directory.join(UNSHARED_LIST_FILE)).unwrap_or_default();
     data.extend(existing.lines().map(PathBuf::from));
+
     let lines: String = data
         .iter()
         .map(|path| format!("{}\n", path.display()))
@@ -49,6 +51,7 @@ pub fn log(directory: &Path) {
         Path::new(path).join("store").is_dir() && imported_into(Path::new(path)).is_empty()
     };
     let unshared: Vec<_> = lines.lines().filter(is_unshared).collect();
+
     for directory in &unshared {
         tracing::warn!(
             "{directory} holds data that the nodes which share a store on this machine do not use"
@@ -63,7 +66,7 @@ pub fn log(directory: &Path) {
     }
 }
 
-/// The directories of nodes that hold replicas and are not in use.
+/// Finds the directories of nodes that hold replicas and are not in use.
 fn find_dirs_with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
     let entries = fs::read_dir(nodes).with_context(|| format!("read {}", nodes.display()))?;
@@ -75,6 +78,7 @@ fn find_dirs_with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
         if name.starts_with('@') || path.is_symlink() || !path.join("store").is_dir() {
             continue;
         }
+
         match data_dir::holds_data(&path, callboard_raft::held_groups) {
             Ok(true) => drop(found.insert(path)),
             Ok(false) => {}

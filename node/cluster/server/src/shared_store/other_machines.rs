@@ -1,5 +1,5 @@
-//! Whether nodes of other machines are in the cluster. They need the shared store in a process that
-//! they can reach.
+//! Detects whether nodes of other machines are in the cluster. They need the shared store in a
+//! process that they can reach.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,18 +13,21 @@ use callboard_util::Instant;
 use crate::member::ClusterMember;
 use crate::shared_dir::is_loopback;
 
+/// How long nodes of other machines must be seen before they count.
+///
 /// When a process of this machine is killed, its node looks like one of another machine until
-/// gossip has noticed the end. That takes a shorter time.
+/// gossip has noticed the end. That takes less than this time.
 const MIN_PRESENCE: Duration = Duration::from_secs(5);
 
-/// Since when nodes of other machines run.
+/// Tracks since when nodes of other machines have been running.
 #[derive(Debug, Default)]
 pub struct OtherMachines {
     since: Option<Instant>,
 }
 
 impl OtherMachines {
-    /// Looks again. Returns whether nodes of other machines have run for [`MIN_PRESENCE`].
+    /// Checks the current members. Returns whether nodes of other machines have run for
+    /// [`MIN_PRESENCE`].
     pub fn check(&mut self, member: &ClusterMember) -> bool {
         let joined = &member.joined;
         let neighbours = joined
@@ -33,13 +36,16 @@ impl OtherMachines {
             .flat_map(LocalNodes::peers)
             .map(|entry| entry.node);
         let local_nodes: BTreeSet<NodeId> = neighbours.chain([joined.node()]).collect();
+
         let view = member.gossip.view().borrow().clone();
         self.observe(clock::monotonic(), &joined.meta.state(), |node| {
             !local_nodes.contains(&node) && view.is_up(node)
         })
     }
 
-    /// `is_elsewhere`: whether a node runs, and not on this machine.
+    /// Records one observation, and returns whether remote nodes have run for long enough.
+    ///
+    /// `is_elsewhere` says whether a node is running on another machine.
     fn observe(
         &mut self,
         now: Instant,

@@ -23,12 +23,12 @@ use crate::transport::SameProcess;
 
 /// The file of the port on which the store's node was last reached.
 const PORT_FILE: &str = "port";
-/// All partitions are handed over within this time. Their turns have ended before that, or are cut
+/// The time allowed for handing over all partitions. Their turns have ended before that, or are cut
 /// off.
 const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The links send their last answers within this time.
+/// The time allowed for the links to send their last responses.
 const LINK_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// The tasks of the node end within this time.
+/// The time allowed for the node's tasks to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -50,8 +50,8 @@ pub trait StoreWiring: Send + Sync {
 /// The parts that serve the partitions of the store. The store cannot close until they are dropped.
 #[async_trait]
 pub trait StoreParts: Send + Sync {
-    /// Waits until no turn runs in any partition, and lets no other begin. False: turns still run
-    /// at `turns_by`.
+    /// Waits until no turn runs in any partition, and lets no other begin. Returns `false` if turns
+    /// still run at `turns_by`.
     async fn wait_until_idle(&self, turns_by: Instant) -> bool;
 
     /// Quiesces all partitions within `limit`, and writes their state into `dir` for the next
@@ -60,17 +60,17 @@ pub trait StoreParts: Send + Sync {
     async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration);
 }
 
-/// The node, as long as this process holds the store.
+/// The store's node, which runs as long as this process holds the store.
 pub struct StoreNode {
-    /// It has the groups and the owners of all partitions in the store.
+    /// The cluster member, with the groups and the owners of all partitions in the store.
     pub member: ClusterMember,
     parts: Box<dyn StoreParts>,
-    /// Other processes see the node until this is dropped.
+    /// Keeps the node visible to other processes until it is dropped.
     registration: Option<LocalRegistration>,
 }
 
 impl StoreNode {
-    /// Opens the store, and makes its cluster where there is none.
+    /// Opens the store, and bootstraps its cluster if there is none.
     ///
     /// # Errors
     ///
@@ -98,6 +98,7 @@ impl StoreNode {
             listeners,
             process,
         };
+
         let (member, parts) = match wiring.start(setup, JoinMode::SharedStore(directory)).await {
             Ok(started) => started,
             Err(error) => {
@@ -105,6 +106,7 @@ impl StoreNode {
                 return Err(error);
             }
         };
+
         let mut node = Self {
             member,
             parts,
@@ -134,8 +136,9 @@ impl StoreNode {
         }
     }
 
-    /// Waits until no turn runs in any partition, `turn_deadline` at most. No other turn begins after
-    /// that. Does nothing if other nodes can own the partitions: they inherit the running turns.
+    /// Waits until no turn runs in any partition, or until `turn_deadline`. No other turn begins
+    /// after that. Does nothing if other nodes can own the partitions: they inherit the running
+    /// turns.
     pub(super) async fn quiesce(&self, turn_deadline: Instant) {
         if self.member.has_other_storage_nodes() {
             return;
@@ -145,9 +148,10 @@ impl StoreNode {
         }
     }
 
-    /// Quiesces all partitions, writes down their state, and closes the store. The next holder
-    /// reads that state, so apps keep their active actors. Turns that run after `turn_deadline` are cut
-    /// off.
+    /// Quiesces all partitions, saves their state, and closes the store.
+    ///
+    /// The next holder reads that state, so apps keep their active actors. Turns that run after
+    /// `turn_deadline` are cut off.
     pub(super) async fn close(self, lock: &SharedStoreLock, turn_deadline: Instant) {
         let Self {
             member,
@@ -155,6 +159,7 @@ impl StoreNode {
             registration,
         } = self;
         let ProcessContext { nodes, tasks, .. } = member.joined.local.process.clone();
+
         if member.has_other_storage_nodes() {
             member.hand_over(QUIESCE_TIMEOUT / 2, turn_deadline).await;
             // Their responses pass through this process.
@@ -162,6 +167,7 @@ impl StoreNode {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
+
         // The long wait for turns is over. A turn that has begun since must be cut off before the
         // links close: a call with an idempotency key is repeated after a cut, but not after a
         // broken link.
@@ -169,6 +175,7 @@ impl StoreNode {
         parts
             .hand_over(lock.path(), cut_off_at, QUIESCE_TIMEOUT)
             .await;
+
         drop(registration);
         nodes.remove(member.joined.node());
         member.joined.local.peers.close(LINK_CLOSE_TIMEOUT).await;
@@ -178,6 +185,7 @@ impl StoreNode {
         {
             tracing::warn!("some tasks of the shared store did not end in time");
         }
+
         drop(parts);
         let store = member.close().await;
         let closed = async {
@@ -211,6 +219,7 @@ fn bind(config: &Config, path: &Path) -> anyhow::Result<PeerListeners> {
         },
         ..config.clone()
     };
+
     let bound = listeners::bind_peer(&config)?;
     if bound.port != last_port {
         fs::write(&file, bound.port.to_string())

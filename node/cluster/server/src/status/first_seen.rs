@@ -1,8 +1,8 @@
-//! Since when the problems exist that only a survey can see, such as a node that is down.
+//! Tracks the start times of the problems that only a survey can see, such as a node that is down.
 //!
-//! Nodes with replicas survey the cluster all the time, and remember when they first saw each
-//! problem. The node that answers an operator asks a few of them. So all nodes name the same time,
-//! also gateways and nodes that have just started.
+//! Nodes with replicas survey the cluster continuously, and remember when they first saw each
+//! problem. The node that serves an operator queries a few of them. So all nodes report the same
+//! time, including gateways and nodes that have just started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,15 @@ use serde::{Deserialize, Serialize};
 use super::lines::ClusterSurvey;
 use super::problems::ClusterProblem;
 
-/// How many nodes are asked.
+/// The number of nodes that are queried.
 const QUERIED_NODES: usize = 3;
-/// Further problems, and those with longer keys, count as new each time.
+/// The maximum number of remembered problems. Further ones, and those with longer keys, count as
+/// new each time.
 const MAX_REMEMBERED: usize = 1_024;
 const MAX_KEY_BYTES: usize = 2_048;
 
-/// The keys of problems. The response has a time for each, in microseconds of Unix time.
+/// A query for when the problems with these keys were first seen. The response has a time for each,
+/// in microseconds of Unix time.
 #[derive(Serialize, Deserialize)]
 struct FirstSeenQuery(BTreeSet<String>);
 
@@ -32,12 +34,12 @@ impl NodeQuery for FirstSeenQuery {
     type Response = BTreeMap<String, i64>;
 }
 
-/// When this node has first seen, or was first asked about, each problem. Clones share it.
+/// When this node has first seen, or was first queried about, each problem. Clones share it.
 #[derive(Clone, Default)]
 pub struct ProblemsFirstSeen(Arc<Mutex<BTreeMap<String, i64>>>);
 
 impl ProblemsFirstSeen {
-    /// Adds the response of this node.
+    /// Registers this node's handler for the query.
     pub fn serve(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let seen = self.clone();
         handlers.on(move |FirstSeenQuery(keys): FirstSeenQuery| {
@@ -46,7 +48,7 @@ impl ProblemsFirstSeen {
         })
     }
 
-    /// Takes the result of a periodic survey, and forgets the problems that have ended.
+    /// Records the result of a periodic survey, and forgets the problems that have ended.
     pub fn observe(&self, problems: &[ClusterProblem]) {
         let keys = undated_keys(problems);
         self.0.lock().retain(|key, _| keys.contains(key));
@@ -64,8 +66,8 @@ impl ProblemsFirstSeen {
     }
 }
 
-/// Gives each problem of `survey` a beginning: the earliest that a node with a good clock knows, or
-/// else this moment.
+/// Gives each problem of `survey` a start time: the earliest that a node with a good clock knows,
+/// or else this moment.
 pub async fn assign_start_times(
     problems: &mut [ClusterProblem],
     survey: &ClusterSurvey,
@@ -75,6 +77,7 @@ pub async fn assign_start_times(
     if query.0.is_empty() {
         return;
     }
+
     let holders = survey
         .reports
         .iter()
@@ -85,6 +88,7 @@ pub async fn assign_start_times(
         .take(QUERIED_NODES)
         .collect();
     let responses = join_all(targets.into_iter().map(|node| queries.query(node, &query))).await;
+
     for entry in problems
         .iter_mut()
         .filter(|entry| entry.problem.since.is_none())

@@ -1,4 +1,4 @@
-//! The lines that an operator sees, made of a [`ClusterSurvey`]. Pure: this asks no node.
+//! Derives the status lines that an operator sees from a [`ClusterSurvey`]. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,11 +28,11 @@ pub struct ClusterSurvey {
     pub local_node: NodeId,
     /// That node's copy of the meta group's state.
     pub state: Arc<MetaState>,
-    /// What gossip has told that node.
+    /// That node's gossip view.
     pub view: Arc<ClusterView>,
     /// The reports of the nodes, this one included.
     pub reports: BTreeMap<NodeId, StatusReport>,
-    /// Nodes that are up and have not answered.
+    /// Nodes that are up and have not responded.
     pub unresponsive: BTreeSet<NodeId>,
     /// When this node first saw that a group moves.
     pub moving_since: BTreeMap<GroupId, Timestamp>,
@@ -43,39 +43,39 @@ pub struct ClusterSurvey {
 /// A registered node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLine {
-    /// Its id. A node that has lost its store has another one.
+    /// The node's id. A node that has lost its store has another one.
     pub node: NodeId,
-    /// `--node-name`, or its default. Two nodes may have the same name.
+    /// The value of `--node-name`, or its default. Two nodes may have the same name.
     pub name: String,
-    /// Its failure domain; empty if the user has named none.
+    /// The node's failure domain; empty if the user has named none.
     pub zone: String,
     /// Whether the planner may give it replicas.
     pub role: StoredRole,
-    /// `host:port` for links: from gossip, or from its record if it is down.
+    /// The `host:port` for links: from gossip, or from its record if it is down.
     pub address: String,
-    /// By any sign of life, and by the mark of a drain in its record.
+    /// The node's state, from any sign of life and from the drain mark in its record.
     pub state: NodeState,
     /// Whether it has made the survey.
     pub is_local: bool,
-    /// `None`: it has no app, or is down.
+    /// The node's app, or `None` if it has none or is down.
     pub app: Option<ViewApp>,
     /// The actor types that its app hosts. Empty if it is down.
     pub types: Vec<String>,
     /// How many partitions with actors it leads: by its report, else by gossip.
     pub leads: usize,
-    /// Of how many partitions with actors it has a replica: by its report, else by the table.
+    /// The number of actor partitions with a replica on the node: by its report, else by the table.
     pub holds: usize,
-    /// Its process holds the store that the nodes of a machine share. Role and replicas are those
-    /// of the store.
+    /// Whether its process holds the store that the nodes of a machine share. Role and replicas are
+    /// those of the store.
     pub has_shared_store: bool,
-    /// The version of its program. `None`: the node has not answered.
+    /// The version of its program, or `None` if the node has not responded.
     pub version: Option<String>,
 }
 
 /// Whether a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
-    /// It has answered, or a leader or gossip hears it.
+    /// The node has responded, or a leader or gossip hears it.
     Up,
     /// Up, and about to leave or stop.
     Leaving,
@@ -86,25 +86,26 @@ pub enum NodeState {
 /// A group, by its row and by the reports of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupLine {
-    /// [`group_name`] makes its name for operators.
+    /// The group. [`group_name`] formats it for operators.
     pub group: GroupId,
-    /// The node that serves the highest epoch. `None`: none is known, or the group has no actors.
+    /// The node that serves the highest epoch, or `None` if none is known or the group has no
+    /// actors.
     pub owner: Option<NodeId>,
     /// The epoch of `owner`.
     pub epoch: Option<Epoch>,
-    /// The node that reports to lead in the latest term. `None`: no leader has answered.
+    /// The node that reports leading in the latest term, or `None` if no leader has responded.
     pub leader: Option<NodeId>,
-    /// First those that the row names, then others that the group still has.
+    /// The replicas: first those that the row names, then others that the group still has.
     pub replicas: Vec<ReplicaLine>,
     /// The version of its row. It rises with each change of the plan.
     pub version: u64,
     /// The last version that the group has reached. It moves while this is below `version`.
     pub settled: u64,
-    /// The index of the leader's last entry. `None`: no leader has answered.
+    /// The index of the leader's last entry, if a leader has responded.
     pub last_log: Option<u64>,
-    /// The index of the last entry that the leader has applied. `None`: no leader has answered.
+    /// The index of the last entry that the leader has applied, if a leader has responded.
     pub applied: Option<u64>,
-    /// How long ago a majority has last answered the leader. `None`: not known.
+    /// The time since a majority last responded to the leader, if known.
     pub lease_age: Option<Duration>,
 }
 
@@ -113,16 +114,16 @@ pub struct GroupLine {
 pub struct ReplicaLine {
     /// The node that has the replica, or is to get it.
     pub node: NodeId,
-    /// Its id. A replica that is dropped and made again has another one.
+    /// The replica's id. A replica that is dropped and made again has another one.
     pub replica: ReplicaId,
-    /// What the row wants it to be. `None`: the replica is to be dropped.
+    /// The seat that the row assigns to the replica, or `None` if it is to be dropped.
     pub target_seat: Option<ReplicaSeat>,
-    /// What it is in its group, by the leader's report. `None`: no member, or no leader has
-    /// answered.
+    /// The replica's seat according to the leader, or `None` if it is not a member or no leader has
+    /// responded.
     pub seat: Option<ReplicaSeat>,
-    /// By its own node's report.
+    /// The replica's role according to its own node.
     pub role: Option<ReplicaRole>,
-    /// The index of the last entry that it has applied. `None`: its node has not reported it.
+    /// The index of the last entry that it has applied, if its node has reported it.
     pub applied: Option<u64>,
 }
 
@@ -138,15 +139,15 @@ pub enum ReplicaSeat {
 /// A group whose replicas are not yet what its row says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveLine {
-    /// [`group_name`] makes its name for operators.
+    /// The group. [`group_name`] formats it for operators.
     pub group: GroupId,
     /// The version of the row towards which it moves.
     pub version: u64,
     /// The last version that it has reached.
     pub settled: u64,
-    /// What the group has and the row has not. `None`: no leader has answered.
+    /// The seats that the group has and the row does not, or `None` if no leader has responded.
     pub from: Option<Vec<(NodeId, ReplicaSeat)>>,
-    /// What the row has and the group has not.
+    /// The seats that the row has and the group does not, or `None` if no leader has responded.
     pub to: Option<Vec<(NodeId, ReplicaSeat)>>,
     /// When this node first saw the move.
     pub since: Option<Timestamp>,
@@ -155,13 +156,13 @@ pub struct MoveLine {
 /// A replica that its leader brings up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TransferLine {
-    /// [`group_name`] makes its name for operators.
+    /// The group. [`group_name`] formats it for operators.
     pub group: GroupId,
     /// The node of the leader.
     pub from: NodeId,
     /// The node of the replica.
     pub to: NodeId,
-    /// By the report of the leader.
+    /// The progress that the leader reports.
     pub progress: TransferProgress,
 }
 
@@ -180,7 +181,7 @@ pub struct ClusterSummary {
     pub down: usize,
     /// Partitions with actors, so without the meta group and the registry.
     pub partitions: usize,
-    /// They split until there are so many.
+    /// The number of partitions at which splitting stops.
     pub target_partitions: usize,
     /// Partitions without a known owner.
     pub unowned: Vec<GroupId>,
@@ -189,13 +190,13 @@ pub struct ClusterSummary {
     /// How many storage nodes may fail at this moment, whichever they are, without loss of service.
     pub may_fail: usize,
     /// Whether a rolling restart may stop its next node. With one or two storage nodes: all their
-    /// copies are current.
+    /// replicas are current.
     pub may_stop: bool,
-    /// The zones that may not fail at this moment. Empty: any one zone may. `None`: the storage
-    /// nodes have no zones.
+    /// The zones that may not fail at this moment. It is empty if any one zone may fail, and `None`
+    /// if the storage nodes have no zones.
     pub needed_zones: Option<Vec<String>>,
-    /// Voters on nodes that have answered, which their leaders do not hear or which are not nearly
-    /// current.
+    /// The number of voters on responsive nodes that lag, or have no recent contact with their
+    /// leader.
     pub behind: usize,
     /// Groups that have lost their majority.
     pub without_quorum: Vec<GroupId>,
@@ -204,9 +205,10 @@ pub struct ClusterSummary {
 }
 
 impl ClusterSurvey {
-    /// The node that users see. For the node of a shared store, that is the node beside the app in
-    /// the same process. A store that has not answered, or has a process for itself, is shown as it
-    /// is.
+    /// Returns the node that represents `node` to users.
+    ///
+    /// For the node of a shared store, that is the node beside the app in the same process. A store
+    /// that has not responded, or has a process to itself, represents itself.
     pub fn process_node(&self, node: NodeId) -> NodeId {
         let is_store = self
             .state
@@ -219,8 +221,8 @@ impl ClusterSurvey {
             .unwrap_or(node)
     }
 
-    /// A node's [`distinct_name`] by its record, else by gossip, else its id. A shared store has
-    /// the name of its process.
+    /// Returns a node's [`distinct_name`] by its record, else by gossip, else its id. A shared
+    /// store has the name of its process.
     pub fn name(&self, node: NodeId) -> String {
         let node = self.process_node(node);
         let registered = distinct_name(&self.state, node);
@@ -230,7 +232,7 @@ impl ClusterSurvey {
             .unwrap_or_else(|| node.to_string())
     }
 
-    /// Registered nodes, by name. One process is one node.
+    /// Returns the registered nodes, sorted by name. One process counts as one node.
     pub fn nodes(&self) -> Vec<NodeLine> {
         let running = running_nodes(&self.reports, &self.view);
         let mut lines: Vec<_> = self
@@ -239,6 +241,8 @@ impl ClusterSurvey {
             .iter()
             .map(|(node, record)| self.node_line(*node, record, &running))
             .collect();
+
+        // Merge each shared store into the line of the process that holds it.
         let stores: Vec<_> = lines
             .extract_if(.., |line| self.process_node(line.node) != line.node)
             .collect();
@@ -251,6 +255,7 @@ impl ClusterSurvey {
                 holder.has_shared_store = true;
             }
         }
+
         lines.sort_by(|a, b| (&a.name, a.node).cmp(&(&b.name, b.node)));
         lines
     }
@@ -261,6 +266,7 @@ impl ClusterSurvey {
             .node(node)
             .filter(|report| report.presence != NodePresence::Down);
         let report = self.reports.get(&node);
+
         let count_partitions = |count: &dyn Fn(&GroupReport) -> bool| -> Option<usize> {
             let partitions = report?
                 .groups
@@ -272,6 +278,7 @@ impl ClusterSurvey {
             partition.holds_actors() && row.replica_on(node).is_some()
         };
         let placed = || self.state.partitions.iter().filter(is_placed).count();
+
         NodeLine {
             node,
             name: record.name.clone(),
@@ -339,13 +346,13 @@ impl ClusterSurvey {
                 .all(|(_, row)| row.possible_replica_on(node).is_none())
     }
 
-    /// Whether the node stops in order, or has left. Gossip may still list it, but it need not
-    /// respond.
+    /// Whether the node is stopping gracefully, or has left. Gossip may still list it, but it need
+    /// not respond.
     pub(super) fn may_be_absent(&self, node: NodeId) -> bool {
         self.is_stopping(node) || !self.state.nodes.contains_key(&node)
     }
 
-    /// Every partition, by number.
+    /// Returns a line for each partition with actors, ordered by number.
     pub fn partitions(&self) -> Vec<GroupLine> {
         let rows = self
             .state
@@ -367,7 +374,7 @@ impl ClusterSurvey {
         has_split.then(|| self.group(GroupId::Partition(parent.child()), row))
     }
 
-    /// The registry's group. `None`: it has not begun yet.
+    /// Returns the line of the registry's group, or `None` if it does not exist yet.
     pub fn registry(&self) -> Option<GroupLine> {
         let row = self.state.partitions.get(&PartitionId::REGISTRY)?;
         Some(self.group(GroupId::Partition(PartitionId::REGISTRY), row))
@@ -390,6 +397,7 @@ impl ClusterSurvey {
             .max();
         let owner = owner.or_else(|| self.gossiped_owner(group));
         let leading = leader.and_then(|leader| reports.get(&leader));
+
         let seat_for = |node: NodeId, replica: ReplicaId| {
             let member = leading?
                 .members
@@ -418,6 +426,7 @@ impl ClusterSurvey {
                 applied,
             }
         };
+
         let planned = row.replicas.iter().map(|placed| {
             let seat = if placed.learner {
                 ReplicaSeat::Learner
@@ -432,6 +441,7 @@ impl ClusterSurvey {
         let unplanned = unplanned
             .filter(|member| !is_placed(member.replica))
             .map(|member| line(member.node, member.replica, None));
+
         GroupLine {
             group,
             owner: owner.map(|(_, node)| node),
@@ -446,7 +456,7 @@ impl ClusterSurvey {
         }
     }
 
-    /// The owner by gossip, for nodes that have not answered.
+    /// Returns the owner according to gossip, among the nodes that have not responded.
     fn gossiped_owner(&self, group: GroupId) -> Option<(Epoch, NodeId)> {
         let GroupId::Partition(partition) = group else {
             return None;
@@ -460,7 +470,7 @@ impl ClusterSurvey {
             .max()
     }
 
-    /// Every group whose row is not settled.
+    /// Returns every group whose row is not settled.
     pub fn moves(&self) -> Vec<MoveLine> {
         let moving = self
             .state
@@ -481,6 +491,7 @@ impl ClusterSurvey {
                 .filter_map(|replica| Some((replica.node, side(replica)?)))
                 .collect()
         };
+
         let has_leader = line.leader.is_some();
         MoveLine {
             group: line.group,
@@ -492,7 +503,7 @@ impl ClusterSurvey {
         }
     }
 
-    /// Every replica that gets a snapshot or a long backlog, by group.
+    /// Returns every replica that gets a snapshot or a long backlog, by group.
     pub fn transfers(&self) -> Vec<TransferLine> {
         let leaders = self
             .state
@@ -536,6 +547,7 @@ impl ClusterSurvey {
             .partitions()
             .into_iter()
             .chain(self.child_without_row());
+
         ClusterSummary {
             storage: self
                 .state

@@ -1,5 +1,5 @@
-//! Since when each group moves. The placement table has no times, so each node notes when it first
-//! sees a move.
+//! Tracks when each group began to move. The placement table has no timestamps, so each node
+//! records when it first sees a move.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ impl GroupMoves {
         }
     }
 
-    /// A row with another version is another move.
+    /// Records new moves and forgets finished ones. A row with another version counts as a new
+    /// move.
     fn observe(&self, state: &MetaState, now: Timestamp) {
         let mut seen = self.seen.lock();
         let moving: BTreeMap<_, _> = state
@@ -39,6 +40,7 @@ impl GroupMoves {
             .filter(|(_, row)| !row.is_settled())
             .map(|(group, row)| (group, row.version))
             .collect();
+
         seen.retain(|group, (version, _)| moving.get(group) == Some(version));
         for (group, version) in moving {
             seen.entry(group).or_insert((version, now));

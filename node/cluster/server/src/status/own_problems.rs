@@ -1,5 +1,4 @@
-//! Lists the problems that follow from this node's figures, and says by gossip whether the node has
-//! any problem.
+//! Derives problems from this node's own state, and announces by gossip whether the node has any.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +10,15 @@ use callboard_network::peer::LinkRoute;
 
 use crate::joined_node::JoinedNode;
 
-/// Other nodes must learn of damage before they hand a group back to this one.
+/// How often the corruption flag is published. Other nodes must see it before they hand a group
+/// back to this one.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(400);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(1_200);
 
 /// Brings the list up to date for the parts of the node that this crate does not know.
 pub type ProblemLister = Box<dyn Fn(&NodeProblems) + Send + Sync>;
 
-/// The task that does both.
+/// The task that keeps this node's problems up to date, and announces them.
 pub struct OwnProblemWatch {
     pub joined: Arc<JoinedNode>,
     pub gossip: GossipHandle,
@@ -36,6 +36,7 @@ impl OwnProblemWatch {
                 _ = refresh_ticks.tick() => self.refresh_problems(),
                 () = clock::next_beat(ANNOUNCE_INTERVAL) => {}
             }
+
             self.gossip.publish(|announcement| {
                 announcement.data_corrupt = self.joined.groups().is_corrupt()
             });
@@ -46,6 +47,7 @@ impl OwnProblemWatch {
         let problems = self.joined.tasks().problems();
         (self.list_others)(problems);
         problems.set(ProblemKind::UnsafeSetting, self.unsynced_log());
+
         let has_problems = !problems.list().is_empty() || self.has_blocked_link();
         self.gossip
             .publish(|announcement| announcement.has_problems = has_problems);

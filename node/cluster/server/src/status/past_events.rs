@@ -1,8 +1,8 @@
 //! Keeps the past events of the node's list of problems across a restart, because the stop itself
 //! causes many of them.
 //!
-//! The file is written only when the events have changed, and it is not synced. The node runs on if
-//! it cannot read or write the file: the log has the events, too.
+//! The file is written only when the events have changed, and it is not synced. The node keeps
+//! running if it cannot read or write the file: the log has the events, too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 /// The file in the data directory. It exists only while there are past events.
 const PAST_EVENTS_FILE: &str = "past-events";
-/// A crash loses the events of this time. The node wakes at these moments anyway.
+/// How often changes are saved, and so how much a crash can lose. The node wakes at this interval
+/// anyway.
 const SAVE_INTERVAL: Duration = Duration::from_millis(1_200);
 
 static NOT_SAVED: RepeatedLine = RepeatedLine::new();
@@ -27,7 +28,7 @@ static NOT_SAVED: RepeatedLine = RepeatedLine::new();
 /// The file with the past events of one node.
 pub struct PastEventFile {
     path: PathBuf,
-    /// What the file has. `None`: it is damaged.
+    /// The events in the file, or `None` if it could not be read.
     saved: Option<Vec<Problem>>,
 }
 
@@ -42,6 +43,7 @@ impl PastEventFile {
                 return Self { path, saved: None };
             }
         };
+
         let now = clock::wall();
         for event in &events {
             problems.restore(
@@ -49,6 +51,7 @@ impl PastEventFile {
                 Timestamp::from_micros(event.until_us).saturating_since(now),
             );
         }
+
         Self {
             path,
             saved: Some(events.iter().map(SavedEvent::to_problem).collect()),
@@ -72,11 +75,13 @@ impl PastEventFile {
         if self.saved.as_ref() == Some(&listed) {
             return;
         }
+
         let now = clock::wall();
         let events: Vec<_> = events
             .into_iter()
             .map(|(problem, remaining)| SavedEvent::new(problem, now.saturating_add(remaining)))
             .collect();
+
         let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || write(&path, &events)).await;
         match written.unwrap_or_else(|join_error| Err(join_error.into())) {
@@ -151,6 +156,7 @@ fn write(path: &Path, events: &[SavedEvent]) -> io::Result<()> {
             removed => removed,
         };
     }
+
     let next = path.with_extension("next");
     std::fs::write(&next, checksum::seal(&serde_json::to_string(events)?))?;
     std::fs::rename(&next, path)

@@ -1,5 +1,5 @@
 //! The one list of the cluster's problems: those that the nodes report, and those that only a
-//! survey can see. Pure.
+//! survey can see. It does no I/O.
 //!
 //! The status, the console, the metric and the log all show this list, and add nothing to it.
 
@@ -18,10 +18,10 @@ use crate::clock_offsets::describe_offset;
 use crate::health::{ClusterHealth, ReplicaFlaw, SLOW_SYNC};
 use crate::shared_dir::SHARED_STORE;
 
-/// The most problems of one kind that are named. A wrong firewall rule may affect each pair of
+/// The maximum number of listed problems of one kind. A wrong firewall rule may affect each pair of
 /// nodes.
 const MAX_PER_KIND: usize = 20;
-/// For these kinds it does not matter which nodes report them. Each subject is listed once.
+/// The kinds for which it does not matter which nodes report them. Each subject is listed once.
 const CLUSTER_WIDE_KINDS: [ProblemKind; 10] = [
     ProblemKind::NoHost,
     ProblemKind::SplitStalled,
@@ -38,14 +38,14 @@ const CLUSTER_WIDE_KINDS: [ProblemKind; 10] = [
 /// A problem, and where it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterProblem {
-    /// `None`: it concerns the whole cluster.
+    /// The affected node, or `None` if the problem concerns the whole cluster.
     pub node: Option<NodeId>,
-    /// Its text names the node.
+    /// The problem, whose text names the node.
     pub problem: Problem,
 }
 
-/// The problems that `survey` shows, the worst kind first. Only those that nodes have reported have
-/// a beginning.
+/// Returns the problems that `survey` shows, the worst kind first. Only those that nodes have
+/// reported have a start time.
 pub fn find_problems(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     let summary = survey.summary();
     let health = survey.health();
@@ -53,6 +53,7 @@ pub fn find_problems(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
         survey,
         found: Vec::new(),
     };
+
     search.add_reported();
     search.check_lost_writes();
     search.check_majorities(&health);
@@ -64,11 +65,12 @@ pub fn find_problems(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     search.check_links(&health);
     search.add_for_cluster(too_few_replicas(survey, &summary));
     search.add_for_cluster(crate::upgrade::problem(&survey.state));
+
     sort_and_truncate(search.found)
 }
 
-/// Sorts the problems, merges those that are the same, and puts one line in place of the surplus of
-/// a kind.
+/// Sorts and deduplicates the problems, and replaces the surplus of each kind with one summary
+/// line.
 fn sort_and_truncate(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
     let identity = |entry: &ClusterProblem| {
         (
@@ -79,6 +81,7 @@ fn sort_and_truncate(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
     };
     found.sort_by_cached_key(|entry| (identity(entry), entry.problem.since));
     found.dedup_by_key(|entry| identity(entry));
+
     let mut listed = Vec::new();
     for same_kind in found.chunk_by(|entry, next| entry.problem.kind == next.problem.kind) {
         listed.extend(same_kind.iter().take(MAX_PER_KIND).cloned());
@@ -100,6 +103,7 @@ fn sort_and_truncate(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
     listed
 }
 
+/// Collects the problems that a survey shows, one check at a time.
 struct ProblemSearch<'a> {
     survey: &'a ClusterSurvey,
     found: Vec<ClusterProblem>,
@@ -138,6 +142,7 @@ impl ProblemSearch<'_> {
                     );
                 }
             }
+
             for (actor_type, count) in &report.waiting_reminders {
                 let description = format!(
                     "{count} due reminders of the type {actor_type} wait on {}, because the \
@@ -154,7 +159,7 @@ impl ProblemSearch<'_> {
         }
     }
 
-    /// Acknowledged writes that a node lacks, or that only one node still has.
+    /// Checks for acknowledged writes that a node is missing, or that only one node still has.
     fn check_lost_writes(&mut self) {
         let survey = self.survey;
         for (node, report) in &survey.reports {
@@ -172,6 +177,7 @@ impl ProblemSearch<'_> {
                     Problem::new(ProblemKind::WritesLost, description, advice).with_subject("log"),
                 );
             }
+
             if report.alarms.has_dropped_writes {
                 let description = format!(
                     "the cluster has lost acknowledged writes that {} still has. That node keeps \
@@ -188,6 +194,7 @@ impl ProblemSearch<'_> {
                     .with_subject("store"),
                 );
             }
+
             for directory in &report.alarms.kept_stores {
                 let description = format!(
                     "the cluster has lost acknowledged writes. {} keeps them in {directory}",
@@ -205,13 +212,14 @@ impl ProblemSearch<'_> {
         }
     }
 
-    /// Groups without a majority, and the nodes that they wait for.
+    /// Checks for groups without a majority, and names the nodes that they wait for.
     fn check_majorities(&mut self, health: &ClusterHealth) {
         let survey = self.survey;
         let waiting = || health.groups.iter().filter(|group| !group.has_majority);
         let Some(groups) = group_names(waiting().map(|group| group.group)) else {
             return;
         };
+
         let voters: BTreeSet<NodeId> = waiting()
             .flat_map(|group| &group.electorates)
             .flatten()
@@ -232,6 +240,7 @@ impl ProblemSearch<'_> {
             Some(_) | None => survey.name(node),
         };
         let missing: Vec<_> = missing.map(describe_node).collect();
+
         let description = format!(
             "no majority is up of: {groups}. What they hold waits for: {}",
             missing.join(", ")
@@ -252,6 +261,7 @@ impl ProblemSearch<'_> {
             let description = format!("no leader has reported for: {groups}");
             self.add_for_cluster([Problem::new(ProblemKind::NoLeader, description, advice)]);
         }
+
         // The halves of each split have no owner for a moment. That only lasts if a node fails, or
         // the split stalls.
         let mut reported = self
@@ -294,6 +304,7 @@ impl ProblemSearch<'_> {
                 );
             }
         }
+
         for node in survey
             .unresponsive
             .iter()
@@ -312,6 +323,7 @@ impl ProblemSearch<'_> {
                 ),
             );
         }
+
         for (node, offset_micros) in &survey.skewed_clocks {
             let offset = describe_offset(*offset_micros);
             let description = format!(
@@ -346,6 +358,7 @@ impl ProblemSearch<'_> {
                 ),
             );
         }
+
         let is_storage = |node| {
             survey
                 .state
@@ -380,6 +393,7 @@ impl ProblemSearch<'_> {
         let flaws: BTreeSet<_> = voters
             .filter_map(|replica| Some((replica.node, replica.flaw?)))
             .collect();
+
         for (node, flaw) in flaws {
             let (subject, state) = match flaw {
                 ReplicaFlaw::NoRecentContact => {
@@ -412,6 +426,7 @@ impl ProblemSearch<'_> {
             let Some((restarts, cause)) = line.progress.restarts else {
                 continue;
             };
+
             let sender = survey.name(line.from);
             let (reason, advice) = match cause {
                 RestartCause::Interrupted => (
@@ -429,6 +444,7 @@ impl ProblemSearch<'_> {
                     ),
                 ),
             };
+
             let group = group_name(line.group);
             let receiver = survey.name(line.to);
             let times = human::pluralize(restarts, "time", "times");
@@ -471,6 +487,7 @@ impl ProblemSearch<'_> {
                         .with_subject(other.to_string()),
                 );
             }
+
             let unheard = report
                 .unheard_by_udp
                 .iter()
@@ -495,8 +512,10 @@ impl ProblemSearch<'_> {
     }
 }
 
-/// One storage node is the usual case on a laptop, and no problem. Commands and console say it in
-/// their own words.
+/// Returns a problem if the cluster has too few replicas to survive the loss of a node.
+///
+/// One storage node is normal on a laptop, and no problem. The commands and the console mention it
+/// themselves.
 fn too_few_replicas(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Problem> {
     let replicas = survey
         .state
@@ -506,6 +525,7 @@ fn too_few_replicas(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<
     let problem = |description: &str, advice: &str| {
         Some(Problem::new(ProblemKind::FewCopies, description, advice))
     };
+
     match summary.storage {
         1 => None,
         storage @ (0 | 2) => problem(
@@ -539,7 +559,7 @@ fn may_split_now(map: PartitionMap, group: GroupId) -> bool {
         .any(|half| group == GroupId::Partition(half.partition))
 }
 
-/// `None`: there are no groups.
+/// Joins the names of `groups` with commas. Returns `None` if there are none.
 fn group_names(groups: impl Iterator<Item = GroupId>) -> Option<String> {
     let names: Vec<_> = groups.map(group_name).collect();
     (!names.is_empty()).then(|| names.join(", "))

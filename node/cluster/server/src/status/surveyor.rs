@@ -1,5 +1,4 @@
-//! Collects what is known of the cluster: for an operator, for the readiness probe, and for the log
-//! and the metrics.
+//! Surveys the state of the cluster for operators, the readiness probe, the log and the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,16 +26,16 @@ use crate::joined_node::JoinedNode;
 use crate::reports::{LocalReporter, ReportClient};
 use crate::status_report::StatusReport;
 
-/// How often the node checks the health of the cluster, and how long after its start it begins.
+/// How often the node checks the health of the cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// How often the log repeats a warning.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause before the nodes are asked again. Probes within this time share one survey.
+/// The delay before a survey is repeated. Probes within this time share one survey.
 const SURVEY_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A survey is repeated for this long while a leader changes.
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_millis(300);
-/// How many nodes are asked at a time.
+/// How many nodes are queried at a time.
 const MAX_CONCURRENT_QUERIES: usize = 256;
 /// How many nodes without replicas a check asks for their problems.
 const MAX_TROUBLED_NODES: usize = 64;
@@ -49,8 +48,8 @@ const LOGGED_PROBLEMS: [ProblemKind; 4] = [
     ProblemKind::LinkBlocked,
 ];
 
-/// Makes a [`ClusterSurvey`] from the meta group, gossip and the reports of the nodes. Clones share
-/// it.
+/// Builds a [`ClusterSurvey`] from the meta group, gossip and the nodes' reports. Clones share
+/// their state.
 #[derive(Clone)]
 pub struct ClusterSurveyor {
     joined: Arc<JoinedNode>,
@@ -60,8 +59,8 @@ pub struct ClusterSurveyor {
     moves: GroupMoves,
     first_seen: ProblemsFirstSeen,
     last_check: Arc<Mutex<Option<LastCheck>>>,
-    /// Locked during the survey for a probe: the probe needs no token, and many of them must not
-    /// flood the other nodes.
+    /// The last readiness probe. The lock is held during its survey: probes need no token, and many
+    /// of them must not flood the other nodes.
     last_probe: Arc<tokio::sync::Mutex<LastProbe>>,
 }
 
@@ -98,17 +97,18 @@ impl ClusterSurveyor {
         }
     }
 
-    /// Asks all registered nodes for their reports, whatever gossip says of them.
+    /// Fetches the reports of all registered nodes, even those that gossip considers down.
     pub async fn survey(&self) -> ClusterSurvey {
         self.survey_until_stable(|state| state.nodes.keys().copied().collect())
             .await
     }
 
-    /// Asks only the nodes that may have replicas. A cluster may have thousands of others.
+    /// Surveys only the nodes that may have replicas. A cluster may have thousands of others.
     pub async fn survey_storage_nodes(&self) -> ClusterSurvey {
         self.survey_until_stable(storage_nodes).await
     }
 
+    /// Surveys the selected nodes, and retries for a short time while a leader is changing.
     async fn survey_until_stable(
         &self,
         select_nodes: impl Fn(&MetaState) -> Vec<NodeId>,
@@ -130,7 +130,9 @@ impl ClusterSurveyor {
         }
     }
 
-    /// `local_sync_time`: the sync by which the disk of this node is judged.
+    /// Fetches the reports of `nodes` and adds that of this node.
+    ///
+    /// `local_sync_time` returns the sync duration by which the local disk is judged.
     async fn survey_once(
         &self,
         mut nodes: Vec<NodeId>,
@@ -138,6 +140,7 @@ impl ClusterSurveyor {
     ) -> ClusterSurvey {
         let (joined, me) = (&self.joined, self.joined.node());
         nodes.retain(|node| *node != me);
+
         let requests =
             stream::iter(nodes).map(|node| async move { (node, self.reports.fetch(node).await) });
         let responses = requests
@@ -145,6 +148,7 @@ impl ClusterSurveyor {
             .collect::<Vec<_>>();
         let (responses, disk_wait) =
             futures_util::future::join(responses, self.local_reporter.probe_disk()).await;
+
         let (view, state) = (self.view.borrow().clone(), joined.meta.state());
         let local_report = StatusReport {
             slowest_sync: local_sync_time(&self.local_reporter.groups).max(disk_wait),
@@ -159,6 +163,7 @@ impl ClusterSurveyor {
                 None => {}
             }
         }
+
         let clocks = skewed_clocks(joined, &state);
         ClusterSurvey {
             local_node: me,
@@ -175,8 +180,8 @@ impl ClusterSurveyor {
         !self.joined.groups().statuses().is_empty()
     }
 
-    /// Waits about `limit` until the copies on this node count. If they do not, this returns the
-    /// reason.
+    /// Waits up to about `limit` for this node's replicas to be healthy, and returns the reason if
+    /// they are not.
     pub async fn unready_reason(&self, limit: Duration) -> Option<&'static str> {
         let deadline = clock::monotonic().saturating_add(limit);
         loop {
@@ -196,6 +201,8 @@ impl ClusterSurveyor {
                 ReplicaFlaw::Corrupt => "the data of this node is damaged",
                 ReplicaFlaw::Stopping => "the node is stopping",
             };
+
+            // Give up if another attempt of the same length would miss the deadline.
             let now = clock::monotonic();
             if now.saturating_add(now.saturating_since(began) + SURVEY_RETRY_DELAY) >= deadline {
                 return Some(reason);
@@ -204,6 +211,7 @@ impl ClusterSurveyor {
         }
     }
 
+    /// Returns what is wrong with this node's replicas, reusing a recent probe if there is one.
     async fn probe_local_replicas(&self) -> Option<ReplicaFlaw> {
         // A storage node without replicas may be waiting for those of a lost disk.
         let role = self
@@ -216,6 +224,7 @@ impl ClusterSurveyor {
         if !self.has_replicas() && role != Some(StoredRole::Storage) {
             return None;
         }
+
         let mut last = self.last_probe.lock().await;
         if last
             .ended_at
@@ -236,7 +245,8 @@ impl ClusterSurveyor {
         last.flaw
     }
 
-    /// The summary of the last check. `None`: the node holds no replicas, or has just started.
+    /// Returns the summary of the last check, or `None` if the node holds no replicas or has just
+    /// started.
     pub fn recent_summary(&self) -> Option<ClusterSummary> {
         self.last_check
             .lock()
@@ -244,7 +254,8 @@ impl ClusterSurveyor {
             .map(|check| check.summary.clone())
     }
 
-    /// The problems of the last check. `None`: as for the summary.
+    /// Returns the problems of the last check, or `None` if the node holds no replicas or has just
+    /// started.
     pub fn recent_problems(&self) -> Option<Vec<ClusterProblem>> {
         self.last_check
             .lock()
@@ -252,7 +263,7 @@ impl ClusterSurveyor {
             .map(|check| check.problems.clone())
     }
 
-    /// The problems that `survey` shows, each with its beginning.
+    /// Returns the problems that `survey` shows, each with the time at which it was first seen.
     pub async fn problems(
         survey: &ClusterSurvey,
         queries: &NodeQueryClient,
@@ -267,6 +278,7 @@ impl ClusterSurveyor {
         let checks = async {
             let (mut majority_warning, mut replica_warning) =
                 (LastingWarning::default(), LastingWarning::default());
+
             tokio::time::sleep(FIRST_CHECK_DELAY).await;
             loop {
                 let (lost_majorities, replica_problems) = self.check().await;
@@ -278,6 +290,7 @@ impl ClusterSurveyor {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
+
         tokio::select! {
             biased;
             () = self.joined.tasks().stopping() => {}
@@ -285,7 +298,8 @@ impl ClusterSurveyor {
         }
     }
 
-    /// Returns which nodes the cluster waits for, and what is wrong with those that run.
+    /// Runs one health check, and returns two warnings: about lost majorities, and about the nodes
+    /// that are running.
     async fn check(&self) -> (Option<String>, Option<String>) {
         let (has_replicas, view) = (self.has_replicas(), self.view.borrow().clone());
         // There may be thousands of nodes without replicas. They ask the others only if gossip
@@ -298,11 +312,13 @@ impl ClusterSurveyor {
             self.first_seen.observe(&[]);
             return (None, None);
         }
+
         let survey = self
             .survey_until_stable(|state| nodes_to_check(state, &view))
             .await;
         let problems = find_problems(&survey);
         self.first_seen.observe(&problems);
+
         let warnings = (
             format_warning(&problems, &[ProblemKind::NoMajority]),
             format_warning(&problems, &LOGGED_PROBLEMS),
@@ -315,8 +331,8 @@ impl ClusterSurveyor {
     }
 }
 
-/// Whether the survey may have met a hand-over: a leader changes, or has not claimed its partition
-/// yet.
+/// Whether the survey may have overlapped with a handover: a leader is changing, or has not claimed
+/// its partition yet.
 fn is_changing(survey: &ClusterSurvey) -> bool {
     let is_unclaimed = survey
         .partitions()
@@ -325,7 +341,7 @@ fn is_changing(survey: &ClusterSurvey) -> bool {
     is_unclaimed || survey.health().is_changing()
 }
 
-/// The problems of these kinds in one line. `None`: there are none.
+/// Formats the problems of these kinds as one line, if there are any.
 fn format_warning(problems: &[ClusterProblem], kinds: &[ProblemKind]) -> Option<String> {
     let matching = problems
         .iter()
@@ -334,7 +350,7 @@ fn format_warning(problems: &[ClusterProblem], kinds: &[ProblemKind]) -> Option<
     (!texts.is_empty()).then(|| texts.join(". "))
 }
 
-/// The storage nodes, and other nodes that say by gossip that they have problems.
+/// Returns the storage nodes, and other nodes that announce problems by gossip.
 fn nodes_to_check(state: &MetaState, view: &ClusterView) -> Vec<NodeId> {
     let storage = storage_nodes(state);
     let troubled = view
@@ -364,8 +380,8 @@ fn storage_nodes(state: &MetaState) -> Vec<NodeId> {
     stores.map(|(node, _)| *node).collect()
 }
 
-/// Logs a warning that two checks in a row have found. A node that starts again is down, and then
-/// behind, for a moment.
+/// A warning that is logged only if two checks in a row find it. A restarting node is briefly down
+/// and then lags, which deserves no warning.
 #[derive(Default)]
 struct LastingWarning {
     previous: Option<String>,
@@ -373,10 +389,12 @@ struct LastingWarning {
 }
 
 impl LastingWarning {
+    /// Records the result of a check. Logs `resolved_message` when a logged warning has ended.
     fn record(&mut self, warning: Option<String>, resolved_message: &str) {
         if std::mem::replace(&mut self.previous, warning.clone()) != warning {
             return;
         }
+
         let now = clock::monotonic();
         let Some(text) = warning else {
             if self.logged.take().is_some() {
@@ -384,6 +402,7 @@ impl LastingWarning {
             }
             return;
         };
+
         if self.logged.as_ref().is_none_or(|(logged, at)| {
             *logged != text || now.saturating_since(*at) >= WARNING_INTERVAL
         }) {

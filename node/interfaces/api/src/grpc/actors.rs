@@ -54,6 +54,7 @@ pub async fn invoke(
     })?;
     let mut headers = HeaderMap::try_with_capacity(request.metadata.len() + RESERVED_HEADERS)
         .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
+
     // The metadata of the gRPC call is not passed on to the actor, except for the trace.
     for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
         if let Some(value) = metadata.get(&name) {
@@ -61,6 +62,7 @@ pub async fn invoke(
         }
     }
     let trace_headers = headers.clone();
+
     let key_headers = idempotency::KEY_HEADERS;
     for name in &key_headers {
         for value in metadata.get_all(name) {
@@ -70,8 +72,8 @@ pub async fn invoke(
         }
     }
     for (name, value) in request.metadata {
-        // Other metadata is left out if it is no valid header. Without its key, the call could run
-        // twice.
+        // Metadata that is not a valid header is dropped, except for the idempotency key: without
+        // it, the call could run twice.
         let is_idempotency_key = key_headers
             .iter()
             .any(|header| name.eq_ignore_ascii_case(header.as_str()));
@@ -90,6 +92,7 @@ pub async fn invoke(
             .entry(CONTENT_TYPE)
             .or_insert(HeaderValue::from_static("application/json"));
     }
+
     let call = api::ActorCall {
         caller: &node.config.app_id,
         method: &method,
@@ -113,6 +116,7 @@ pub async fn get_state(
     let Some(value) = api::state::get(node, &actor, &request.key).await? else {
         return Ok(GetActorStateResponse::default());
     };
+
     let expires = api::state::expiry(&value).map(|expires| ("ttlExpireTime".to_owned(), expires));
     Ok(GetActorStateResponse {
         data: value.value,
@@ -137,6 +141,7 @@ pub async fn save_state(
         return Err(ApiError::new(ApiCode::ActorStateTransactionSave, reason)
             .with_grpc(GrpcCode::Unimplemented));
     }
+
     api::state::save(node, &actor, source, ops, now).await
 }
 
@@ -148,6 +153,7 @@ fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<
             Ok(row.key.clone())
         }
     };
+
     match row.operation_type.as_str() {
         "upsert" => {
             let value = row
@@ -187,7 +193,7 @@ pub async fn put_reminder(
     api::reminders::put(node, &actor, source, &request.name, reminder).await
 }
 
-/// The JSON string for these bytes. `None` if they are empty.
+/// Encodes bytes as a JSON string in base64. Returns `None` if they are empty.
 fn to_base64_json(data: &Bytes) -> Option<Bytes> {
     (!data.is_empty()).then(|| format!("\"{}\"", STANDARD.encode(data)).into())
 }
@@ -247,6 +253,7 @@ pub async fn get_reminder(
 ) -> Result<GetActorReminderResponse, ApiError> {
     let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
     let reminder = api::reminders::get(node, &actor, &request.name).await?;
+
     let ActorReminder {
         actor_type,
         actor_id,
@@ -274,6 +281,7 @@ pub async fn list_reminders(
             name,
             reminder: Some(reminder_message(actor, reminder)),
         };
+
     let reminders = match request.actor_id {
         Some(id) => {
             let actor = actor_key(node, &request.actor_type, &id)?;
@@ -322,7 +330,7 @@ pub async fn put_timer(
     api::timers::put(node, &actor, source, &request.name, timer).await
 }
 
-/// Succeeds even if there is no such timer.
+/// Deletes a timer. Succeeds even if there is no such timer.
 pub async fn delete_timer(
     node: &NodeContext,
     source: WriteSource,

@@ -11,7 +11,7 @@ use super::unary;
 use crate::context::NodeContext;
 use crate::operations::bindings as api;
 
-/// `InvokeBinding`. Both messages may have `limit` bytes at most.
+/// Handles `InvokeBinding`. Both messages may have `limit` bytes at most.
 pub async fn invoke(
     node: &NodeContext,
     limit: u64,
@@ -22,6 +22,7 @@ pub async fn invoke(
         Ok(message) => message,
         Err(error) => return unary::status_response(error.into()),
     };
+
     let InvokeBindingRequest {
         name,
         data,
@@ -34,6 +35,7 @@ pub async fn invoke(
         metadata: metadata.into_iter().collect(),
         headers,
     };
+
     match api::invoke(node, &name, &request).await {
         (Ok(response), headers) => {
             let (data, metadata) = (

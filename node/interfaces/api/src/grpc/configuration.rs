@@ -21,7 +21,7 @@ use super::{streams, unary};
 use crate::context::NodeContext;
 use crate::operations::configuration::{self, ConfigurationWatch};
 
-/// How many changes a subscription holds that its app has not read.
+/// The maximum number of unread changes that a subscription buffers.
 const MAX_BUFFERED_CHANGES: usize = 8;
 
 pub async fn get(
@@ -36,7 +36,7 @@ pub async fn get(
     })
 }
 
-/// Answers with a stream of changes, which lasts until the app ends the subscription or
+/// Responds with a stream of changes, which lasts until the app ends the subscription or
 /// disconnects, or the node closes its servers.
 pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
     let (request, _memory) = match frame::decode::<SubscribeConfigurationRequest>(body) {
@@ -47,11 +47,13 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
         Ok(watch) => watch,
         Err(error) => return unary::error_response(error),
     };
+
     let (changes, receiver) = mpsc::channel(MAX_BUFFERED_CHANGES);
     let first = SubscribeConfigurationResponse {
         id: watch.id.clone(),
         ..SubscribeConfigurationResponse::default()
     };
+
     node.tasks()
         .spawn(TaskKind::Work, "configuration", async move {
             loop {
@@ -65,16 +67,18 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
                         id: watch.id.clone(),
                         items: HashMap::from([changed]),
                     }),
-                    // Also when the node stops: an error would crash apps that use Dapr's SDK 3.6
-                    // for JavaScript.
+                    // End with OK even when the node stops: an error would crash apps that use
+                    // Dapr's SDK 3.6 for JavaScript.
                     None => Err(GrpcStatus::new(Code::Ok, "")),
                 };
+
                 let is_end = message.is_err();
                 if changes.send(message).await.is_err() || is_end {
                     return;
                 }
             }
         });
+
     streams::response(Some(first), ReceiverStream::new(receiver))
 }
 

@@ -31,10 +31,11 @@ use super::{streams, unary};
 use crate::context::NodeContext;
 use crate::large_requests::API_USER;
 
-/// The responses have their own share of the compute pool, so they never wait behind the app's
+/// The share of the compute pool for the app's responses, so that they never wait behind its
 /// requests.
 const RESPONSES_USER: &str = "actor-answers";
 
+/// Reads the app's initial message, and hands the stream to the app channel.
 pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     // Messages have the same limit as the responses of HTTP apps.
     let mut messages = GrpcMessages::new(body, ChannelLimits::from_config(&node.config).body);
@@ -68,6 +69,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     for warning in &types.warnings {
         tracing::warn!("the app's initial request: {warning}");
     }
+
     let (responses, requests) = match node.app().host_over_stream(types) {
         Ok(open) => open,
         Err(error) => {
@@ -77,6 +79,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
             ));
         }
     };
+
     let mut messages = messages.uncounted();
     let tasks = node.tasks().clone();
     node.tasks()
@@ -93,20 +96,22 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
                     }
                 }
             };
+
             tokio::select! {
                 biased;
                 () = tasks.stopping() => {}
                 () = receiving => tracing::info!("the app's event stream has ended"),
             }
         });
+
     let welcome = ToApp {
         response_type: Some(ResponseType::InitialResponse(Welcome {})),
     };
     streams::response(Some(welcome), ReceiverStream::new(requests).map(Ok))
 }
 
-/// The types that the app hosts. Converts the message into the JSON of `/dapr/config`, and parses
-/// that.
+/// Returns the types that the app hosts. Converts the message into the JSON of `/dapr/config`, and
+/// parses that.
 fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Error> {
     let mut document = settings_json(
         &initial.entities,
@@ -117,6 +122,7 @@ fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Er
     if let Some(drain) = initial.drain_rebalanced_actors {
         document.insert("drainRebalancedActors".to_owned(), drain.into());
     }
+
     let blocks = initial.entities_config.iter().map(|config| {
         let (idle, drain) = (config.actor_idle_timeout, config.drain_ongoing_call_timeout);
         Value::Object(settings_json(
@@ -127,6 +133,7 @@ fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Er
         ))
     });
     document.insert("entitiesConfig".to_owned(), blocks.collect());
+
     actor_config::parse(Value::Object(document).to_string().as_bytes())
 }
 
@@ -138,6 +145,7 @@ fn settings_json(
 ) -> Map<String, Value> {
     let mut settings = Map::new();
     settings.insert("entities".to_owned(), entities.into());
+
     for (name, duration) in [
         ("actorIdleTimeout", idle),
         ("drainOngoingCallTimeout", drain),
@@ -149,6 +157,7 @@ fn settings_json(
             settings.insert(name.to_owned(), text.into());
         }
     }
+
     if let Some(reentrancy) = reentrancy {
         let depth = reentrancy.max_stack_depth;
         settings.insert(

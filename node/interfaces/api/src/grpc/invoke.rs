@@ -28,6 +28,7 @@ pub struct CalledService {
     pub method: String,
 }
 
+/// Handles `InvokeService`, and records the called app and method in the response.
 pub async fn handle(
     invoker: &ServiceInvoker,
     limit: u64,
@@ -38,6 +39,7 @@ pub async fn handle(
         Ok(request) => request,
         Err(error) => return unary::status_response(error.into()),
     };
+
     let method = request
         .message
         .as_ref()
@@ -47,6 +49,7 @@ pub async fn handle(
         app_id: request.id.clone(),
         method,
     };
+
     let mut response = call(invoker, limit, metadata, request).await;
     response.extensions_mut().insert(service);
     response
@@ -78,6 +81,7 @@ async fn call(
         Ok(response) => response,
         Err(error) => return unary::error_response(error),
     };
+
     // An app's response streams without a limit, but here it must fit in one message.
     match to_grpc_response(response, limit).await {
         Ok(response) => response,
@@ -85,13 +89,14 @@ async fn call(
     }
 }
 
-/// The call as an HTTP request.
+/// Converts the call to an HTTP request.
 fn to_http_request(
     message: InvokeRequest,
     mut metadata: HeaderMap,
 ) -> Result<Request<Body>, http::uri::InvalidUri> {
     let extension = message.http_extension.unwrap_or_default();
     let data = message.data.unwrap_or_default();
+
     metadata.remove(CONTENT_TYPE);
     metadata.remove(CONTENT_LENGTH);
     if let Ok(content_type) = HeaderValue::try_from(message.content_type)
@@ -99,6 +104,7 @@ fn to_http_request(
     {
         metadata.insert(CONTENT_TYPE, content_type);
     }
+
     let mut request = Request::new(Body::full(data.value));
     if !data.type_url.is_empty() {
         metadata
@@ -106,6 +112,7 @@ fn to_http_request(
             .or_insert(internal_headers::PROTOBUF);
         request.extensions_mut().insert(TypeUrl(data.type_url));
     }
+
     *request.method_mut() = to_http_method(extension.verb());
     *request.headers_mut() = metadata;
     if !extension.querystring.is_empty() {
@@ -115,7 +122,7 @@ fn to_http_request(
     Ok(request)
 }
 
-/// The HTTP method. POST if the call names none.
+/// Converts a verb to an HTTP method. The default is POST.
 fn to_http_method(verb: Verb) -> Method {
     match verb {
         Verb::Get => Method::GET,
@@ -130,7 +137,7 @@ fn to_http_method(verb: Verb) -> Method {
     }
 }
 
-/// The app's response as a message, or its error as a status.
+/// Converts the app's response to a message, or its error to a status.
 async fn to_grpc_response(
     response: Response<Body>,
     limit: u64,
@@ -148,8 +155,10 @@ async fn to_grpc_response(
     };
     let type_url = text(head.headers.remove(internal_headers::TYPE_URL));
     let content_type = text(head.headers.remove(CONTENT_TYPE));
+
     let mut metadata = headers::into_metadata(head.headers);
     metadata.insert(HTTP_STATUS, status);
+
     let error_response = |status: GrpcStatus, metadata: HeaderMap| {
         let mut response = unary::status_response(status);
         for (name, value) in metadata.iter() {
@@ -160,7 +169,9 @@ async fn to_grpc_response(
     if let Some(status) = app_status {
         return Ok(error_response(status, metadata));
     }
-    // Read up to twice the limit, so that the error for a slightly larger answer can name its size.
+
+    // Read up to twice the limit, so that the error for a slightly larger response can name its
+    // size.
     let value = body.collect(limit.saturating_mul(2)).await?;
     if !head.status.is_success() {
         return Ok(error_response(
@@ -168,6 +179,7 @@ async fn to_grpc_response(
             metadata,
         ));
     }
+
     let response = InvokeResponse {
         data: Some(Any {
             type_url,

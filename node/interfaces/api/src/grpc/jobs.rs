@@ -101,6 +101,7 @@ fn job_message((name, job): api::NamedJob) -> Job {
             })
         }
     };
+
     let non_empty = |text: String| (!text.is_empty()).then_some(text);
     Job {
         name,

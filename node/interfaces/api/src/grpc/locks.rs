@@ -24,6 +24,7 @@ pub async fn lock(
         Ok(request) => request,
         Err(error) => return unary::status_response(error.into()),
     };
+
     match locks::lock(node, kind, &request).await {
         Ok(response) => unary::ok_response(
             &TryLockResponse {

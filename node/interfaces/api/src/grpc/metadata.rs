@@ -1,5 +1,5 @@
-//! The node's metadata as a message. It contains the counts of active actors twice, because some
-//! clients read only the older field.
+//! The node's metadata over gRPC. The message contains the counts of active actors twice, because
+//! some clients read only the older field.
 
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::actor_runtime::ActorRuntimeStatus;
@@ -53,6 +53,7 @@ fn metadata_message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
         .as_ref()
         .map_or(0, |workers| saturating_i32(workers.count));
     let policies = metadata.workflow_access_policies.iter();
+
     GetMetadataResponse {
         id: metadata.id.to_owned(),
         active_actors_count: active_actor_counts(&metadata.actors),
@@ -120,6 +121,7 @@ fn subscription_message(info: &SubscriptionInfo<'_>) -> PubsubSubscription {
         r#match: rule.condition.into(),
         path: rule.path.into(),
     });
+
     PubsubSubscription {
         pubsub_name: info.pubsubname.to_owned(),
         topic: info.topic.to_owned(),

@@ -54,7 +54,8 @@ pub enum DaprMethod {
     SubscribeConfiguration,
     UnsubscribeConfiguration,
     TryLock,
-    /// Dapr does not have it, so it is in a service of its own. It has the messages of `TryLock`.
+    /// Prolongs a lock, with the messages of `TryLock`. Dapr has no such method, so it is in a
+    /// separate service.
     ProlongLock,
     Unlock,
     ScheduleJob,
@@ -112,11 +113,13 @@ impl CalledMethod {
             };
             return DaprMethod::from_name(name).map_or_else(missing, CalledMethod::Dapr);
         }
+
         if let Some(name) = path.strip_prefix(TASK_HUB) {
             return TaskHubMethod::from_name(name)
                 .map(DaprMethod::TaskHub)
                 .map_or(CalledMethod::Unknown, CalledMethod::Dapr);
         }
+
         match path {
             "/callboard.v1.Locks/Prolong" => CalledMethod::Dapr(DaprMethod::ProlongLock),
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo" => {

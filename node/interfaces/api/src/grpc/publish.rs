@@ -1,4 +1,4 @@
-//! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its response
+//! Publishing over gRPC. A bulk publish has the status OK even if entries have failed: its response
 //! lists them.
 
 use callboard_dapr::pubsub::bulk::PublishEntry;
@@ -27,6 +27,7 @@ pub async fn single(
         data_content_type,
         metadata,
     } = request;
+
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
     let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
@@ -46,9 +47,11 @@ pub async fn bulk(
         mut entries,
         metadata,
     } = request;
+
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
     let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
+
     let entries: Vec<_> = entries
         .iter_mut()
         .map(|entry| PublishEntry {
@@ -60,6 +63,7 @@ pub async fn bulk(
         .collect();
     let metadata: EventMetadata = metadata.into_iter().collect();
     let failed = call.publish_bulk(entries, metadata).await?;
+
     let failed = failed
         .into_iter()
         .map(|failure| BulkPublishResponseFailedEntry {

@@ -1,4 +1,4 @@
-//! The record of a call in the metrics, the log and its trace.
+//! Records a call in the metrics, the log and its trace.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use http::Uri;
 use crate::admission::ApiLog;
 use crate::metrics::{ApiMetrics, Label};
 
-/// A call of this API. It counts when this is dropped: when its response has ended, or when the
-/// caller has left.
+/// The record of a gRPC call. It is written on drop: when the response has ended, or when the
+/// caller has disconnected.
 pub struct RpcRecord {
     pub metrics: Arc<ApiMetrics>,
     pub label: Label,
@@ -22,7 +22,7 @@ pub struct RpcRecord {
     pub started: Instant,
     pub log: Option<ApiLog>,
     pub span: Span,
-    /// `None` until the call has ended.
+    /// The status of the call, once it has ended.
     pub status: Option<Code>,
     pub code: Option<ApiCode>,
     /// The lengths of the request and of the response. `None` if the call streams.
@@ -50,6 +50,7 @@ impl Drop for RpcRecord {
             self.lengths,
             elapsed,
         );
+
         if let Some(log) = self.log.take() {
             log.write("gRPC", status as u16, None, elapsed);
         }

@@ -1,4 +1,4 @@
-//! The reflection service, through which tools such as `grpcurl` find out the methods of the API.
+//! The reflection service, through which tools such as `grpcurl` discover the methods of the API.
 //!
 //! Source: "GRPC Server Reflection Protocol", in the documentation of gRPC.
 
@@ -20,8 +20,8 @@ use super::unary;
 type ServeReflection =
     Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<tonic::body::Body>> + Send + Sync>;
 
-/// Both versions of the service. `None` if the descriptors in the binary are invalid, which a test
-/// excludes.
+/// Both versions of the reflection service. A version is `None` if the descriptors in the binary
+/// are invalid, which a test rules out.
 pub struct ReflectionService {
     v1: Option<ServeReflection>,
     v1alpha: Option<ServeReflection>,
@@ -51,6 +51,7 @@ impl ReflectionService {
                 "reflection is not available",
             ));
         };
+
         let aborted = |status: tonic::Status| body::Error::Aborted(status.to_string());
         serve(request)
             .await

@@ -35,6 +35,7 @@ pub async fn get_bulk(
             },
         )
     };
+
     Ok(GetBulkSecretResponse {
         data: all.into_iter().map(to_entry).collect(),
     })

@@ -59,6 +59,7 @@ pub async fn get_bulk(
             ..BulkStateItem::default()
         },
     };
+
     let items = api::get_bulk(node, &store_name, keys, parallelism.into(), &requested).await?;
     Ok(GetBulkStateResponse {
         items: items.into_iter().map(item).collect(),

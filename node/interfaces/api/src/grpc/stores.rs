@@ -19,7 +19,7 @@ use crate::span_tags::tag_store;
 
 /// A request to a store.
 pub trait StoreRequest: Name + Default {
-    /// What the store has, in Dapr's words.
+    /// Dapr's name for this kind of store.
     const SYSTEM: &'static str;
 
     /// The name of the store.
@@ -42,7 +42,7 @@ requests!("state": GetStateRequest, GetBulkStateRequest, SaveStateRequest, Delet
 requests!("state": ExecuteStateTransactionRequest, QueryStateRequest);
 requests!("secrets": GetSecretRequest, GetBulkSecretRequest);
 
-/// As [`unary::handle`]. `span` is that of the call, and `method` its path.
+/// Handles a unary call, and tags its `span` with the store. `method` is the path of the call.
 pub async fn handle<Q, A, F>(
     (span, method): (&mut Span, &str),
     limit: u64,

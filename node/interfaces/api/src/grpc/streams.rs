@@ -21,11 +21,11 @@ use crate::context::{NodeContext, NodePhase};
 
 /// How long to wait for the first message of an app.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same while the node drains. The message of a new stream may be on its way.
+/// How long to wait for the first message while the node drains. It may already be in transit.
 const DRAIN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Waits until `read` has the first message of a subscription. A silent stream does not hold up the
-/// stop of the node.
+/// Waits until `read` yields the first message of a subscription. An idle stream does not delay the
+/// shutdown of the node.
 pub async fn first_message<M>(
     node: &NodeContext,
     read: impl Future<Output = Result<M, frame::Error>>,
@@ -35,6 +35,7 @@ pub async fn first_message<M>(
         let closed = node.subscriptions.closed.cancelled();
         let _elapsed = tokio::time::timeout(DRAIN_GRACE_PERIOD, closed).await;
     };
+
     tokio::select! {
         biased;
         first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, read) => match first {
@@ -46,7 +47,7 @@ pub async fn first_message<M>(
 }
 
 /// Ends the messages of a client when the node drains. Tools keep their stream open between their
-/// questions.
+/// requests.
 pub fn until_draining(node: &NodeContext, messages: Body) -> Body {
     Body::stream(StreamBody::new(
         BodyStream::new(messages).take_until(wait_for_drain(node.phase.subscribe())),
@@ -58,8 +59,8 @@ async fn wait_for_drain(mut phase: watch::Receiver<NodePhase>) {
     let _ = phase.wait_for(|phase| *phase == NodePhase::Draining).await;
 }
 
-/// A response with the message `first`, then the messages of `next`. It ends with the first status
-/// in `next`, or with [`ended_by_node`] if there is none.
+/// Builds a response with the message `first`, then the messages of `next`. It ends with the first
+/// status in `next`, or with [`ended_by_node`] if there is none.
 pub fn response<M, S>(first: Option<M>, next: S) -> Response<Body>
 where
     M: Message + Unpin + 'static,
@@ -74,11 +75,12 @@ where
     response
 }
 
-/// The status that makes apps open a new stream.
+/// Returns the status that makes apps open a new stream.
 pub fn ended_by_node() -> GrpcStatus {
     GrpcStatus::new(Code::Unavailable, "the node has ended the stream")
 }
 
+/// A response body of gRPC messages, with the final status as its trailers.
 struct StreamedMessages<M, S> {
     first: Option<M>,
     next: S,
@@ -98,11 +100,13 @@ impl<M: Message + Unpin, S: Stream<Item = Result<M, GrpcStatus>> + Unpin> http_b
         if self.ended {
             return Poll::Ready(None);
         }
+
         let message = match self.first.take() {
             Some(first) => Ok(first),
             None => std::task::ready!(self.next.poll_next_unpin(cx))
                 .unwrap_or_else(|| Err(ended_by_node())),
         };
+
         Poll::Ready(Some(Ok(match message {
             Ok(message) => Frame::data(frame::encode(&message)),
             Err(status) => {

@@ -1,4 +1,4 @@
-//! `TaskHubSidecarService`: what the workflow clients and workers of the SDKs call.
+//! `TaskHubSidecarService`: the service that the workflow clients and workers of the SDKs call.
 //!
 //! Source: the protocol of the Durable Task Framework, as Dapr's SDKs ship it.
 
@@ -30,12 +30,12 @@ use crate::context::NodeContext;
 use crate::operations::workflows::errors::WorkflowCallError;
 use crate::operations::workflows::instance::{CalledWorkflow, id_or_random, other_app};
 
-/// The ids on a page, unless the client asks for fewer.
+/// The default number of ids on a page.
 const PAGE_SIZE: u32 = 1_024;
 /// How many instances a purge by filter deletes at a time.
 const PURGE_BATCH_SIZE: usize = 64;
 
-/// Answers a call. The extensions of `head` have the address of the client.
+/// Handles a call. The extensions of `head` have the address of the client.
 pub fn handle<'a>(
     node: &'a NodeContext,
     method: TaskHubMethod,
@@ -96,6 +96,7 @@ pub async fn refuse_response(
         (TaskHubMethod::CompleteTurn, WorkKind::Turn),
         (TaskHubMethod::CompleteActivity, WorkKind::Activity),
     ];
+
     if let Some((_, kind)) = completion_methods
         .into_iter()
         .find(|(candidate, _)| *candidate == method)
@@ -115,8 +116,10 @@ pub async fn refuse_response(
     }
 }
 
-/// The result of an activity on its way in. No SDK sends a result twice. So if its call ends before
-/// the node has read it, the streams of its connection end, and the activity runs again.
+/// A guard for the result of an activity while it is being received.
+///
+/// No SDK sends a result twice. So if the call ends before the node has read the result, the
+/// streams of its connection are closed, and the activity runs again.
 pub struct ResultUpload {
     workers: Workers,
     client: Option<SocketAddr>,
@@ -148,8 +151,8 @@ pub fn settle_upload(extensions: &Extensions) {
     }
 }
 
-/// A unary call. The limits of an instance bound its response, so a history that has outgrown
-/// `--max-body-size` can be read.
+/// Handles a unary call. The limits of an instance bound its response, so a history that has
+/// outgrown `--max-body-size` can be read.
 fn handle_unary<'a, Q, A, F>(
     body: Bytes,
     run: impl FnOnce(Q) -> F + Send + 'a,
@@ -162,6 +165,7 @@ where
     Box::pin(unary::handle(u32::MAX.into(), body, run))
 }
 
+/// Opens the stream over which a worker receives its work items.
 fn stream_work_items(
     node: &NodeContext,
     headers: &HeaderMap,
@@ -173,6 +177,7 @@ fn stream_work_items(
         .get(USER_AGENT)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
+
     let items = node.workflows.workers().open(&request, user_agent, client);
     let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
     let items = items.take_until(node.subscriptions.closed.clone().cancelled_owned());
@@ -193,11 +198,13 @@ async fn start(
 ) -> Result<wire::CreateInstanceResponse, ApiError> {
     let instance_id = id_or_random(&request.instance_id);
     let instance = CalledWorkflow::from_router(node, request.router.as_ref(), &instance_id)?;
+
     let starts_now = request.scheduled_start_timestamp.is_none();
     instance.start(request, headers).await?;
     if starts_now {
         instance.wait_for_first_turn().await;
     }
+
     Ok(wire::CreateInstanceResponse {
         instance_id,
         staged: instance.is_staged(),
@@ -280,6 +287,7 @@ async fn terminate(
     } else {
         TreeReach::Alone
     };
+
     CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
         .terminate(request.output, reach)
         .await?;
@@ -300,6 +308,7 @@ async fn purge(
     } else {
         Insistence::Normal
     };
+
     let deleted = match (request.request, other_app(node, request.router.as_ref())?) {
         (Some(PurgeTarget::InstanceId(id)), app) => {
             CalledWorkflow::new(node, app, &id)?
@@ -315,6 +324,7 @@ async fn purge(
             ));
         }
     };
+
     let deleted_instance_count = i32::try_from(deleted).unwrap_or(i32::MAX);
     Ok(wire::PurgeInstancesResponse {
         deleted_instance_count,
@@ -322,7 +332,9 @@ async fn purge(
     })
 }
 
-/// A filter without a status finds only finished instances. Those that cannot be purged yet are
+/// Purges all instances that match a filter, and returns how many were deleted.
+///
+/// A filter without a status matches only finished instances. Those that cannot be purged yet are
 /// skipped.
 async fn purge_all(
     node: &NodeContext,
@@ -351,6 +363,7 @@ async fn purge_all(
         limit: PURGE_BATCH_SIZE,
         ..InstanceQuery::default()
     };
+
     let mut deleted = 0;
     loop {
         let page = node.workflows.search().find(&query).await?;
@@ -366,6 +379,7 @@ async fn purge_all(
             }
         }));
         deleted += purges.await?.iter().sum::<u32>();
+
         query.cursor = page.next;
         if query.cursor.is_none() {
             return Ok(deleted);
@@ -382,6 +396,7 @@ async fn rerun(
         CalledWorkflow::from_router(node, router.as_ref(), &request.source_instance_id)?
             .rerun(request)
             .await?;
+
     let new_instance = CalledWorkflow::from_router(node, router.as_ref(), &new_instance_id)?;
     new_instance.wait_for_first_turn().await;
     Ok(wire::RerunWorkflowFromEventResponse {
@@ -403,6 +418,7 @@ async fn list(
         .page_size
         .filter(|size| *size > 0)
         .unwrap_or(PAGE_SIZE) as usize;
+
     let page = node
         .workflows
         .search()

@@ -1,7 +1,7 @@
 //! `SubscribeTopicEventsAlpha1`: an app gets the events of one topic over a stream that it opens.
 //!
-//! The first message names the topic. Each later one answers an event. The codes and texts of the
-//! errors are Dapr's.
+//! The first message names the topic. Each later one acknowledges an event. The codes and texts of
+//! the errors are Dapr's.
 
 use std::sync::Arc;
 
@@ -31,6 +31,7 @@ use crate::context::NodeContext;
 use crate::large_requests::API_USER;
 use crate::operations::publish;
 
+/// Reads and checks the app's initial message, and responds with the stream of the topic's events.
 pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Response<Body> {
     let mut messages = GrpcMessages::new(body, limit);
     let pool = node.tasks().compute();
@@ -83,6 +84,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
             }
         }
     }
+
     let (stream, events) = match node.subscriber.open_stream(subscription).await {
         Ok(open) => open,
         Err(error) => {
@@ -94,6 +96,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
             return unary::status_response(GrpcStatus::new(code, error.to_string()));
         }
     };
+
     let (status_sender, status_receiver) = oneshot::channel::<GrpcStatus>();
     let tasks = node.tasks().clone();
     node.tasks()
@@ -106,6 +109,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
             // The app may have left.
             let _ = status_sender.send(status);
         });
+
     let message = |response_type| ToApp {
         subscribe_topic_events_response_type: Some(response_type),
     };
@@ -135,6 +139,7 @@ fn compile_subscription(
             ));
         }
     }
+
     let spec = SubscriptionSpec {
         pubsub: initial.pubsub_name,
         topic: initial.topic,
@@ -147,7 +152,8 @@ fn compile_subscription(
         .map_err(|error| GrpcStatus::new(Code::InvalidArgument, error.to_string()))
 }
 
-/// Returns the status with which the stream ends.
+/// Passes the app's acknowledgements to the subscription, and returns the status with which the
+/// stream ends.
 async fn receive_acks(
     stream: &StreamingSubscription,
     messages: &mut GrpcMessages,

@@ -13,8 +13,8 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use prost::{Message, Name};
 
-/// Decodes the request, passes it to `run`, and writes the response, which may have `limit` bytes at
-/// most.
+/// Decodes the request, passes it to `run`, and writes the response, which may have `limit` bytes
+/// at most.
 pub async fn handle<Q, A, F>(limit: u64, body: Bytes, run: impl FnOnce(Q) -> F) -> Response<Body>
 where
     Q: Name + Default,
@@ -25,13 +25,14 @@ where
         Ok(request) => request,
         Err(error) => return status_response(error.into()),
     };
+
     match run(request).await {
         Ok(response) => ok_response(&response, HeaderMap::new(), limit),
         Err(error) => error_response(error),
     }
 }
 
-/// A response with its metadata and the status OK.
+/// Builds a response with `message`, its metadata and the status OK.
 pub fn ok_response(message: &impl Message, metadata: HeaderMap, limit: u64) -> Response<Body> {
     let length = message.encoded_len() as u64;
     if length > limit {
@@ -41,6 +42,7 @@ pub fn ok_response(message: &impl Message, metadata: HeaderMap, limit: u64) -> R
         );
         return status_response(GrpcStatus::new(Code::ResourceExhausted, reason));
     }
+
     let mut trailers = HeaderMap::with_capacity(1);
     GrpcStatus::new(Code::Ok, "").write(&mut trailers);
     let mut response = Response::new(Body::with_trailers(frame::encode(message), trailers));
@@ -49,17 +51,17 @@ pub fn ok_response(message: &impl Message, metadata: HeaderMap, limit: u64) -> R
     response
 }
 
-/// A response that is only a status.
+/// Builds a response that consists only of a status.
 pub fn status_response(status: GrpcStatus) -> Response<Body> {
     status.into_response()
 }
 
-/// The most bytes of an error's text. The text is sent twice, and some clients accept only 8 KiB of
-/// metadata.
+/// The maximum size of an error's text. The text is sent twice, and some clients accept only 8 KiB
+/// of metadata.
 const MAX_ERROR_TEXT_BYTES: usize = 1_024;
 
-/// The response for an API error. If the error has no details, its code is sent as the details, like
-/// `errorCode` over HTTP.
+/// Builds the response for an API error. If the error has no details, its code is sent as the
+/// details, like `errorCode` over HTTP.
 pub fn error_response(error: ApiError) -> Response<Body> {
     let mut details: Vec<_> = error.details.iter().map(ErrorDetail::to_any).collect();
     if details.is_empty() {
@@ -77,6 +79,7 @@ pub fn error_response(error: ApiError) -> Response<Body> {
             },
         ));
     }
+
     let text = &error.message[..error.message.floor_char_boundary(MAX_ERROR_TEXT_BYTES)];
     let mut response = status_response(GrpcStatus::with_details(error.grpc, text, details));
     response.extensions_mut().insert(error.code);

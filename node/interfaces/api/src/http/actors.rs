@@ -1,5 +1,5 @@
 //! The actors API over HTTP: decodes requests for the [operations](crate::operations::actors), and
-//! encodes answers as JSON.
+//! encodes responses as JSON.
 //!
 //! The content type of a request is ignored, because the SDKs send different ones.
 
@@ -27,7 +27,7 @@ use crate::operations::actors as api;
 mod reminders;
 mod state;
 
-/// Answers one call of the actors API. Requests about reminders, timers and deletions are rare.
+/// Handles one call of the actors API. Requests about reminders, timers and deletions are rare.
 /// Their futures are boxed, so that those of calls and state stay small.
 pub async fn handle(
     node: &Arc<NodeContext>,
@@ -37,6 +37,7 @@ pub async fn handle(
 ) -> Result<Response<Body>, ApiError> {
     let path = route.actor();
     let actor = api::actor(node, path.actor_type.clone(), path.actor_id.clone())?;
+
     match route {
         ActorRoute::Method { method, .. } => {
             let _slot = calls.acquire_for_actor_call(
@@ -93,11 +94,13 @@ pub fn actor_caller(node: &Arc<NodeContext>) -> ActorCaller {
             let Some(node) = node else {
                 return ApiError::bad_request("the node has stopped").into_response();
             };
+
             let method = request.uri().path().trim_matches('/').to_owned();
             // A client may have chosen the id.
             if let Err(error) = path_readings::check_external_id(&id) {
                 return ApiError::bad_request(error).into_response();
             }
+
             let response = match api::actor(&node, kind.into(), id.into()) {
                 Ok(actor) => invoke(&node, INGRESS_APP, &actor, &method, request).await,
                 Err(error) => Err(error),
@@ -107,7 +110,7 @@ pub fn actor_caller(node: &Arc<NodeContext>) -> ActorCaller {
     })
 }
 
-/// Calls a method of an actor. `caller`: the app id that the actor sees.
+/// Calls a method of an actor. `caller` is the app id that the actor sees.
 async fn invoke(
     node: &NodeContext,
     caller: &str,
@@ -123,6 +126,7 @@ async fn invoke(
         .collect(node.config.http.max_body)
         .await
         .map_err(|error| ApiError::from_body_error(error, read_error))?;
+
     let call = api::ActorCall {
         caller,
         method: &method,

@@ -50,10 +50,10 @@ mod topics;
 mod upgrade;
 mod workflows;
 
-/// How long the public port repeats a response to `ready`.
+/// How long the public port reuses the result of a readiness check.
 const READINESS_TTL: Duration = Duration::from_millis(250);
 
-/// Answers one request of the cluster API.
+/// Handles one request of the cluster API.
 pub async fn handle(node: &NodeContext, path: AdminPath, request: Request<Body>) -> Response<Body> {
     match path.route {
         Ok(route) => serve(node, route, &path.segments, request)
@@ -73,12 +73,14 @@ async fn serve(
     if rules.held_by_restore {
         restore::check_hold(node)?;
     }
+
     let (head, body) = request.into_parts();
     let limit = rules.max_body.unwrap_or(node.config.http.max_body);
     let body = body
         .collect(limit)
         .await
         .map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
+
     let segments = segments.iter().map(String::as_str).collect();
     let response = dispatch(RoutedAdminCall {
         node,
@@ -90,13 +92,14 @@ async fn serve(
     Ok(response.await)
 }
 
-/// The work of a handler, or why it cannot begin. Each future has its own box, because some are
-/// large.
+/// The future of a handler, or the error that prevents its start. Each future has its own box,
+/// because some are large.
 type StartedHandler<'a> = Result<BoxFuture<'a, Response<Body>>, ApiError>;
 
 fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
     let role = call.head.extensions.get::<OperatorRole>().copied();
     let headers = &call.head.headers;
+
     match call.route {
         AdminRoute::GetStatus => call.run(operate::status),
         AdminRoute::ListNodes => call.run(operate::nodes),
@@ -238,14 +241,16 @@ impl<'a> RoutedAdminCall<'a> {
             self.route,
             "a handler runs only with the right of its own route"
         );
+
         let query = self.head.uri.query().unwrap_or_default();
         let body = R::decode_body(self.body);
-        // Parameters in a body are missing in the query. This error says why.
+        // Report an unexpected body first: it explains why parameters are missing from the query.
         if let Err(error @ InvalidBody::Unexpected) = body {
             return Err(ApiError::bad_request(error));
         }
         let request = R::decode(&self.segments, query).map_err(ApiError::bad_request)?;
         let body = body.map_err(ApiError::bad_request)?;
+
         let handling = handler(self.node, request, body).map(|outcome| match outcome {
             Ok(response) => to_http_response(R::encode_response(response)),
             Err(error) => error.into(),
@@ -290,8 +295,10 @@ async fn openapi(_: &NodeContext, _: GetOpenapi) -> Result<RawJson, ApiError> {
     Ok(RawJson(Bytes::from_static(OPENAPI.as_bytes())))
 }
 
-/// Answers `GET ready` on the public port. A proof writes to the log, and any stranger may ask. So
-/// they share one.
+/// Serves `GET ready` on the public port.
+///
+/// A readiness check writes to the log, and any unauthenticated client may request one, so requests
+/// share a recent result.
 #[derive(Default)]
 pub struct PublicReadiness(Mutex<Option<(Instant, Result<(), ApiError>)>>);
 
@@ -301,6 +308,7 @@ impl PublicReadiness {
             Ok(request) => request,
             Err(error) => return ApiError::bad_request(error).into_response(),
         };
+
         let mut last = self.0.lock().await;
         let (checked_at, result) = match last.take().filter(|(checked_at, _)| {
             clock::monotonic().saturating_since(*checked_at) < READINESS_TTL
@@ -311,6 +319,7 @@ impl PublicReadiness {
                 (clock::monotonic(), result)
             }
         };
+
         *last = Some((checked_at, result.clone()));
         result.map_or_else(ApiError::into_response, |()| no_content())
     }

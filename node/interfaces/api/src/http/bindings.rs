@@ -24,12 +24,13 @@ struct BindingBody<'a> {
     metadata: Option<BTreeMap<String, Option<String>>>,
 }
 
-/// `POST|PUT bindings/{name}`
+/// Handles `POST|PUT bindings/{name}`.
 pub async fn handle(node: &NodeContext, name: String, request: Request<Body>) -> Response<Body> {
     let request = match read_request(request, node.config.http.max_body).await {
         Ok(request) => request,
         Err(error) => return error.into_response(),
     };
+
     let (result, metadata) = api::invoke(node, &name, &request).await;
     let mut response = match result {
         Ok(output) => output.data.map_or_else(no_content, json),
@@ -50,6 +51,7 @@ async fn read_request(request: Request<Body>, limit: u64) -> Result<BindingReque
         data,
         metadata,
     } = serde_json::from_slice(&body).map_err(ApiError::malformed)?;
+
     Ok(BindingRequest {
         operation: operation.unwrap_or_default(),
         // As in Dapr, the binding gets JSON text: a string keeps its quotes.

@@ -49,6 +49,7 @@ async fn try_handle(
             if configuration::unsubscribe(node, &store, &id) {
                 return Ok(json_answer(json!({"ok": true}).to_string()));
             }
+
             let message = format!("subscription {id} does not exist");
             let mut response = json_answer(json!({"ok": false, "message": message}).to_string());
             *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

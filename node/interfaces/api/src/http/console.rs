@@ -16,7 +16,7 @@ use http::{HeaderValue, Method, Response, StatusCode};
 
 use crate::context::NodeContext;
 
-/// Answers `GET console`. `role`: that of the caller's token.
+/// Handles `GET console`. `role` is the role of the caller's token.
 pub async fn entry(
     node: &NodeContext,
     request: GetConsole,
@@ -26,6 +26,7 @@ pub async fn entry(
     let login = role
         .zip(secret)
         .filter(|_| node.ports.console.is_some() && request.login);
+
     let entry = ConsoleEntry {
         port: node.ports.console,
         local_only: !node.config.is_reachable(PortPurpose::Console),
@@ -44,7 +45,8 @@ pub async fn entry(
     Ok(entry)
 }
 
-/// Sends a browser that asks the API's port for `/`, and names no app, to the console on `port`.
+/// Redirects a browser to the console on `port` if it requests `/` on the API's port and names no
+/// app.
 pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
     if head.uri.path() != "/" || head.method != Method::GET || target::names_app(&head.headers) {
         return None;
@@ -54,12 +56,14 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
         .to_str()
         .ok()
         .filter(|accepted| accepted.contains("text/html"))?;
+
     let authority: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
     let scheme = match head.extensions.get::<ConnectionTransport>() {
         Some(ConnectionTransport::Tls | ConnectionTransport::Exposed) => "https",
         Some(ConnectionTransport::Clear) | None => "http",
     };
     let address = format!("{scheme}://{}:{}/", authority.host(), port?);
+
     let mut response = text(StatusCode::FOUND, format!("The console is {address}\n"));
     response
         .headers_mut()

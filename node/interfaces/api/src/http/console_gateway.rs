@@ -1,4 +1,4 @@
-//! The way from the console to the cluster API inside the process.
+//! Connects the console to the cluster API inside the process.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::HttpApiInner;
 use crate::logins::{SESSION_PREFIX, SESSION_SECONDS, sign_session, verify_session};
 use crate::rights::{constant_time_eq, credentials};
 
-/// The console's way to the cluster API.
+/// The console's backend, which calls the cluster API of the same node.
 pub(super) struct ConsoleGateway(pub Arc<HttpApiInner>);
 
 impl ConsoleGateway {
@@ -30,6 +30,7 @@ impl ConsoleGateway {
         else {
             return;
         };
+
         let token = self.secret().and_then(|secret| {
             let role = verify_session(&secret, session, clock::wall().as_secs())?;
             HeaderValue::try_from(format!("Bearer {}", role.token(&secret))).ok()

@@ -23,7 +23,7 @@ pub struct CorsPolicy {
 pub struct CorsVerdict(Option<HeaderValue>);
 
 impl CorsVerdict {
-    /// Adds its headers to those of the response.
+    /// Adds the CORS headers to a response.
     pub fn add_headers(self, headers: &mut HeaderMap) {
         headers.append(VARY, HeaderValue::from_static("Origin"));
         if let Some(origin) = self.0 {
@@ -33,7 +33,7 @@ impl CorsVerdict {
 }
 
 impl CorsPolicy {
-    /// Returns `None` if no origins are configured.
+    /// Creates the policy, or returns `None` if no origins are configured.
     pub fn new(origins: &[String]) -> Option<Self> {
         let origins: Vec<String> = origins
             .iter()
@@ -43,14 +43,15 @@ impl CorsPolicy {
             .into_iter()
             .filter(|origin| !origin.is_empty())
             .collect();
+
         (!origins.is_empty()).then(|| Self {
             allows_any: origins.iter().any(|origin| origin == "*"),
             origins,
         })
     }
 
-    /// Answers a preflight, and gives other requests to `next`. `policy`: `None` without configured
-    /// origins.
+    /// Responds to a preflight, and passes other requests to `next`. `policy` is `None` if no
+    /// origins are configured.
     pub async fn handle<F>(
         policy: Option<&Self>,
         request: Request<Body>,
@@ -72,7 +73,8 @@ impl CorsPolicy {
         }
     }
 
-    /// What the response to this request must say. The error is the whole response to a preflight.
+    /// Decides which CORS headers the response to this request gets. The error is the whole
+    /// response to a preflight.
     pub fn check(&self, request: &Request<Body>) -> Result<CorsVerdict, Box<Response<Body>>> {
         match self.preflight(request.method(), request.headers()) {
             Some(preflight) => Err(Box::new(preflight)),
@@ -80,12 +82,13 @@ impl CorsPolicy {
         }
     }
 
-    /// The response to a preflight. `None` for all other requests.
+    /// Returns the response to a preflight, or `None` for all other requests.
     fn preflight(&self, method: &Method, headers: &HeaderMap) -> Option<Response<Body>> {
         let requested_method = headers.get(ACCESS_CONTROL_REQUEST_METHOD)?;
         if method != Method::OPTIONS {
             return None;
         }
+
         let mut response = Response::new(Body::empty());
         let response_headers = response.headers_mut();
         for name in [
@@ -95,6 +98,7 @@ impl CorsPolicy {
         ] {
             response_headers.append(VARY, HeaderValue::from_static(name));
         }
+
         if let (Some(origin), Some(method)) = (
             self.allowed_origin(headers),
             allowed_method(requested_method),
@@ -108,7 +112,8 @@ impl CorsPolicy {
         Some(response)
     }
 
-    /// The `Access-Control-Allow-Origin` for this caller. `None` if its origin is not allowed.
+    /// Returns the `Access-Control-Allow-Origin` for this caller, or `None` if its origin is not
+    /// allowed.
     fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let origin = headers.get(ORIGIN)?;
         if self.allows_any {

@@ -1,7 +1,7 @@
 //! The health endpoints for SDKs and orchestrators. They need no token.
 //!
 //! `healthz/outbound` does not depend on the app, because some SDKs open the app's port only after
-//! this endpoint has answered.
+//! this endpoint has responded.
 
 use callboard_app::AppView;
 use callboard_http::body::Body;
@@ -25,6 +25,7 @@ pub fn healthz(
                 .into_response()
         };
     }
+
     let waits_for = match phase {
         NodePhase::Ready => return no_content(),
         NodePhase::Starting => "partitions",
@@ -49,7 +50,7 @@ pub fn outbound(phase: NodePhase) -> Response<Body> {
     .into_response()
 }
 
-/// What the node is still waiting for from the app.
+/// Returns the step of the app's startup that the node is still waiting for.
 fn pending_app_step(app: &AppView) -> &'static str {
     match (app.port_open, app.healthy, app.config_read) {
         (false, _, _) => "app port",
@@ -59,7 +60,7 @@ fn pending_app_step(app: &AppView) -> &'static str {
     }
 }
 
-/// The value of `appid`, if it is given and not empty.
+/// Returns the value of `appid`, if it is given and not empty.
 fn requested_app_id(query: &str) -> Option<String> {
     let pairs = query
         .split('&')

@@ -40,6 +40,7 @@ async fn try_handle(
                 let message = "Set the job name in the url only".to_owned();
                 return Err(api::job_error(node, ApiCode::JobNameTwice, message));
             }
+
             let read = |text: &bytes::Bytes| {
                 jobs::read_json(text)
                     .ok_or_else(|| ApiError::malformed("the data is nested too deeply"))
@@ -56,6 +57,7 @@ async fn try_handle(
                 .data
                 .as_ref()
                 .is_some_and(|data| data.len() > INLINE_BYTES);
+
             let response = async { Ok(json_answer(job_json(job)?.to_string())) };
             if is_large {
                 begin_in_pool(node, |_| response).await
@@ -70,7 +72,7 @@ async fn try_handle(
     }
 }
 
-/// A job in protobuf's JSON format, without the members that were not given.
+/// Converts a job to protobuf's JSON format, without the members that were not given.
 fn job_json((name, job): api::NamedJob) -> Result<Value, OverBudget> {
     let spec = &job.spec;
     let text = |text: &str| (!text.is_empty()).then(|| Value::from(text));
@@ -86,6 +88,7 @@ fn job_json((name, job): api::NamedJob) -> Result<Value, OverBudget> {
         ),
         ("failurePolicy", Some(policy_json(spec.policy))),
     ];
+
     Ok(members
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))

@@ -37,6 +37,7 @@ async fn try_handle(
         lock_owner,
         expiry_in_seconds,
     } = serde_json::from_slice(&body).map_err(ApiError::malformed)?;
+
     let (kind, store_name) = match route {
         LockRoute::Lock { store } => (LockRequestKind::Take, store),
         LockRoute::Prolong { store } => (LockRequestKind::Prolong, store),
@@ -50,6 +51,7 @@ async fn try_handle(
             return Ok(json_answer(json!({ "status": status }).to_string()));
         }
     };
+
     let request = TryLockRequest {
         store_name,
         resource_id,

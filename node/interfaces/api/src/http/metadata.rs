@@ -16,7 +16,7 @@ pub fn get(metadata: &NodeMetadata<'_>) -> Response<Body> {
     }
 }
 
-/// `PUT metadata/{key}`: stores the body as text.
+/// Handles `PUT metadata/{key}`: stores the body as text.
 pub async fn put(
     extended: &RwLock<BTreeMap<String, String>>,
     key: String,

@@ -46,7 +46,7 @@ pub(super) struct ApiMiddleware {
     max_body: u64,
     pub cors: Option<Arc<CorsPolicy>>,
     pub sites: Arc<SiteRules>,
-    /// Where a browser is sent that asks for `/`.
+    /// The port to which a browser that requests `/` is redirected.
     pub console_port: Option<u16>,
 }
 
@@ -64,7 +64,7 @@ impl ApiMiddleware {
         }
     }
 
-    /// Answers one request. Calls `dispatch` if no earlier step refuses it.
+    /// Serves one request. Calls `dispatch` if no earlier step refuses it.
     pub async fn serve<F>(
         &self,
         request: Request<Incoming>,
@@ -85,8 +85,8 @@ impl ApiMiddleware {
         exchange.finish(response)
     }
 
-    /// The steps before the handler. None of them waits. The error is the response of the step that
-    /// has refused.
+    /// Runs the steps before the handler, none of which waits. The error is the response of the
+    /// step that refused the request.
     fn check_request(
         &self,
         request: Request<Incoming>,
@@ -94,6 +94,7 @@ impl ApiMiddleware {
     ) -> (ApiExchange, Result<CheckedRequest, Box<Response<Body>>>) {
         let started = clock::monotonic();
         let (mut head, incoming) = request.into_parts();
+
         // An alias changes the path, so this comes before the route and the rights are decided.
         let run = pipeline::begin(&self.admission, &mut head, client);
         let routed = match route::route(&head.method, head.uri.path()) {
@@ -106,6 +107,7 @@ impl ApiMiddleware {
             routed => routed,
         };
         let routed = self.filter_offered(routed);
+
         // An import may contain values that were stored under a larger limit. An upload may be a
         // whole bundle.
         let is_admin = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)));
@@ -120,6 +122,7 @@ impl ApiMiddleware {
             head.uri.clone(),
             body.known_length().unwrap_or(0),
         );
+
         let label = label(&routed);
         let slot = self.admission.admit(label);
         let log = self
@@ -141,7 +144,7 @@ impl ApiMiddleware {
             label,
             method,
             uri,
-            // For a client that leaves before it has a response.
+            // This status is recorded if the client disconnects before there is a response.
             status: StatusCode::INTERNAL_SERVER_ERROR,
             code: None,
             request_bytes: asked,
@@ -162,6 +165,7 @@ impl ApiMiddleware {
             slot,
             _memory: memory,
         };
+
         let mut request = Request::from_parts(head, body);
         let checked = match refusal {
             Some(refusal) => Err(Box::new(refusal)),
@@ -170,7 +174,7 @@ impl ApiMiddleware {
         (exchange, checked.map(|()| (routed, request, run)))
     }
 
-    /// Answers a request of the console, which may use only the cluster API. It passes the same
+    /// Serves a request of the console, which may use only the cluster API. It passes the same
     /// limit, rights and pipeline as a request at the port. It is not in the metrics or the log of
     /// API calls: a page would fill them.
     pub async fn serve_console<F>(
@@ -188,6 +192,7 @@ impl ApiMiddleware {
         if !matches!(routed, Ok(ApiRoute::Admin(_))) {
             return text(StatusCode::NOT_FOUND, "the cluster API has no such request");
         }
+
         let Some(_slot) = self.admission.admit(Label::Admin) else {
             return overloaded().into_response();
         };
@@ -195,6 +200,7 @@ impl ApiMiddleware {
         if let Err(refusal) = self.authorize(&routed, client, &mut request) {
             return *refusal;
         }
+
         pipeline::finish(run, routed, request, dispatch).await
     }
 
@@ -211,6 +217,7 @@ impl ApiMiddleware {
         let user = (right == RouteRight::Change)
             .then(|| claimed_user(request.headers()))
             .flatten();
+
         if matches!(right, RouteRight::Read | RouteRight::Change)
             && request.extensions().get::<ConnectionTransport>()
                 == Some(&ConnectionTransport::Exposed)
@@ -219,11 +226,13 @@ impl ApiMiddleware {
                        https:// in its address";
             return Err(Box::new(text(StatusCode::FORBIDDEN, message)));
         }
+
         let role = self
             .admission
             .tokens
             .authorize(right, request.headers_mut());
         let role = role.map_err(|denied| Box::new(refusal(right, denied)))?;
+
         let is_audited = match routed {
             Ok(ApiRoute::Admin(AdminPath {
                 route: Ok(route), ..
@@ -235,6 +244,7 @@ impl ApiMiddleware {
             let request_line = format!("{} {}", request.method(), request.uri());
             tracing::info!(target: "audit", token, user, %client, request = request_line, "an operator asks for a change");
         }
+
         if let Some(role) = role {
             request.extensions_mut().insert(role);
         }
@@ -253,6 +263,7 @@ impl ApiMiddleware {
         if offers(&routed) {
             return routed;
         }
+
         let invoke = Ok(ApiRoute::Invoke);
         if offers(&invoke) {
             invoke
@@ -261,7 +272,7 @@ impl ApiMiddleware {
         }
     }
 
-    /// The steps for an admitted request: trace, cross-origin rules, token.
+    /// Runs the steps for an admitted request: trace, cross-origin rules, token.
     fn check_admitted(
         &self,
         exchange: &mut ApiExchange,
@@ -277,6 +288,7 @@ impl ApiMiddleware {
             .trace
             .as_ref()
             .map(|trace| spans::begin(trace, routed, request));
+
         // An extension costs allocations, so only the routes that read it get one.
         let is_needed = |trace: &&TraceContext| match routed {
             Ok(ApiRoute::Actor(route)) => {
@@ -287,6 +299,7 @@ impl ApiMiddleware {
         if let Some(trace) = exchange.trace.as_ref().filter(is_needed) {
             request.extensions_mut().insert(trace.clone());
         }
+
         exchange.cors = self
             .cors
             .as_ref()
@@ -303,7 +316,7 @@ type CheckedRequest = (
     Option<PipelineRun>,
 );
 
-/// What the steps before the handler keep for its response.
+/// The state that the steps before the handler keep until there is a response.
 struct ApiExchange {
     span: Option<Span>,
     trace: Option<TraceContext>,
@@ -315,6 +328,8 @@ struct ApiExchange {
 }
 
 impl ApiExchange {
+    /// Adds the CORS and trace headers to a response, and attaches the record of the request to its
+    /// body.
     fn finish(self, mut response: Response<Body>) -> Response<ServedResponse> {
         let Self {
             span,
@@ -324,6 +339,7 @@ impl ApiExchange {
             slot,
             ..
         } = self;
+
         if let Some(cors) = cors {
             cors.add_headers(response.headers_mut());
         }
@@ -334,6 +350,7 @@ impl ApiExchange {
         if let Some(trace) = trace {
             trace.add_to_response(response.headers_mut());
         }
+
         record.status = response.status();
         record.code = response.extensions().get::<ApiCode>().copied();
         record.response_bytes = response.body().length_in_memory().unwrap_or(0);
@@ -344,8 +361,8 @@ impl ApiExchange {
     }
 }
 
-/// A request with the head of its response. It counts when this is dropped: when the response has
-/// ended, or when the client has left.
+/// The record of a request for the metrics and the log. It is written on drop: when the response
+/// has ended, or when the client has disconnected.
 struct HttpRequestRecord {
     metrics: Arc<ApiMetrics>,
     label: Label,
@@ -354,7 +371,7 @@ struct HttpRequestRecord {
     status: StatusCode,
     code: Option<ApiCode>,
     request_bytes: u64,
-    /// How many bytes of the response's body the client has got.
+    /// The number of bytes of the response body that the client has received.
     response_bytes: u64,
     started: Instant,
     log: Option<ApiLog>,
@@ -385,6 +402,7 @@ impl Drop for HttpRequestRecord {
             response_bytes,
             duration: elapsed,
         };
+
         self.metrics.record_http(self.label, &call, self.code);
         if let Some(log) = self.log.take() {
             log.write("HTTP", status.as_u16(), Some(response_bytes), elapsed);
@@ -401,6 +419,7 @@ fn refusal(right: RouteRight, denied: AccessDenied) -> Response<Body> {
         }
         RouteRight::Change => "this needs the token of an operator: see `callboard help security`",
     };
+
     match denied {
         AccessDenied::MissingToken | AccessDenied::WrongToken => {
             text(StatusCode::UNAUTHORIZED, message)

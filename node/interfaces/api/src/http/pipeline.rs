@@ -16,8 +16,10 @@ use http::{Request, Response};
 use super::route::{self, ApiRoute, RouteError};
 use crate::admission::RequestAdmission;
 
-/// Replaces the path by its alias. Call it before anything is decided by the path. `None`: there is
-/// nothing to check.
+/// Starts the pipeline for a request, and replaces the path by its alias.
+///
+/// Call this before any decision that depends on the path. Returns `None` if there is nothing to
+/// check.
 pub fn begin(
     admission: &RequestAdmission,
     head: &mut Parts,
@@ -27,6 +29,7 @@ pub fn begin(
         .resources
         .current_with(ResourcePart::ApiPipeline)?;
     let routed = route::route(&head.method, head.uri.path());
+
     // With the name of an app, such a path is an invocation.
     let is_operator_route = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)))
         && !target::names_app(&head.headers);
@@ -39,6 +42,7 @@ pub fn begin(
     if is_operator_route && !is_unguarded() {
         return None;
     }
+
     Some(resources.api_pipeline.begin(&mut head.uri, Some(client)))
 }
 

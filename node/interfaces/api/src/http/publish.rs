@@ -35,6 +35,7 @@ async fn try_handle(
         .collect();
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
+
     if !route.is_bulk {
         let content_type = head
             .headers
@@ -44,6 +45,7 @@ async fn try_handle(
             .await?;
         return Ok(no_content());
     }
+
     let entries = bulk::read_entries(&body).map_err(|error| call.bulk_error(&error))?;
     let failed = call.publish_bulk(entries, metadata).await?;
     Ok(if failed.is_empty() {
@@ -59,6 +61,7 @@ fn partial_failure_response(failed: &[FailedEntry]) -> Response<Body> {
         .iter()
         .map(|entry| json!({"entryId": entry.id, "error": entry.error}))
         .collect();
+
     let mut response =
         json_answer(json!({"failedEntries": entries, "errorCode": code.as_str()}).to_string());
     *response.status_mut() = code.status();

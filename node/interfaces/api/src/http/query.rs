@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use callboard_http::error::ApiError;
 use callboard_http::escaping::query_unescape;
 
-/// The decoded parameters. If a name occurs more than once, the last value counts.
+/// The decoded parameters. If a name occurs more than once, the last value wins.
 pub struct QueryParameters(BTreeMap<String, String>);
 
 impl QueryParameters {
@@ -24,14 +24,14 @@ impl QueryParameters {
         ))
     }
 
-    /// All values of a parameter that may occur more than once, in their order.
+    /// Returns all values of a parameter that may occur more than once, in their order.
     pub(crate) fn all_values(text: &str, name: &str) -> Result<Vec<String>, ApiError> {
         query_unescape(text).map_err(ApiError::bad_request)?;
         let pairs = form_urlencoded::parse(text.as_bytes()).filter(|(other, _)| other == name);
         Ok(pairs.map(|(_, value)| value.into_owned()).collect())
     }
 
-    /// The value of a parameter. `None` if it is absent; an empty value is `Some`.
+    /// Returns the value of a parameter, or `None` if it is absent; an empty value is `Some`.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }

@@ -32,8 +32,8 @@ use super::middleware::ApiMiddleware;
 use crate::admission::{RequestAdmission, overloaded};
 use crate::metrics::Label;
 
-/// A larger answer is compressed on a blocking thread, because that takes more than a few
-/// milliseconds.
+/// The size above which a response is compressed on a blocking thread, because that takes more than
+/// a few milliseconds.
 const MAX_INLINE_GZIP_BYTES: usize = 256 << 10;
 
 /// The largest body of a request in bytes. Some endpoints allow less.
@@ -46,11 +46,11 @@ pub struct RegistryApi {
     admission: Arc<RequestAdmission>,
     sites: Arc<SiteRules>,
     cors: Option<Arc<CorsPolicy>>,
-    /// The requests in progress, by client. Long polls of one client must not take all places.
+    /// The requests in progress, by client. Long polls of one client must not take all slots.
     clients: Arc<FairShares>,
     client: IpAddr,
     audience: RegistryAudience,
-    /// `None`: a port of `--registry-port`.
+    /// The engine of this port, or `None` for a port of `--registry-port`.
     engine: Option<Arc<EnginePort>>,
 }
 
@@ -73,6 +73,7 @@ impl RegistryApi {
         } else {
             RegistryAudience::Clients
         };
+
         Self {
             registry,
             admission,
@@ -85,7 +86,7 @@ impl RegistryApi {
         }
     }
 
-    /// The same API for the port of an engine. It shares all limits with this one.
+    /// Returns the API for the port of an engine. It shares all limits with this one.
     #[must_use]
     pub fn for_engine(&self, port: EnginePort, config: &Config) -> Self {
         let sites = SiteRules::new(
@@ -100,7 +101,7 @@ impl RegistryApi {
         }
     }
 
-    /// The port for gRPC of Nacos. It shares all limits with this API.
+    /// Returns the API for the gRPC port of Nacos. It shares all limits with this API.
     pub fn for_nacos(&self) -> NacosApi {
         NacosApi {
             api: self.clone(),
@@ -108,7 +109,7 @@ impl RegistryApi {
         }
     }
 
-    /// `None`: the node or this client has too many requests in progress.
+    /// Admits a request, or returns `None` if the node or this client has too many in progress.
     fn admit(&self, headers: &HeaderMap) -> Option<OpenCount> {
         let slot = self.admission.admit(Label::Registry)?;
         Some(
@@ -151,6 +152,7 @@ impl RequestHandler for RegistryApi {
                 .await
             }
         };
+
         let elapsed = clock::monotonic().saturating_since(started);
         self.admission
             .metrics
@@ -182,6 +184,7 @@ impl RequestHandler for NacosApi {
         let client = api.registry.client_key(api.client, request.headers());
         let (head, body) = request.into_parts();
         let (body, _until_response) = Body::received(body, head.version, u64::MAX);
+
         let response = match slot {
             Some(_) => {
                 connection
@@ -190,6 +193,7 @@ impl RequestHandler for NacosApi {
             }
             None => GrpcStatus::new(Code::ResourceExhausted, overloaded().message).into_response(),
         };
+
         api.admission.metrics.registry.record(
             response.status(),
             clock::monotonic().saturating_since(started),
@@ -206,6 +210,7 @@ impl RequestHandler for NacosApi {
     }
 }
 
+/// Passes an HTTP request to the registry, and compresses the response if the client accepts gzip.
 pub async fn handle(
     registry: &Arc<ServiceRegistry>,
     audience: RegistryAudience,
@@ -228,6 +233,7 @@ pub async fn handle(
         registry.client_key(client, &headers),
         accepts_gzip(&headers),
     );
+
     let now = clock::wall().as_secs();
     let mut registry_request = RegistryRequest {
         client,
@@ -241,6 +247,7 @@ pub async fn handle(
     {
         registry_request = registry.names().attribute_to_app(registry_request);
     }
+
     if is_websocket
         && let Some(response) = registry
             .accept_socket(&mut Request::from_parts(head, ()), &registry_request)
@@ -248,6 +255,7 @@ pub async fn handle(
     {
         return response;
     }
+
     let mut response = match body.collect(MAX_BODY).await {
         Ok(body) => {
             registry_request.body = body;
@@ -261,6 +269,7 @@ pub async fn handle(
             refusal(&registry_request, ErrorCode::InvalidParameters, &detail)
         }
     };
+
     if takes_gzip && response.body.len() > MAX_INLINE_GZIP_BYTES {
         let (mut headers, body) = (response.headers.clone(), response.body.clone());
         // If the thread fails, the response stays plain.

@@ -9,7 +9,7 @@
 //! because a header may name an app, and any path may then be a method of that app.
 //!
 //! Names are checked later, by the operations. The target of an invocation is read from the raw
-//! path in `invoke::target`, because cleaning would damage `http://` targets.
+//! path in `invoke::target`, because cleaning would break `http://` targets.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub enum ApiRoute {
 }
 
 impl ApiRoute {
-    /// Who may use the route with this method.
+    /// Returns the right that a caller needs to use the route with this method.
     pub fn right(&self, method: &Method) -> RouteRight {
         match self {
             Self::Healthz | Self::HealthzOutbound => RouteRight::Anyone,
@@ -278,8 +278,8 @@ pub struct RouteError {
 ///
 /// A parameter of the matching route has an invalid escape.
 pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
-    // Slashes and dots in a key are part of it, so the path is not cleaned. `name_count`: the names in
-    // front of the key.
+    // Slashes and dots in a key are part of it, so the path is not cleaned. `name_count` is the
+    // number of names before the key.
     let strip_keyed_prefix = |prefix: &str, name_count: usize| {
         let has_dots = |rest: &str| {
             rest.split('/')
@@ -289,6 +289,7 @@ pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
         path.strip_prefix(prefix)
             .filter(|rest| !rest.contains('.') || !has_dots(rest))
     };
+
     if let Some(rest) = strip_keyed_prefix("/v1.0/state/", 1)
         && let Some(found) = match_state(method, rest)?
     {
@@ -304,6 +305,7 @@ pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
     {
         return Ok(ApiRoute::Secret(found));
     }
+
     let path = clean(path);
     match match_path(method, &path)? {
         Some(route) => Ok(route),
@@ -316,6 +318,7 @@ pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
     }
 }
 
+/// Finds the route of a cleaned path.
 fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(rest) = path.strip_prefix(BASE_PATH) {
         let segments = rest
@@ -334,12 +337,14 @@ fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteErro
     if let Some(subject) = subject_for_path(path) {
         return Ok(Some(ApiRoute::Ingress(subject)));
     }
+
     let Some((stage, rest)) = path
         .strip_prefix("/v1.0")
         .and_then(|path| path.split_once('/'))
     else {
         return Ok(None);
     };
+
     if matches!(stage, "" | "-alpha1")
         && let Some(found) = match_job(method, rest)?
     {
@@ -358,6 +363,7 @@ fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteErro
     if let Some(found) = match_publish(method, stage, rest)? {
         return Ok(Some(ApiRoute::Publish(found)));
     }
+
     let route = match stage {
         "" => match_stable(method, rest)?,
         "-alpha1" => match match_lock(method, rest)? {
@@ -367,6 +373,7 @@ fn match_path(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteErro
         "-alpha2" | "-beta1" => None,
         _ => return Ok(None),
     };
+
     let unsupported =
         || UnsupportedApi::from_path_segment(rest.split_once('/')?.0).map(ApiRoute::Unsupported);
     Ok(route.or_else(unsupported))
@@ -385,6 +392,7 @@ fn is_registry_path(path: &str) -> bool {
     }
 }
 
+/// Matches the routes that exist only below `/v1.0`.
 fn match_stable(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(rest) = rest.strip_prefix("actors/") {
         return Ok(match_actor(method, rest)?.map(ApiRoute::Actor));
@@ -414,6 +422,7 @@ fn match_stable(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteEr
         }
         return Ok(None);
     }
+
     let route = match rest {
         "metadata" if method == Method::GET => ApiRoute::Metadata,
         "healthz" if method == Method::GET => ApiRoute::Healthz,
@@ -431,6 +440,7 @@ fn match_secret(method: &Method, rest: &str) -> Result<Option<SecretRoute>, Rout
     if method != Method::GET || store.is_empty() || name.is_empty() {
         return Ok(None);
     }
+
     let name = if name == "bulk" {
         None
     } else {
@@ -449,6 +459,7 @@ fn match_job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError
     else {
         return Ok(None);
     };
+
     let call = match *method {
         Method::POST => JobCall::Schedule,
         Method::GET => JobCall::Get,
@@ -469,6 +480,7 @@ fn match_workflow(method: &Method, rest: &str) -> Result<Option<WorkflowRoute>, 
     let [_component, name, verb @ ..] = &segments[..] else {
         return Ok(None);
     };
+
     let endpoint = match (method.as_str(), verb) {
         ("GET", []) => WorkflowEndpoint::Get,
         ("POST", ["start"]) => WorkflowEndpoint::Start,
@@ -498,11 +510,13 @@ fn match_publish(
     else {
         return Ok(None);
     };
+
     let (is_bulk, rest) = match (stage, rest.strip_prefix("bulk/")) {
         ("" | "-alpha1", Some(rest)) => (true, rest),
         ("", None) => (false, rest),
         _ => return Ok(None),
     };
+
     let (pubsub, topic) = rest.split_once('/').unwrap_or((rest, ""));
     // As in Dapr, a `+` in a topic is a space.
     let topic = query_unescape(topic.trim_end_matches('/')).map_err(|why| RouteError {
@@ -526,6 +540,7 @@ fn match_configuration(
     else {
         return Ok(None);
     };
+
     let (store, call) = match *rest.split('/').collect::<Vec<_>>() {
         [store] => (store, ConfigurationCall::Get),
         [store, "subscribe"] => (store, ConfigurationCall::Subscribe),
@@ -540,6 +555,7 @@ fn match_configuration(
     if store.is_empty() {
         return Ok(None);
     }
+
     Ok(Some(ConfigurationRoute {
         store: unescape("storeName", store)?.into_owned(),
         call,
@@ -553,6 +569,7 @@ fn match_lock(method: &Method, rest: &str) -> Result<Option<LockRoute>, RouteErr
     if *method != Method::POST || store.is_empty() || store.contains('/') {
         return Ok(None);
     }
+
     let store = unescape("storeName", store)?.into_owned();
     Ok(match verb {
         "lock" => Some(LockRoute::Lock { store }),
@@ -569,6 +586,7 @@ fn match_state_query(method: &Method, rest: &str) -> Result<Option<ApiRoute>, Ro
     let Some(store) = store.filter(|store| !store.is_empty() && !store.contains('/')) else {
         return Ok(None);
     };
+
     let store = unescape("storeName", store)?.into_owned();
     Ok(
         (RouteVerb::from_method(method) == RouteVerb::Write).then_some(ApiRoute::State(
@@ -587,6 +605,7 @@ fn match_state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteE
     if store.is_empty() || key.is_some_and(str::is_empty) {
         return Ok(None);
     }
+
     let decoded = |key| unescape("key", key).map(Cow::into_owned);
     let call = match (RouteVerb::from_method(method), key) {
         (RouteVerb::Get, Some(key)) => StateCall::Get { key: decoded(key)? },
@@ -596,13 +615,14 @@ fn match_state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteE
         (RouteVerb::Write, Some("transaction")) => StateCall::Transact,
         _ => return Ok(None),
     };
+
     Ok(Some(StateRoute {
         store: unescape("storeName", store)?.into_owned(),
         call,
     }))
 }
 
-/// What the path names behind the actor's id.
+/// The part of the path after the actor's id.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ActorPart<'a> {
     Actor,
@@ -619,6 +639,7 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
     let (Some(actor_type), Some(actor_id)) = (segments.next(), segments.next()) else {
         return Ok(None);
     };
+
     let part = match (segments.next(), segments.next()) {
         (None, None) => ActorPart::Actor,
         (Some("state"), None) => ActorPart::State,
@@ -635,6 +656,7 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
     if actor_type.is_empty() || actor_id.is_empty() {
         return Ok(None);
     }
+
     let verb = RouteVerb::from_method(method);
     let is_supported = match part {
         ActorPart::Actor => verb == RouteVerb::Delete,
@@ -647,6 +669,7 @@ fn match_actor(method: &Method, rest: &str) -> Result<Option<ActorRoute>, RouteE
     if !is_supported {
         return Ok(None);
     }
+
     let actor = ActorPath {
         actor_type: Arc::from(unescape("actorType", actor_type)?),
         actor_id: Arc::from(unescape("actorId", actor_id)?),

@@ -30,7 +30,7 @@ pub fn begin(
     span
 }
 
-/// What the request is about: an app, an actor, or a store.
+/// Tags the span with the target of the request: an app, an actor, or a store.
 fn tag_target(span: &mut Span, routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) {
     let statement = || format!("{} {}", request.method(), request.uri().path());
     match routed {
@@ -85,7 +85,7 @@ fn tag_target(span: &mut Span, routed: &Result<ApiRoute, RouteError>, request: &
     }
 }
 
-/// The app that an invocation names, and its method.
+/// Returns the app that an invocation names, and its method.
 fn called_app(request: &Request<Body>) -> Option<(String, String)> {
     match target::find(request.uri().path(), request.headers()) {
         Ok(RequestedTarget::Call { target, method }) => Some((target, method)),
@@ -103,7 +103,7 @@ fn span_name(routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> 
     }
 }
 
-/// The operation of a request, without ids and keys, which may be personal data.
+/// Returns the operation of a request, without ids and keys, which may be personal data.
 pub fn operation(routed: &Result<ApiRoute, RouteError>) -> String {
     let actor_operation =
         |name: &str, route: &ActorRoute| format!("{name}/{}", route.actor().actor_type);

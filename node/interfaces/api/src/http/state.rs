@@ -25,7 +25,7 @@ use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
 
 pub mod items;
 
-/// Answers one call of the state API.
+/// Handles one call of the state API.
 pub async fn handle(
     node: &Arc<NodeContext>,
     route: StateRoute,
@@ -46,6 +46,7 @@ async fn try_handle(
     let (head, body) = request.into_parts();
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
+
     // Metadata in the query replaces that in the body.
     let query_metadata: Vec<_> = query.metadata().collect();
     let hold_for = |items| {
@@ -58,6 +59,7 @@ async fn try_handle(
         metadata.extend(query_metadata.iter().cloned());
         metadata
     };
+
     match call {
         StateCall::Get { key } => {
             let found = api::get(node, &store, &key, &with_query(RequestMetadata::new())).await?;
@@ -83,6 +85,7 @@ async fn try_handle(
         StateCall::Save => {
             api::check_store_exists(node, &store)?;
             let mut items = items::parse_items(&body).map_err(ApiError::malformed)?;
+
             let _copies = hold_for(items.len())?;
             items
                 .iter_mut()
@@ -112,6 +115,7 @@ async fn try_handle(
                 mut operations,
                 metadata,
             } = items::parse_transaction(&body).map_err(ApiError::malformed)?;
+
             let _copies = hold_for(operations.len())?;
             for item in operations
                 .iter_mut()
@@ -119,6 +123,7 @@ async fn try_handle(
             {
                 item.metadata = with_query(std::mem::take(&mut item.metadata));
             }
+
             api::transact(
                 node,
                 &store,
@@ -151,7 +156,7 @@ fn value_response(found: FoundValue) -> Response<Body> {
     response
 }
 
-/// The items in Dapr's format, which leaves out missing fields.
+/// Encodes the items in Dapr's format, which leaves out missing fields.
 fn encode_bulk_items(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
     #[derive(Serialize, Default)]
     struct StateItem {
@@ -165,6 +170,7 @@ fn encode_bulk_items(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     }
+
     let row = |BulkItem { key, result: found }| match found {
         Ok(Some(FoundValue {
             data,
@@ -193,14 +199,15 @@ fn encode_bulk_items(items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
             ..StateItem::default()
         },
     };
+
     let rows: Vec<StateItem> = items.into_iter().map(row).collect();
     let text = serde_json::to_vec(&rows)
         .map_err(|error| ApiError::new(ApiCode::Error, error.to_string()))?;
     Ok(json_answer(text))
 }
 
-/// A stored value as a part of a JSON document. A value that is not JSON becomes a string in
-/// base64.
+/// Converts a stored value for embedding in a JSON document. A value that is not JSON becomes a
+/// string in base64.
 pub fn to_embedded_json(value: &[u8]) -> Box<RawValue> {
     let json = std::str::from_utf8(value)
         .ok()

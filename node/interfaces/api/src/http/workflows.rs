@@ -33,12 +33,14 @@ async fn try_handle(
     let query = QueryParameters::parse(head.uri.query().unwrap_or_default())?;
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
+
     let app_id = query.get("appID").map(str::to_owned);
     let target = |instance_id| GetWorkflowRequest {
         instance_id,
         app_id: app_id.clone(),
         ..Default::default()
     };
+
     match route.endpoint {
         WorkflowEndpoint::Get => get(node, target(route.name)).await,
         WorkflowEndpoint::Start => {
@@ -83,6 +85,7 @@ async fn get(node: &NodeContext, request: GetWorkflowRequest) -> Result<Response
     let created = found
         .created_at
         .ok_or_else(|| runtime::not_found(&found.instance_id))?;
+
     let mut body = json!({
         "instanceID": found.instance_id,
         "workflowName": found.workflow_name,

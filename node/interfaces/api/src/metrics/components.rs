@@ -1,4 +1,4 @@
-//! Operations on stores: of state, of configuration, of secrets. Names and labels are those of
+//! Metrics for operations on state, configuration and secret stores. Names and labels are those of
 //! Dapr.
 
 use callboard_base::clock;
@@ -28,7 +28,7 @@ pub struct ComponentCalls {
 }
 
 impl ComponentCalls {
-    /// Empty metrics for the components of `namespace`. The page shows them after
+    /// Creates the metrics for the components of `namespace`. They are exported after
     /// [`ComponentCalls::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let histogram = |name| {
@@ -38,6 +38,7 @@ impl ComponentCalls {
                 &["component", "namespace", "operation", "success"],
             )
         };
+
         Self {
             namespace: namespace.to_owned(),
             state: histogram("dapr_component_state_latencies"),
@@ -46,7 +47,7 @@ impl ComponentCalls {
         }
     }
 
-    /// Adds them to the page.
+    /// Registers the metrics for export.
     pub fn register(&self, metrics: &Metrics) {
         for (latency, count, help) in [
             (
@@ -70,8 +71,8 @@ impl ComponentCalls {
         }
     }
 
-    /// Counts an operation that began at `started_at` and has ended now. There must be a component with
-    /// this name.
+    /// Counts an operation that began at `started_at` and has ended now. There must be a component
+    /// with this name.
     pub fn record<T, E>(
         &self,
         kind: ComponentKind,
@@ -86,6 +87,7 @@ impl ComponentCalls {
         };
         let success = if result.is_ok() { "true" } else { "false" };
         let elapsed = clock::monotonic().saturating_since(started_at);
+
         latency
             .with_label_values(&[component, &*self.namespace, operation, success])
             .observe(milliseconds(elapsed));

@@ -1,4 +1,4 @@
-//! Publishes of the app. Names and labels are those of Dapr.
+//! Metrics for the publishes of the app. Names and labels are those of Dapr.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub struct PublishCounts {
 }
 
 impl PublishCounts {
-    /// Empty metrics for the components of `namespace`. The page shows them after
+    /// Creates the metrics for the components of `namespace`. They are exported after
     /// [`PublishCounts::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let labels = ["component", "namespace", "topic", "success"];
@@ -26,6 +26,7 @@ impl PublishCounts {
             "dapr_component_pubsub_egress_bulk_event_count",
             "Events of bulk publishes.",
         );
+
         Self {
             namespace: namespace.to_owned(),
             topics: BoundedLabel::new(spec, "dapr_component_pubsub_egress", "topic"),
@@ -40,7 +41,7 @@ impl PublishCounts {
         }
     }
 
-    /// Adds them to the page.
+    /// Registers the metrics for export.
     pub fn register(&self, metrics: &Metrics) {
         for (latency, count, help) in [
             (
@@ -77,6 +78,7 @@ impl PublishCounts {
             &*topic,
             if result.is_ok() { "true" } else { "false" },
         ];
+
         self.events
             .with_label_values(&labels)
             .observe(milliseconds(elapsed));
@@ -96,6 +98,7 @@ impl PublishCounts {
         );
         let [success_labels, failure_labels] =
             ["true", "false"].map(|success| [component, &*self.namespace, &*topic, success]);
+
         let batch_labels = if failed == 0 {
             success_labels
         } else {
@@ -104,6 +107,7 @@ impl PublishCounts {
         self.batches
             .with_label_values(&batch_labels)
             .observe(milliseconds(elapsed));
+
         for (labels, count) in [(success_labels, stored), (failure_labels, failed)]
             .into_iter()
             .filter(|(_, count)| *count > 0)

@@ -1,4 +1,4 @@
-//! What the app asks of workflow instances. Names and labels are those of Dapr.
+//! Metrics for the app's operations on workflow instances. Names and labels are those of Dapr.
 
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
@@ -13,7 +13,7 @@ pub struct WorkflowOperationCounts {
 }
 
 impl WorkflowOperationCounts {
-    /// Empty metrics. The page shows them after [`Self::register`].
+    /// Creates the metrics. They are exported after [`Self::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let latency = latency_histogram(
             spec,
@@ -26,7 +26,7 @@ impl WorkflowOperationCounts {
         }
     }
 
-    /// Adds them to the page.
+    /// Registers the metrics for export.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(Ok(self.latency.clone()));
         register_counts(
@@ -47,6 +47,7 @@ impl WorkflowOperationCounts {
     ) -> Result<T, E> {
         let started = clock::monotonic();
         let result = work.await;
+
         let labels = [
             self.namespace.as_str(),
             operation,

@@ -37,8 +37,8 @@ pub fn actor(
     Ok(actor)
 }
 
-/// Who sends a request, by its context. Each request has a `traceparent` by now, so only its
-/// extension [`TraceContext`] tells whether it came with one.
+/// Identifies the source of a write from the context of its request. Each request has a
+/// `traceparent` by now, so only its extension [`TraceContext`] tells whether it came with one.
 pub fn write_source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
     let caller_trace = extensions
         .get::<TraceContext>()
@@ -50,6 +50,7 @@ fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
     if !actor_type.starts_with(RESERVED_TYPE_PREFIX) {
         return Ok(());
     }
+
     let message = format!(
         "actor type \"{actor_type}\" is reserved for the Dapr workflow runtime; direct actor API \
          access is not permitted"
@@ -57,11 +58,12 @@ fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
     Err(ApiError::new(ApiCode::ActorTypeReserved, message))
 }
 
-/// The state of an actor belongs to the apps that host its type.
+/// Checks that this node's app hosts the actor's type. The state of an actor belongs to those apps.
 async fn check_host(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError> {
     if node.actors.is_active(actor) || Box::pin(node.actors.hosts_actor(actor)).await {
         return Ok(());
     }
+
     let message = format!(
         "only an app that hosts the actor type {} may use the state of its actors",
         actor.actor_type
@@ -69,7 +71,7 @@ async fn check_host(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError
     Err(ApiError::new(ApiCode::PermissionDenied, message))
 }
 
-/// Deletes the actor's state and reminders in one commit. `role`: that of a caller with the token
+/// Deletes the actor's state and reminders in one commit. `role` is set if the caller has the token
 /// of an operator.
 pub async fn delete(
     node: &NodeContext,
@@ -83,6 +85,7 @@ pub async fn delete(
             .check_source(actor, source)
             .map_err(|error| errors::DELETE_ACTOR.api_error(&error))?;
     }
+
     match node.actors.delete(actor).await {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Refused(refusal @ TurnRefusal::TurnRunning))) => {

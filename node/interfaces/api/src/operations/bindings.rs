@@ -9,8 +9,8 @@ use http::header::{HeaderName, HeaderValue};
 
 use crate::context::NodeContext;
 
-/// The result of the call, and its metadata as headers `metadata.<key>`. A failure may have
-/// metadata, too.
+/// Calls an output binding, and returns the result and its metadata as headers `metadata.<key>`. A
+/// failure may have metadata, too.
 pub async fn invoke(
     node: &NodeContext,
     name: &str,
@@ -22,6 +22,7 @@ pub async fn invoke(
             HeaderMap::new(),
         );
     };
+
     match bindings.invoke(name, request).await {
         Ok(response) => {
             let headers = metadata_headers(&response.metadata);
@@ -37,7 +38,7 @@ pub async fn invoke(
     }
 }
 
-/// Leaves out what gRPC cannot carry as text.
+/// Converts metadata to headers, omitting entries that gRPC cannot carry as text.
 fn metadata_headers(metadata: &BTreeMap<String, String>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (key, text) in metadata {

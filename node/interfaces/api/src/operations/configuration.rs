@@ -6,7 +6,7 @@
 //!
 //! A subscription reads the items twice a second, so it continues when another node becomes their
 //! owner. It reads them page by page, and keeps only their keys and etags. If the app refuses a
-//! change, the subscription forgets the item's etag after a pause. So the app gets the item again,
+//! change, the subscription forgets the item's etag after a delay. So the app gets the item again,
 //! with the value that it has then.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -34,17 +34,16 @@ use crate::context::{NodeContext, NodePhase};
 use crate::metrics::components::ComponentKind;
 use crate::subscriptions::OpenSubscription;
 
-/// The pause between two comparisons of a subscription's items.
+/// The interval between two comparisons of a subscription's items.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How many items of one store are read without their keys, and watched. As many keys may be named.
+/// The maximum number of items that a request reads or watches, whether or not it names their keys.
 const MAX_ITEMS: usize = limits::MAX_OPS;
-/// The most bytes of items that are read without their keys.
+/// The maximum total size of the items that a request without keys reads.
 const MAX_BYTES: usize = 64 << 20;
-/// The pause before an app gets an item again grows by the first with each refusal, up to the
-/// second.
+/// How much the delay before an item is sent again grows with each refusal.
 const RETRY_DELAY_STEP: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// After this many refusals of an item in a row, the log has a warning.
+/// The number of consecutive refusals of an item at which a warning is logged.
 const WARN_AFTER: u32 = 5;
 
 /// Items by key.
@@ -61,22 +60,23 @@ struct StoredItem {
 #[derive(Debug)]
 struct ItemPage {
     items: BTreeMap<String, StoredItem>,
-    /// There may be more items behind these.
+    /// Whether more items may follow.
     has_more: bool,
 }
 
 impl ItemPage {
-    /// The key behind which the next page begins. `None`: this is the last page.
+    /// Returns the key after which the next page begins, or `None` for the last page.
     fn next_cursor(&self) -> Option<&String> {
         self.items.keys().next_back().filter(|_| self.has_more)
     }
 }
 
-/// The items with these keys; without keys, all items. Keys without a value are left out.
+/// Returns the items with these keys, or all items if `keys` is empty. Keys without a value are
+/// left out.
 ///
 /// # Errors
 ///
-/// There is no such store, it has too many items to return them all, or its owner does not answer.
+/// There is no such store, it has too many items to return them all, or its owner does not respond.
 pub async fn get(
     node: &NodeContext,
     store: &str,
@@ -90,20 +90,23 @@ pub async fn get(
         started_at,
         &items,
     );
+
     if items.as_ref().is_ok_and(HashMap::is_empty) {
         Box::pin(warn_if_empty(node, &component)).await;
     }
     items
 }
 
-/// Warns once for each store. Guides for Dapr put the items into Redis, where this node never
-/// looks.
+/// Logs a warning if the store is empty, once per store.
+///
+/// Guides for Dapr put the items into Redis, which this node never reads.
 async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
     let is_first = node
         .subscriptions
         .checked_stores
         .lock()
         .insert(store.name.clone());
+
     if is_first
         && state::read_page(node, store, None)
             .await
@@ -118,6 +121,7 @@ async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
     }
 }
 
+/// Reads page after page, and fails if the items exceed the limits.
 async fn read_all(
     node: &NodeContext,
     component: &StateComponent,
@@ -127,6 +131,7 @@ async fn read_all(
     loop {
         let page = read_page(node, component, keys, after.as_deref()).await?;
         after = page.next_cursor().cloned();
+
         bytes += page
             .items
             .iter()
@@ -137,6 +142,7 @@ async fn read_all(
                 .into_iter()
                 .map(|(key, stored)| (key, stored.item)),
         );
+
         if items.len() > MAX_ITEMS || (after.is_some() && bytes > MAX_BYTES) {
             return Err(too_many_items_error(component));
         }
@@ -153,7 +159,8 @@ fn too_many_items_error(store: &StateComponent) -> ApiError {
     ))
 }
 
-/// The items with these keys; without keys, one page of those behind the key `after`.
+/// Reads the items with these keys. If `keys` is empty, reads the page that follows the key
+/// `after`.
 async fn read_page(
     node: &NodeContext,
     component: &StateComponent,
@@ -167,6 +174,7 @@ async fn read_page(
             format!("failed to get items of {store}: {reason}"),
         )
     };
+
     let values = if keys.is_empty() {
         state::read_page(node, component, after).await
     } else {
@@ -180,6 +188,7 @@ async fn read_page(
             error
         }
     })?;
+
     let items = values
         .into_iter()
         .filter_map(|BulkItem { key, result: value }| match value {
@@ -192,6 +201,8 @@ async fn read_page(
     })
 }
 
+/// Converts a stored value into an item.
+///
 /// If the stored JSON is a string, its text is the item's value. For Redis, a version may follow:
 /// `101||2`.
 fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
@@ -201,6 +212,7 @@ fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
         Some((value, version)) => (value.to_owned(), version.to_owned()),
         None => (text, String::new()),
     };
+
     StoredItem {
         item: ConfigurationItem {
             value,
@@ -218,6 +230,7 @@ fn find_store(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, Ap
         .iter()
         .find(|component| component.name == store)
         .cloned();
+
     found.ok_or_else(|| {
         let (code, reason, message) = match resources.configurations.is_empty() {
             true => (
@@ -243,21 +256,22 @@ pub struct ConfigurationWatch {
     keys: Vec<String>,
     /// The etags of the items that the app knows. Their values are not kept.
     known_etags: BTreeMap<String, String>,
-    /// The items up to this key have been compared. `None`: the next comparison begins with the
-    /// first item.
+    /// The last key that has been compared, or `None` if the next comparison begins with the first
+    /// item.
     cursor: Option<String>,
-    /// Changes that were found together, at most those of one page. Apps count one event for each.
+    /// Changes that are not delivered yet, at most those of one page. Apps expect one event for
+    /// each.
     pending_changes: VecDeque<(String, ConfigurationItem)>,
     refused: RefusedItems,
     ended: CancellationToken,
 }
 
 impl ConfigurationWatch {
-    /// Watches the items with these keys; without keys, all items.
+    /// Watches the items with these keys, or all items if `keys` is empty.
     ///
     /// # Errors
     ///
-    /// As for [`get`]; or there are too many subscriptions, or the node stops.
+    /// As for [`get`]; or there are too many subscriptions, or the node is stopping.
     pub async fn open(
         node: &Arc<NodeContext>,
         store: String,
@@ -278,6 +292,7 @@ impl ConfigurationWatch {
             refused,
             ended,
         };
+
         let result = watch.load_etags().await;
         node.components.record(
             ComponentKind::Configuration,
@@ -289,6 +304,7 @@ impl ConfigurationWatch {
         if watch.known_etags.is_empty() {
             Box::pin(warn_if_empty(node, &component)).await;
         }
+
         let subscription = OpenSubscription {
             store: watch.store.clone(),
             ended: watch.ended.clone(),
@@ -297,7 +313,7 @@ impl ConfigurationWatch {
         Ok(watch)
     }
 
-    /// Reads all items for the first time. The app is not told of them.
+    /// Records the current etags of all items, without notifying the app.
     async fn load_etags(&mut self) -> Result<(), ApiError> {
         loop {
             self.compare_page().await?;
@@ -309,8 +325,8 @@ impl ConfigurationWatch {
     }
 
     /// Waits for the next item that changes, and returns it with its key. A deleted item has
-    /// neither value nor version. `None`: the app has unsubscribed, the node closes its servers, or
-    /// the store has got too many items.
+    /// neither value nor version. Returns `None` if the app has unsubscribed, the node closes its
+    /// servers, or the store has too many items.
     pub async fn next(&mut self) -> Option<(String, ConfigurationItem)> {
         let (node, ended) = (self.node.clone(), self.ended.clone());
         tokio::select! {
@@ -326,11 +342,13 @@ impl ConfigurationWatch {
             if let Some(next) = self.pending_changes.pop_front() {
                 return Some(next);
             }
+
             if self.cursor.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.refused
                     .forget_etags(&mut self.known_etags, clock::monotonic());
             }
+
             if let Err(error) = self.compare_page().await {
                 let store = &self.store;
                 if self.known_etags.len() > MAX_ITEMS {
@@ -358,6 +376,7 @@ impl ConfigurationWatch {
             self.cursor.as_deref(),
         ))
         .await?;
+
         let next = page.next_cursor().cloned();
         self.pending_changes.extend(diff_page(
             &mut self.known_etags,
@@ -365,6 +384,7 @@ impl ConfigurationWatch {
             page,
         ));
         self.cursor = next;
+
         if self.known_etags.len() > MAX_ITEMS {
             Err(too_many_items_error(&store))
         } else {
@@ -379,21 +399,23 @@ impl Drop for ConfigurationWatch {
     }
 }
 
-/// The items whose last change the app has refused, by key: how often in a row, and when the app
-/// gets them again.
+/// The items whose last change the app has refused. Maps a key to the number of consecutive
+/// refusals and the time of the next attempt.
 #[derive(Default)]
 struct RefusedItems(BTreeMap<String, (u32, Instant)>);
 
 impl RefusedItems {
-    /// Returns how often in a row the app has refused the item. `None`: there are [`MAX_ITEMS`]
-    /// others already, so the app does not get it again. That needs deleted items, because a store
-    /// has no more than that.
+    /// Records a refusal, and returns the number of consecutive refusals of the item.
+    ///
+    /// Returns `None` if [`MAX_ITEMS`] other items are tracked already; the item is then not sent
+    /// again. This can happen only with deleted items, because a store has no more than that.
     fn add(&mut self, key: &str, now: Instant) -> Option<u32> {
         let count = match self.0.get(key) {
             Some((count, _)) => count.saturating_add(1),
             None if self.0.len() < MAX_ITEMS => 1,
             None => return None,
         };
+
         let delay = RETRY_DELAY_STEP.saturating_mul(count).min(MAX_RETRY_DELAY);
         self.0
             .insert(key.to_owned(), (count, now.saturating_add(delay)));
@@ -404,16 +426,15 @@ impl RefusedItems {
         self.0.remove(key);
     }
 
-    /// Makes the next comparison find the items whose pause is over, also deleted ones. No stored
-    /// etag is empty.
+    /// Makes the next comparison find the items whose retry is due, including deleted ones. No
+    /// stored etag is empty.
     fn forget_etags(&self, known_etags: &mut BTreeMap<String, String>, now: Instant) {
         let due = self.0.iter().filter(|(_, (_, retry_at))| *retry_at <= now);
         known_etags.extend(due.map(|(key, _)| (key.clone(), String::new())));
     }
 }
 
-/// Brings `known_etags` up to date with a page that begins behind the key `after`, and returns what has
-/// changed.
+/// Updates `known_etags` from the page that follows the key `after`, and returns the changed items.
 fn diff_page(
     known_etags: &mut BTreeMap<String, String>,
     after: Option<&str>,
@@ -430,11 +451,13 @@ fn diff_page(
         .filter(|key| !page.items.contains_key(*key))
         .cloned()
         .collect();
+
     let mut changed = Vec::new();
     for key in deleted {
         known_etags.remove(&key);
         changed.push((key, ConfigurationItem::default()));
     }
+
     for (key, StoredItem { item, etag }) in page.items {
         if known_etags.get(&key) != Some(&etag) {
             known_etags.insert(key.clone(), etag);
@@ -472,6 +495,7 @@ pub async fn subscribe_app(
         let message = "app channel is not initialized. cannot subscribe to configuration updates";
         return Err(ApiError::new(ApiCode::AppChannelNil, message));
     }
+
     let mut watch = ConfigurationWatch::open(node, store, keys).await?;
     let (id, node) = (watch.id.clone(), node.clone());
     node.clone()
@@ -492,8 +516,8 @@ pub async fn subscribe_app(
     Ok(id)
 }
 
-/// Sends one change to the app. If the app does not take it, the subscription finds the item again
-/// later.
+/// Sends one change to the app. If the app does not accept it, the subscription finds the item
+/// again later.
 async fn notify_app(
     node: &NodeContext,
     watch: &mut ConfigurationWatch,
@@ -507,11 +531,13 @@ async fn notify_app(
     request
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
     let why = match node.app().forward(request).await {
         Ok(response) if response.status().is_success() => return watch.refused.remove(key),
         Ok(response) => response.status().to_string(),
         Err(error) => error.to_string(),
     };
+
     let store = &watch.store;
     match watch.refused.add(key, clock::monotonic()) {
         Some(WARN_AFTER) => tracing::warn!(
@@ -535,7 +561,7 @@ async fn notify_app(
     }
 }
 
-/// An item as it is shown over HTTP.
+/// Renders an item for the HTTP API.
 pub fn to_json(item: &ConfigurationItem) -> Value {
     let mut object = json!({"value": item.value});
     if !item.version.is_empty() {

@@ -1,10 +1,11 @@
 //! Reads the idempotency key of a request, and decides who its caller is and what counts as the
 //! same request.
 //!
-//! Each caller has keys of its own. The caller is the app, and the client and the user that the app
-//! or the ingress names. An actor may also check credentials by itself, and a stored answer would
-//! bypass that check. So credentials belong to the request: with other ones, a repetition is
-//! refused. If they belonged to the caller, it would run again.
+//! Keys are scoped to their caller, which consists of the app, and of the client and the user that
+//! the app or the ingress names. An actor may also check credentials by itself, and a stored
+//! response would bypass that check. So credentials are part of the request's fingerprint: a retry
+//! with other credentials is refused. If they were part of the caller's identity, the retry would
+//! run again.
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ pub struct CallerKey<'a> {
 }
 
 impl<'a> CallerKey<'a> {
-    /// The key of an actor call, if it has one.
+    /// Reads the key of an actor call, if it has one.
     ///
     /// # Errors
     ///
@@ -48,8 +49,10 @@ impl<'a> CallerKey<'a> {
         }
     }
 
-    /// As [`Self::from_call`], for a publish. Most SDKs can only send metadata, so the key, the
-    /// client and the user may be there. They are removed, because subscribers get the metadata.
+    /// Reads the key of a publish request, if it has one. Fails like [`Self::from_call`].
+    ///
+    /// Most SDKs can only send metadata, so the key, the client and the user may be there. They are
+    /// removed, because subscribers get the metadata.
     pub fn from_publish(
         headers: &'a HeaderMap,
         metadata: &mut EventMetadata,
@@ -84,12 +87,14 @@ impl<'a> CallerKey<'a> {
             }
             Ok(first.map(<[u8]>::to_vec))
         };
+
         let Some(text) = single_value(IDEMPOTENCY_KEY)? else {
             return Ok(None);
         };
         if text.is_empty() || text.len() > MAX_KEY_BYTES {
             return Err(invalid_key());
         }
+
         let client = single_value(CLIENT)?.unwrap_or_default();
         let user = single_value(USER)?.unwrap_or_default();
         Ok(Some(Self {
@@ -100,7 +105,8 @@ impl<'a> CallerKey<'a> {
         }))
     }
 
-    /// The key of a call that the app `caller` makes. `request`: its method, query and body.
+    /// Derives the stored key for an actor call by the app `caller`. `request` holds the call's
+    /// method, query and body.
     pub fn for_call(&self, caller: &str, request: [&[u8]; 3], window: Duration) -> IdempotencyKey {
         let credentials =
             header_values(self.headers, AUTHORIZATION).chain(header_values(self.headers, COOKIE));
@@ -112,7 +118,8 @@ impl<'a> CallerKey<'a> {
         )
     }
 
-    /// The key of a request of the app `caller`. A repetition has the same `parts`.
+    /// Derives the stored key for a request of the app `caller`. A retry must have the same
+    /// `parts`.
     pub fn for_request<'p>(
         &'p self,
         caller: &str,

@@ -54,6 +54,7 @@ pub async fn schedule(
             "Schedule is empty".to_owned(),
         ));
     }
+
     let to_error = |reason: &dyn std::fmt::Display| {
         job_error(
             node,
@@ -61,6 +62,7 @@ pub async fn schedule(
             format!("failed to schedule job due to: {reason}"),
         )
     };
+
     let (due_time, period, ttl) = (
         due_time.unwrap_or_default(),
         schedule.unwrap_or_default(),
@@ -73,6 +75,7 @@ pub async fn schedule(
                 .with_status(StatusCode::BAD_REQUEST)
                 .with_grpc(GrpcCode::InvalidArgument)
         })?;
+
     let request = ReminderRequest {
         data: data.as_ref().map(jobs::encode_data),
         due_time,
@@ -104,6 +107,8 @@ pub async fn schedule(
     }
 }
 
+/// Returns the job with this name.
+///
 /// # Errors
 ///
 /// There is no such job.
@@ -116,6 +121,7 @@ pub async fn get(node: &NodeContext, name: &str) -> Result<NamedJob, ApiError> {
             format!("failed to get job due to: {reason}"),
         )
     };
+
     let result = node.actors.reminder(&job_key(node, name), name).await;
     if let Err(Error::ReminderNotFound(_)) = result {
         return Err(
@@ -126,7 +132,7 @@ pub async fn get(node: &NodeContext, name: &str) -> Result<NamedJob, ApiError> {
     Ok((name.to_owned(), job))
 }
 
-/// Succeeds even if there is no such job.
+/// Deletes a job. Succeeds even if there is no such job.
 pub async fn delete(node: &NodeContext, name: &str) -> Result<(), ApiError> {
     let name = validate_name(node, name)?;
     node.actors
@@ -146,6 +152,7 @@ pub async fn delete_by_prefix(node: &NodeContext, prefix: &str) -> Result<(), Ap
         delete_rows(node, WriteSource::Node, &scanned.rows)
             .await
             .map_err(|error| delete_error(node, &error))?;
+
         match scanned.more {
             Some(more) => after = Some(more),
             None => return Ok(()),
@@ -153,7 +160,7 @@ pub async fn delete_by_prefix(node: &NodeContext, prefix: &str) -> Result<(), Ap
     }
 }
 
-/// The app's jobs, ordered by name, or an error if there are too many for one response.
+/// Returns the app's jobs, ordered by name, or an error if there are too many for one response.
 pub async fn list(node: &NodeContext) -> Result<Vec<NamedJob>, ApiError> {
     let scanned = read_page(node, None, MAX_LISTED + 1).await?;
     if scanned.more.is_some() {
@@ -163,6 +170,7 @@ pub async fn list(node: &NodeContext) -> Result<Vec<NamedJob>, ApiError> {
         );
         return Err(job_error(node, ApiCode::JobList, reason));
     }
+
     Ok(scanned
         .rows
         .into_iter()
@@ -195,8 +203,8 @@ async fn read_page(
     })
 }
 
-/// How often the job runs in total, if its request limits that. Ignored without a schedule: such a
-/// job runs once.
+/// Returns how often the job runs in total, if its request limits that. Ignored without a schedule:
+/// such a job runs once.
 pub fn repeats(job: &StoredReminder) -> Option<u64> {
     job.spec.repeats.filter(|_| !job.spec.period.is_empty())
 }
@@ -206,6 +214,7 @@ fn job_key(node: &NodeContext, name: &str) -> ActorKey {
     job::key_for(node.actors.namespace(), &node.config.app_id, name)
 }
 
+/// Trims the name of a job, and checks that it is valid and not reserved.
 fn validate_name<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiError> {
     let name = name.trim();
     if name.is_empty() {
@@ -215,6 +224,7 @@ fn validate_name<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiEr
             "Name is empty".to_owned(),
         ));
     }
+
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     if job::is_cron_binding_job(name) {
         return Err(ApiError::bad_request(
@@ -235,7 +245,7 @@ fn delete_error(node: &NodeContext, error: &Error) -> ApiError {
     common_error(error).unwrap_or_else(to_error)
 }
 
-/// The error with Dapr's details.
+/// Builds an error of the jobs API, with the details that Dapr adds.
 pub fn job_error(node: &NodeContext, code: ApiCode, message: String) -> ApiError {
     let metadata = vec![
         ("appID", node.config.app_id.clone()),

@@ -2,8 +2,8 @@
 //! expires with the lock.
 //!
 //! A write may take longer than its lock lasts, for example while the log has no majority. So the
-//! node reads the lock back and measures the time since it has asked for it. It grants only a lock
-//! that has not expired by either.
+//! node reads the lock back and measures the time since the write began. It grants the lock only if
+//! both show that it has not expired.
 //!
 //! The fencing token of a lock is the revision of its last write, so each grant has a higher one
 //! than the one before. Source: Kleppmann, "How to do distributed locking", 2016.
@@ -28,12 +28,12 @@ use crate::context::NodeContext;
 
 /// How often `unlock` reads a lock again if it has changed meanwhile.
 const MAX_UNLOCK_ATTEMPTS: usize = 8;
-/// How often one request writes its lock at most.
+/// The maximum number of times that one request writes its lock.
 const MAX_WRITES: usize = 4;
 /// The header with the fencing token of a lock.
 const FENCING_TOKEN: HeaderName = HeaderName::from_static("callboard-fencing-token");
 
-/// How an app asks for a lock.
+/// Whether a request acquires a lock or extends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockRequestKind {
     /// Dapr's request: the lock must be free. It is refused at once if the lock is taken, even by
@@ -70,7 +70,7 @@ impl LockResponse {
 ///
 /// # Errors
 ///
-/// There is no such lock store, the request is incomplete, or the store does not answer before the
+/// There is no such lock store, the request is incomplete, or the store does not respond before the
 /// lock expires.
 pub async fn lock(
     node: &NodeContext,
@@ -100,6 +100,7 @@ pub async fn lock(
         owner: lock_owner,
         ttl,
     };
+
     // The revision of the lock, if this request has written it and must write it again.
     let (mut written_revision, mut writes) = (None, 0);
     for _ in 0..MAX_WRITES {
@@ -114,6 +115,7 @@ pub async fn lock(
                 None => return Ok(LockResponse::Refused),
             },
         };
+
         let started_at = clock::monotonic();
         match lock.write(revision).await {
             Ok(()) => writes += 1,
@@ -121,6 +123,7 @@ pub async fn lock(
             Err(_) if revision.is_none() => return Ok(LockResponse::Refused),
             Err(_) => continue,
         }
+
         let read_revision = lock
             .revision()
             .await
@@ -131,26 +134,30 @@ pub async fn lock(
             return Ok(LockResponse::Granted { token });
         }
     }
+
     let message = "failed to try acquiring lock: it has expired or changed each time before it could \
                be granted";
     Err(ApiError::new(ApiCode::OutcomeUnknown, message))
 }
 
-/// The revision that a request has `read_revision` back, if it is that of its own write, which began `elapsed`
-/// ago. After the lock's time, another request with the same owner may have taken the lock.
+/// Returns the revision that was read back, if it must be that of the request's own write, which
+/// began `elapsed` ago.
+///
+/// After the TTL, another request with the same owner may have taken the lock.
 fn own_revision(read_revision: Option<u64>, elapsed: Duration, ttl: Duration) -> Option<u64> {
     read_revision.filter(|_| elapsed < ttl)
 }
 
-/// Whether a lock may be granted whose write number `writes` began `elapsed` ago. If the first write
-/// has used up much of the lock's time, the node writes it again, so that the app gets the time
-/// that it has asked for.
+/// Whether the lock may be granted after `writes` writes, the last of which began `elapsed` ago.
+///
+/// If the first write has used up much of the TTL, the node writes the lock again, so that the app
+/// gets the time that it requested.
 fn may_grant(elapsed: Duration, ttl: Duration, writes: usize) -> bool {
     elapsed < if writes == 1 { ttl / 4 } else { ttl }
 }
 
-/// The error of a request that has written its lock `writes` times. After a write the app may have
-/// the lock.
+/// Builds the error for a request that has written its lock `writes` times. After a write the app
+/// may have the lock.
 fn acquire_error(writes: usize, error: &Error) -> ApiError {
     const CONTEXT: &str = "failed to try acquiring lock";
     match writes {
@@ -159,7 +166,7 @@ fn acquire_error(writes: usize, error: &Error) -> ApiError {
     }
 }
 
-/// A lock that an app asks for.
+/// A lock that an app requests.
 struct RequestedLock<'a> {
     node: &'a NodeContext,
     bucket: ActorKey,
@@ -169,7 +176,8 @@ struct RequestedLock<'a> {
 }
 
 impl RequestedLock<'_> {
-    /// The revision of the stored lock. `None`: the lock is free, or has another owner.
+    /// Reads the revision of the stored lock. Returns `None` if the lock is free or has another
+    /// owner.
     async fn revision(&self) -> Result<Option<u64>, Error> {
         let stored = self.node.actors.state(&self.bucket, self.resource).await?;
         Ok(stored
@@ -209,6 +217,7 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
     } = request;
     let bucket = resolve_bucket(node, store_name, resource_id, lock_owner)?;
     let to_error = |error: &Error| to_api_error(ApiCode::Unlock, "failed to release lock", error);
+
     for _ in 0..MAX_UNLOCK_ATTEMPTS {
         let Some(lock) = node
             .actors
@@ -221,6 +230,7 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
         if lock.value != lock_owner.as_bytes() {
             return Ok(Status::LockBelongsToOthers);
         }
+
         let key = resource_id.clone();
         let expect_unchanged = ActorOp::Expect {
             key: key.clone(),
@@ -240,10 +250,11 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
             Err(error) => return Err(to_error(&error)),
         }
     }
+
     Ok(Status::InternalError)
 }
 
-/// Where the locks of a store are.
+/// Validates the fields of a request, and returns the bucket that holds the store's locks.
 fn resolve_bucket(
     node: &NodeContext,
     store: &str,
@@ -263,6 +274,7 @@ fn resolve_bucket(
             ),
         });
     };
+
     for (field, text) in [("ResourceId", resource), ("LockOwner", owner)] {
         if text.is_empty() {
             return Err(malformed_request(format!(
@@ -277,7 +289,7 @@ fn malformed_request(message: String) -> ApiError {
     ApiError::new(ApiCode::MalformedRequest, message)
 }
 
-/// Whether the lock is not as the write expects it.
+/// Whether a write was rejected because the lock did not have the expected revision.
 fn is_conflict(error: &Error) -> bool {
     matches!(
         error,

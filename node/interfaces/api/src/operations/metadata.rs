@@ -1,8 +1,8 @@
 //! The metadata of this node, as the API returns it.
 //!
-//! Clients ask for it often (one SDK does so for every actor that it activates), so it is built
-//! only from data in memory. The types here have the shape of the HTTP answer: like Dapr, it leaves
-//! out zeros and empty lists.
+//! Clients request it often (one SDK does so for every actor that it activates), so it is built
+//! only from data in memory. The types here have the shape of the HTTP response: like Dapr, it
+//! leaves out zeros and empty lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +34,7 @@ const FEATURES: [&str; 2] = ["ActorStateTTL", "HotReload"];
 /// Dapr hosts these internal actor types while a worker is connected, and tools wait for them.
 const WORKFLOW_ACTORS: [&str; 3] = ["activity", "retentioner", "workflow"];
 
+/// The response of the metadata API.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeMetadata<'a> {
@@ -129,7 +130,7 @@ pub struct AppConnection<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AppHealth<'a> {
-    /// `None` for gRPC apps.
+    /// The path that is probed, or `None` for gRPC apps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_check_path: Option<&'a str>,
     pub health_probe_interval: String,
@@ -168,10 +169,10 @@ pub struct MetadataSources<'a> {
     pub app: &'a AppView,
     /// Activations of this node by type.
     pub active: Vec<(String, usize)>,
-    /// The open streams of workflow workers.
+    /// The number of open streams of workflow workers.
     pub workers: usize,
     pub resources: &'a Resources,
-    /// Of all three kinds, also those whose component does not exist.
+    /// The subscriptions of all three kinds, including those whose component does not exist.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
     pub extended: &'a BTreeMap<String, String>,
 }
@@ -186,6 +187,7 @@ pub fn build<'a>(sources: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
         .map(|(key, value)| (key.as_str(), value.as_str()));
     let mut extended: BTreeMap<&str, &str> = pairs.collect();
     extended.insert(VERSION_KEY, RUNTIME_VERSION);
+
     NodeMetadata {
         id: &sources.config.app_id,
         runtime_version: RUNTIME_VERSION,
@@ -254,6 +256,7 @@ fn subscription_info(subscription: &TopicSubscription) -> SubscriptionInfo<'_> {
             .map_or("", |condition| condition.as_str()),
         path: &rule.path,
     });
+
     SubscriptionInfo {
         pubsubname: &subscription.pubsub,
         topic: &subscription.topic,
@@ -277,7 +280,8 @@ fn state_store_info(store: &StateComponent) -> ComponentInfo<'_> {
     }
 }
 
-/// Secret stores, middleware, pub/sub, bindings, lock stores and configuration stores.
+/// Lists all components except state stores: secret stores, middleware, pub/sub, bindings, lock
+/// stores and configuration stores.
 pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
     let secrets = resources
         .secrets
@@ -311,7 +315,7 @@ pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = Compo
         })
 }
 
-/// Dapr's words for what a component of this type can do.
+/// Returns Dapr's capability names for a component of this type.
 fn capabilities_for(kind: &str) -> &'static [&'static str] {
     match kind.split_once('.') {
         Some(("pubsub", _)) => &["SUBSCRIBE_WILDCARDS"],
@@ -321,7 +325,7 @@ fn capabilities_for(kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// The number of activations of each hosted type. Types that are not hosted any more but still
+/// Counts the activations of each hosted type. Types that are not hosted any more but still
 /// active are included.
 fn active_actors(sources: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
     let hosted = sources
@@ -332,6 +336,7 @@ fn active_actors(sources: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
     let mut counts: BTreeMap<String, usize> = hosted
         .map(|actor_type| (actor_type.to_string(), 0))
         .collect();
+
     if sources.workers > 0 {
         let Config {
             namespace, app_id, ..
@@ -343,6 +348,7 @@ fn active_actors(sources: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
     for (actor_type, count) in &sources.active {
         *counts.entry(actor_type.clone()).or_default() += count;
     }
+
     counts
         .into_iter()
         .map(|(actor_type, count)| ActiveTypeCount { actor_type, count })
@@ -367,6 +373,7 @@ fn app_connection(app: &AppConfig) -> AppConnection<'_> {
 fn actor_runtime(sources: &MetadataSources<'_>, actors: Vec<ActiveTypeCount>) -> ActorRuntime {
     let waits_for_app = sources.config.app.is_some() && !sources.app.config_read;
     let initializing = sources.phase == NodePhase::Starting || waits_for_app;
+
     ActorRuntime {
         runtime_status: if initializing {
             "INITIALIZING"
@@ -403,6 +410,7 @@ pub fn set(
             ApiError::new(ApiCode::TooManyRequests, message).retry_after(EXTENDED_RETRY_AFTER)
         );
     }
+
     extended.insert(key, value);
     Ok(())
 }

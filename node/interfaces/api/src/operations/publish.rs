@@ -1,8 +1,8 @@
-//! Publishes events: checks component, topic and scopes, makes the envelopes, and gives them to the
-//! broker.
+//! Publishes events: checks component, topic and scopes, builds the envelopes, and passes them to
+//! the broker.
 //!
-//! The events of a request are all made before the first one is stored. So an error in one entry
-//! of a bulk publish publishes nothing, and only a failure of the broker can leave a part.
+//! All events of a request are built before the first one is stored. So an error in one entry of a
+//! bulk publish publishes nothing, and only a broker failure can cause a partial publish.
 //!
 //! Source: Dapr's reference "Pub/sub API", which also has the texts and the details of the errors.
 
@@ -39,18 +39,20 @@ use super::idempotency::{CallerKey, is_idempotency_entry};
 use crate::context::NodeContext;
 use crate::large_requests::hold_copies;
 
-/// The events of a bulk publish may be this many times as large as the largest body, or have
-/// [`MIN_EVENT_BYTES`]. Each one has a copy of the request's metadata, so the limit of the body
-/// does not limit them.
+/// The size limit for the events of a bulk publish, as a multiple of the body limit. It is at least
+/// [`MIN_EVENT_BYTES`].
+///
+/// Each event has a copy of the request's metadata, so the body limit alone does not bound their
+/// size.
 const MAX_GROWTH_FACTOR: u64 = 8;
 const MIN_EVENT_BYTES: u64 = 32 << 20;
-/// The memory of an entry of metadata, beside its texts.
+/// The memory that a metadata entry uses in addition to its name and value.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// One request to a topic that the app may publish to.
 pub struct PublishCall<'a> {
     node: &'a NodeContext,
-    /// For a request to publish, its extensions have the [`TraceContext`].
+    /// The request's head. For a publish request, its extensions hold the [`TraceContext`].
     head: &'a Parts,
     resources: Arc<Resources>,
     component: Arc<PubsubComponent>,
@@ -65,16 +67,18 @@ pub struct FailedEntry {
 
 /// Events that have failed for one reason.
 struct UnstoredEvents {
-    /// Their places in the request.
+    /// The positions of the events in the request.
     indexes: Vec<usize>,
     error: ApiError,
 }
 
 impl<'a> PublishCall<'a> {
+    /// Resolves the component, and checks that the app may publish to the topic.
+    ///
     /// # Errors
     ///
     /// There is no such component, the topic has no valid name, or the scopes forbid it. Or this is
-    /// the first use of the component, and the cluster does not answer.
+    /// the first use of the component, and the cluster does not respond.
     pub async fn new(
         node: &'a NodeContext,
         head: &'a Parts,
@@ -91,6 +95,7 @@ impl<'a> PublishCall<'a> {
         }
         let resources = node.resources.current();
         let definition = resources.pubsub(pubsub).ok_or_else(|| not_found(pubsub))?;
+
         if topic.is_empty() {
             let message = format!("topic is empty in pubsub {pubsub}");
             return Err(pubsub_error(
@@ -106,6 +111,7 @@ impl<'a> PublishCall<'a> {
             );
             return Err(ApiError::bad_request(message));
         }
+
         let component = node.subscriber.aliases().resolve(definition).await;
         let component = component.map_err(|error| {
             common_error(&error).unwrap_or_else(|| publish_error(pubsub, topic, &error))
@@ -122,6 +128,7 @@ impl<'a> PublishCall<'a> {
                 message,
             ));
         }
+
         Ok(Self {
             node,
             head,
@@ -135,7 +142,7 @@ impl<'a> PublishCall<'a> {
     ///
     /// # Errors
     ///
-    /// The request gives no event, or the broker has failed.
+    /// No valid event can be built from the request, or the broker has failed.
     pub async fn publish(
         &self,
         data: &[u8],
@@ -153,11 +160,13 @@ impl<'a> PublishCall<'a> {
         let events = vec![event];
         let key = caller_key
             .map(|caller_key| self.idempotency_key(&caller_key, &fingerprint([data]), &events));
+
         let result = self
             .store(events, key.as_ref())
             .await
             .pop()
             .map_or(Ok(()), |failed| Err(failed.error));
+
         self.node.publishes.record_event(
             self.labels(),
             &result,
@@ -171,8 +180,8 @@ impl<'a> PublishCall<'a> {
     ///
     /// # Errors
     ///
-    /// An entry gives no event, or another request has used the idempotency key. Nothing is
-    /// published.
+    /// No valid event can be built from an entry, or another request has used the idempotency key.
+    /// Nothing is published.
     pub async fn publish_bulk(
         &self,
         entries: Vec<PublishEntry<'_>>,
@@ -189,6 +198,7 @@ impl<'a> PublishCall<'a> {
                 "an idempotency key is for the whole request, and not for one entry",
             ));
         }
+
         let caller_key = self.take_caller_key(&mut shared)?;
         let caller_key = caller_key.map(|caller_key| {
             (
@@ -200,6 +210,7 @@ impl<'a> PublishCall<'a> {
         let (ids, events) = self.build_events(entries, &shared)?;
         let key =
             caller_key.map(|(caller_key, data)| self.idempotency_key(&caller_key, &data, &events));
+
         let mut unstored = if events.is_empty() {
             Vec::new()
         } else {
@@ -210,6 +221,7 @@ impl<'a> PublishCall<'a> {
         {
             return Err(key_reused.error);
         }
+
         let mut failed: Vec<_> = unstored
             .iter()
             .flat_map(|failure| failure.indexes.iter().map(|index| (*index, &failure.error)))
@@ -222,6 +234,7 @@ impl<'a> PublishCall<'a> {
             failed.len(),
             elapsed,
         );
+
         let to_failed_entry = |(index, error): (usize, &ApiError)| {
             Some(FailedEntry {
                 id: ids.get(index)?.to_string(),
@@ -231,7 +244,7 @@ impl<'a> PublishCall<'a> {
         Ok(failed.into_iter().filter_map(to_failed_entry).collect())
     }
 
-    /// The error for the entries of a bulk publish.
+    /// Builds the error for invalid entries of a bulk publish.
     pub fn bulk_error(&self, error: &bulk::Error) -> ApiError {
         let (pubsub, topic) = self.labels();
         let target = format!("for topic {topic} pubsub {pubsub}");
@@ -253,7 +266,7 @@ impl<'a> PublishCall<'a> {
         pubsub_error(ApiCode::PubsubEvents, reason, pubsub, message)
     }
 
-    /// The id and the event of each entry.
+    /// Builds the event of each entry. Returns the entry ids and the events, in the same order.
     fn build_events<'e>(
         &self,
         entries: Vec<PublishEntry<'e>>,
@@ -285,6 +298,7 @@ impl<'a> PublishCall<'a> {
             metadata.extend(entry_metadata);
             let event = builder.build(new_id(), &data, &content_type, metadata);
             let event = event.map_err(|error| self.envelope_error(&error))?;
+
             let metadata_sizes = event
                 .metadata
                 .iter()
@@ -296,9 +310,11 @@ impl<'a> PublishCall<'a> {
                 );
                 return Err(ApiError::bad_request(message));
             }
+
             ids.push(id);
             events.push(event);
         }
+
         Ok((ids, events))
     }
 
@@ -316,8 +332,11 @@ impl<'a> PublishCall<'a> {
         Ok(caller_key)
     }
 
-    /// `data` is the digest of the data of all events. Of the rest, only the partition keys count,
-    /// because they choose the shards. SDKs make other ids and traces for each attempt.
+    /// Derives the stored idempotency key of a publish.
+    ///
+    /// `data` is the digest of the data of all events. Apart from it, only the partition keys enter
+    /// the fingerprint, because they choose the shards. SDKs generate new ids and traces for each
+    /// attempt.
     fn idempotency_key(
         &self,
         caller_key: &CallerKey<'_>,
@@ -348,6 +367,7 @@ impl<'a> PublishCall<'a> {
         else {
             return self.send(events, key).await;
         };
+
         let mut attempts = PublishAttempts {
             call: self,
             executor,
@@ -357,7 +377,7 @@ impl<'a> PublishCall<'a> {
         Box::pin(executor.run(&self.component.name, &mut attempts)).await
     }
 
-    /// One attempt.
+    /// Makes one attempt to store the events, and returns those that failed.
     async fn send(
         &self,
         events: Vec<OutgoingEvent>,
@@ -370,6 +390,7 @@ impl<'a> PublishCall<'a> {
                 error,
             }]
         };
+
         let gated_turn = match SpanContext::from_headers(&self.head.headers)
             .map(|span| node.actors.find_gated_turn(span))
         {
@@ -377,6 +398,7 @@ impl<'a> PublishCall<'a> {
             Some(Err(cut_off)) => return fail_all(self.store_error(&cut_off)),
             None => None,
         };
+
         if component.is_local {
             return self
                 .send_local(events)
@@ -389,6 +411,7 @@ impl<'a> PublishCall<'a> {
                 .await
                 .map_or_else(fail_all, |()| Vec::new());
         }
+
         let topic = self.topic_key();
         let failures = match key {
             Some(key) => {
@@ -404,6 +427,7 @@ impl<'a> PublishCall<'a> {
                     .await
             }
         };
+
         let unstored = failures.into_iter().map(|failure| UnstoredEvents {
             error: self.store_error(&failure.error),
             indexes: failure.indexes,
@@ -423,6 +447,7 @@ impl<'a> PublishCall<'a> {
                 .key
                 .get_or_insert_with(|| format!("{}/{}", actor.actor_type, actor.actor_id));
         }
+
         let ops = vec![self.colocated_publish_op(actor, events)];
         let source = WriteSource::from_request(
             SpanContext::from_headers(&self.head.headers),
@@ -440,7 +465,7 @@ impl<'a> PublishCall<'a> {
         self.component.is_local
     }
 
-    /// Gives the events to the subscriptions of this node.
+    /// Delivers the events to the subscriptions of this node.
     pub(super) async fn send_local(&self, events: Vec<OutgoingEvent>) -> Result<(), ApiError> {
         self.node
             .subscriber
@@ -449,8 +474,8 @@ impl<'a> PublishCall<'a> {
             .map_err(|error| self.error(error))
     }
 
-    /// The events of a transaction, from the state key, the data and the metadata of each. Without
-    /// a partition key, the events of one state key arrive in order.
+    /// Builds the events of a transaction from the state key, the data and the metadata of each.
+    /// Without a partition key, the events of one state key arrive in order.
     pub(super) fn outbox_events(
         &self,
         contents: Vec<(&str, Bytes, EventMetadata)>,
@@ -465,9 +490,10 @@ impl<'a> PublishCall<'a> {
         contents.into_iter().map(event).collect()
     }
 
-    /// The operation that publishes the events in a command of this actor or bucket. Its shard is
-    /// in their partition, also after a split. So later events of the same key cannot overtake
-    /// them.
+    /// Builds the operation that publishes the events in a command of this actor or bucket.
+    ///
+    /// Its shard is in the same partition as `key`, even after a split. So later events of the same
+    /// key cannot overtake these.
     pub(super) fn colocated_publish_op(
         &self,
         key: &ActorKey,
@@ -508,6 +534,7 @@ impl<'a> PublishCall<'a> {
         }
     }
 
+    /// The names of the component and the topic.
     fn labels(&self) -> (&str, &str) {
         (&self.component.name, self.topic)
     }
@@ -537,6 +564,7 @@ impl<'a> PublishCall<'a> {
                 "cannot create cloudevent".to_owned(),
             ),
         };
+
         let metadata = vec![
             ("appID", self.node.config.app_id.clone()),
             ("error", error.to_string()),
@@ -557,7 +585,7 @@ struct PublishAttempts<'a> {
     call: &'a PublishCall<'a>,
     executor: &'a PolicyExecutor,
     key: Option<&'a IdempotencyKey>,
-    /// With their places in the request.
+    /// The events that are not stored yet, with their positions in the request.
     pending: Vec<(usize, OutgoingEvent)>,
 }
 
@@ -616,7 +644,7 @@ impl RepeatableCall for PublishAttempts<'_> {
     }
 }
 
-/// Turns the places in an attempt into those in the request, and removes the stored events from
+/// Maps the positions in an attempt to those in the request, and removes the stored events from
 /// `pending`.
 fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvents]) {
     let mut failed = BTreeSet::new();
@@ -631,7 +659,7 @@ fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvent
     pending.retain(|(index, _)| failed.contains(index));
 }
 
-/// The error for a component that does not exist.
+/// Builds the error for a component that does not exist.
 pub fn not_found(pubsub: &str) -> ApiError {
     let details = vec![ErrorDetail::Reason("DAPR_PUBSUB_NOT_FOUND", Vec::new())];
     ApiError::new(
@@ -664,12 +692,14 @@ fn pubsub_error(
     ApiError::new(code, message.to_string()).with_details(details)
 }
 
-/// The `traceparent` and the `tracestate` of a request's events. If the node exports no spans, its
-/// own span would be a gap in the trace. The events then name the caller's span, or none.
+/// Returns the `traceparent` and the `tracestate` of a request's events. If the node exports no
+/// spans, its own span would be a gap in the trace. The events then name the caller's span, or
+/// none.
 ///
-/// The publisher may be a turn, which does not wait for its events. With its mark, a subscriber's
-/// call to that actor would look like a deadlock. So the events get another mark if their trace
-/// runs on this node, unless it is sampled: then a span that does not exist would be a gap.
+/// The publisher may be a turn, which does not wait for its events. With the turn's mark in the
+/// span id, a subscriber's call to that actor would look like a deadlock. So the events get another
+/// mark if their trace runs on this node, unless it is sampled: then a span that does not exist
+/// would be a gap.
 fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, String) {
     let (context, tracestate) = match head.extensions.get::<TraceContext>() {
         Some(trace) if export::is_enabled() => (Some(trace.context), trace.tracestate.as_ref()),
@@ -686,6 +716,7 @@ fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, Stri
             head.headers.get(TRACESTATE),
         ),
     };
+
     let traceparent = context.map(|context| {
         let SpanContext {
             trace,
@@ -699,6 +730,7 @@ fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, Stri
         };
         format!("00-{trace:032x}-{span:016x}-{:02x}", u8::from(is_sampled))
     });
+
     let tracestate = tracestate.and_then(|state| state.to_str().ok());
     (
         traceparent.unwrap_or_default(),
@@ -706,7 +738,7 @@ fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, Stri
     )
 }
 
-/// A random UUID. `Uuid::new_v4` would ask the operating system for each event.
+/// Generates a random UUID. `Uuid::new_v4` would ask the operating system for each event.
 fn new_id() -> Uuid {
     uuid::Builder::from_random_bytes(rand::random::<u128>().to_ne_bytes()).into_uuid()
 }

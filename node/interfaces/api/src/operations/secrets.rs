@@ -1,4 +1,4 @@
-//! Secrets of the secret stores, for apps.
+//! The secrets API, with which apps read from the secret stores.
 
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
@@ -7,7 +7,8 @@ use callboard_resources::{Resources, SecretTexts};
 use crate::context::NodeContext;
 use crate::metrics::components::ComponentKind;
 
-/// The values of one secret, by key. `namespace`: that metadata of the request, for Kubernetes.
+/// Returns the values of one secret, by key. `namespace` comes from the request's metadata, and
+/// applies to Kubernetes.
 ///
 /// # Errors
 ///
@@ -20,6 +21,7 @@ pub async fn get(
 ) -> Result<SecretTexts, ApiError> {
     let (resources, started_at) = (node.resources.current(), clock::monotonic());
     check_store(&resources, store)?;
+
     let result = read(&resources, store, name, namespace).await;
     node.components
         .record(ComponentKind::Secret, (store, "get"), started_at, &result);
@@ -39,6 +41,7 @@ async fn read(
         let message = format!("access denied by policy to get {name:?} from {store:?}");
         return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
+
     resources
         .secrets
         .get(store, name, namespace, |variable| {
@@ -53,11 +56,11 @@ async fn read(
         })
 }
 
-/// All secrets that the app may read, by name.
+/// Returns all secrets that the app may read, by name.
 ///
 /// # Errors
 ///
-/// There is no such store, or it gives no list.
+/// There is no such store, or it cannot list its secrets.
 pub async fn get_all(
     node: &NodeContext,
     store: &str,
@@ -65,6 +68,7 @@ pub async fn get_all(
 ) -> Result<Vec<(String, SecretTexts)>, ApiError> {
     let (resources, started_at) = (node.resources.current(), clock::monotonic());
     check_store(&resources, store)?;
+
     let variables = std::env::vars_os()
         .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
         .collect();
@@ -84,6 +88,7 @@ pub async fn get_all(
         started_at,
         &secrets,
     );
+
     Ok(secrets?
         .into_iter()
         .filter(|(name, _)| {
@@ -101,6 +106,7 @@ fn check_store(resources: &Resources, store: &str) -> Result<(), ApiError> {
             .with_hint(store, "secret store is not configured");
         return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, message));
     }
+
     match resources.secrets.names().any(|(name, _)| name == store) {
         true => Ok(()),
         false => {

@@ -47,7 +47,7 @@ const PARTITION_KEY: &str = "partitionKey";
 const MAX_CONCURRENT_READS: usize = 10;
 /// How many buckets of one request are written at a time.
 const MAX_CONCURRENT_WRITES: usize = 64;
-/// The most bytes of values in one response.
+/// The maximum total size of the values in one response.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A stored value.
@@ -59,7 +59,7 @@ pub struct FoundValue {
     pub expires: Option<String>,
 }
 
-/// The value of one key in a bulk answer, or why it is missing.
+/// The value of one key in a bulk response, or why it is missing.
 pub struct BulkItem {
     pub key: String,
     pub result: Result<Option<FoundValue>, String>,
@@ -70,7 +70,7 @@ pub fn check_store_exists(node: &NodeContext, store: &str) -> Result<(), ApiErro
     errors::find_store(node, store).map(|_| ())
 }
 
-/// Returns `None` if there is no value under the key.
+/// Returns the value of a key, or `None` if it has none.
 pub async fn get(
     node: &NodeContext,
     store: &str,
@@ -95,6 +95,7 @@ async fn read(
     metadata: &RequestMetadata,
 ) -> Result<Option<FoundValue>, ApiError> {
     errors::check_key(store, key)?;
+
     let operation = StoreOperation::Get(key);
     let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
     let value = node
@@ -102,6 +103,7 @@ async fn read(
         .state(&bucket, key)
         .await
         .map_err(|error| operation.to_api_error(store, &error))?;
+
     if value.is_none() && explicit_partition_key(metadata).is_none() {
         Box::pin(layout::check_missing(node, store, operation)).await?;
     }
@@ -144,6 +146,7 @@ async fn read_bulk(
             limits::MAX_OPS
         )));
     }
+
     let read = async |key: &String| {
         let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
         node.actors
@@ -176,11 +179,13 @@ async fn read_bulk(
             break;
         }
     }
+
     if results.iter().any(|results| matches!(results, Ok(None)))
         && explicit_partition_key(metadata).is_none()
     {
         Box::pin(layout::check_missing(node, store, StoreOperation::GetBulk)).await?;
     }
+
     results.resize_with(keys.len(), left_out);
     Ok(keys
         .into_iter()
@@ -192,8 +197,8 @@ async fn read_bulk(
         .collect())
 }
 
-/// One page of a store's values: those behind the key `after`, in the order of their keys. The
-/// second value says whether there may be more.
+/// Reads one page of a store's values: those after the key `after`, in key order. Also returns
+/// whether there may be more.
 pub async fn read_page(
     node: &NodeContext,
     store: &StateComponent,
@@ -205,6 +210,7 @@ pub async fn read_page(
         .state_page(&bucket, after)
         .await
         .map_err(|error| StoreOperation::GetBulk.to_api_error(store, &error))?;
+
     let items = rows.into_iter().map(|row| BulkItem {
         key: row.key,
         result: decode_value(store, Some(row.value)),
@@ -232,6 +238,7 @@ pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<
         ))
         .await;
     }
+
     commit_changes(
         node,
         store,
@@ -257,8 +264,10 @@ pub async fn delete_bulk(
     .await
 }
 
+/// Applies the operations atomically, and publishes their events if the store has an outbox.
+///
 /// `metadata` applies to each operation that does not have the same entry itself. `request` is for
-/// the events of an outbox: the head of the request, and how its values have arrived.
+/// the outbox: the head of the request, and how its values are encoded.
 pub async fn transact(
     node: &NodeContext,
     store: &str,
@@ -281,6 +290,7 @@ pub async fn transact(
                 .or_insert_with(|| value.clone());
         }
     }
+
     let events = match &component.outbox {
         Some(settings) => Some(Box::new(
             Box::pin(OutboxEvents::new(
@@ -323,6 +333,7 @@ pub async fn transact(
             "the operations of a transaction have one {PARTITION_KEY}{reason}"
         )));
     }
+
     commit_changes(
         node,
         store,
@@ -337,14 +348,14 @@ pub async fn transact(
     Ok(())
 }
 
-/// The error for queries, which no store supports.
+/// Returns the error for queries, which no store supports.
 pub fn query(node: &NodeContext, store: &str) -> ApiError {
     errors::find_store(node, store)
         .map_or_else(|unknown| unknown, |store| errors::query_unsupported(&store))
 }
 
-/// Commits the changes with one command per bucket. Most requests have only one bucket, as all with
-/// `events` have.
+/// Commits the changes with one command per bucket. Most requests have only one bucket, and those
+/// with `events` always do.
 async fn commit_changes(
     node: &NodeContext,
     store: &str,
@@ -385,6 +396,7 @@ async fn write(
             .add(store, change, now)
             .map_err(|unfit| operation.invalid_request(store, unfit))?;
     }
+
     let mut commands = Vec::with_capacity(buckets.len());
     for (partition_key, changes) in buckets {
         let (bucket, mut ops) = (bucket_key(node, store, &partition_key)?, changes.into_ops());
@@ -396,9 +408,11 @@ async fn write(
         }
         commands.push((bucket, ops));
     }
+
     if uses_partition_by && store.partition_by == PartitionBy::Key {
         Box::pin(layout::mark_by_key(node, store, operation)).await?;
     }
+
     let commit = async |(bucket, ops): (ActorKey, _)| node.actors.write(&bucket, ops, now).await;
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
@@ -409,20 +423,21 @@ async fn write(
     Ok(())
 }
 
-/// An empty partition key counts as none.
+/// Returns the partition key in the metadata. An empty one counts as none.
 fn explicit_partition_key(metadata: &RequestMetadata) -> Option<&String> {
     metadata.get(PARTITION_KEY).filter(|key| !key.is_empty())
 }
 
-/// The partition key that the request names for a key, or else that which the store gives it.
+/// Returns the partition key that the request names, or else the one that the store derives from
+/// `key`.
 fn partition_key(store: &StateComponent, key: &str, metadata: &RequestMetadata) -> String {
     explicit_partition_key(metadata)
         .cloned()
         .unwrap_or_else(|| store.partition_by.partition_key(key))
 }
 
-/// The bucket with this app's keys in a store. `partition_key` is not checked, so it must not come
-/// from a request.
+/// Returns the bucket with this app's keys in a store. `partition_key` is not checked, so it must
+/// not come from a request.
 pub fn bucket_key_unchecked(
     node: &NodeContext,
     store: &StateComponent,
@@ -437,7 +452,8 @@ pub fn bucket_key_unchecked(
     .storage_key()
 }
 
-/// The bucket that a request names. All reads and writes of the state API find their bucket here.
+/// Validates a request's partition key, and returns its bucket. All reads and writes of the state
+/// API find their bucket here.
 fn bucket_key(
     node: &NodeContext,
     store: &StateComponent,
@@ -448,6 +464,7 @@ fn bucket_key(
             "the {PARTITION_KEY} {partition_key} is reserved"
         )));
     }
+
     let key = bucket_key_unchecked(node, store, partition_key);
     // The names of store and prefix were checked when the resources were read, so only the
     // partition key can be too long.
@@ -456,6 +473,7 @@ fn bucket_key(
     Ok(key)
 }
 
+/// Converts a stored value for a response, and decrypts it if the store is encrypted.
 fn decode_value(
     store: &StateComponent,
     value: Option<StateValue>,

@@ -10,7 +10,7 @@ pub enum UnsupportedApi {
 }
 
 impl UnsupportedApi {
-    /// Finds the part by the path segment behind the version.
+    /// Finds the part by the path segment after the version.
     pub fn from_path_segment(segment: &str) -> Option<Self> {
         Some(match segment {
             "crypto" | "subtlecrypto" => UnsupportedApi::Cryptography,
@@ -25,6 +25,7 @@ impl UnsupportedApi {
             .iter()
             .find_map(|stage| name.strip_suffix(stage))
             .unwrap_or(name);
+
         Some(match base_name {
             "Encrypt" | "Decrypt" => UnsupportedApi::Cryptography,
             "Converse" => UnsupportedApi::Conversation,

@@ -1,10 +1,10 @@
-//! What an app does with workflow instances.
+//! The operations of apps on workflow instances.
 //!
-//! ```text
-//!   instance  finds the instance that a call names, asks the policy of its app, counts and traces. All APIs use it
-//!   runtime   the workflow API of Dapr's runtime, over HTTP and gRPC. The SDKs use `grpc/taskhub.rs` instead
-//!   errors    the codes and texts of both
-//! ```
+//! - `instance` finds the instance that a call names, checks the access policy of its app, and
+//!   records metrics and traces. All APIs use it.
+//! - `runtime` is the workflow API of Dapr's runtime, over HTTP and gRPC. The SDKs use
+//!   `grpc/taskhub.rs` instead.
+//! - `errors` has the codes and texts of both.
 
 pub mod errors;
 pub mod instance;

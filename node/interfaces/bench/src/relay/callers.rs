@@ -1,10 +1,10 @@
 //! Finds the node that has opened a stream.
 //!
-//! All streams come from 127.0.0.1, so the address does not tell. But the kernel lists each
-//! connection with the inode of its socket, and the sockets of each process: proc_net(5) and
-//! proc_pid_fd(5). Reading these takes milliseconds, so streams that open at the same time share
-//! one reading, and readings are rare. The first bytes of a stream may therefore not count for its
-//! caller.
+//! All streams come from 127.0.0.1, so the address does not identify the caller. However, the
+//! kernel lists each connection with the inode of its socket, and the sockets of each process: see
+//! proc_net(5) and proc_pid_fd(5). Scanning these takes milliseconds, so scans are rate-limited and
+//! streams that open at the same time share one. The first bytes of a stream may therefore not be
+//! attributed to its caller.
 
 use std::collections::HashMap;
 use std::fs;
@@ -18,20 +18,21 @@ use tokio::time::Instant;
 use super::node::NodeRelay;
 use crate::usage;
 
-/// The shortest time between two readings. Without it, they would take a whole core while many
+/// The minimum time between two scans. Without it, they would take a whole core while many
 /// nodes start.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The local and the remote address of a socket.
 type CallerSocket = (SocketAddr, SocketAddr);
 
-/// All nodes, and the connections that they had at the last reading.
+/// All nodes, and the connections that they had at the last scan.
 #[derive(Debug, Default)]
 pub struct StreamCallers {
     pub nodes: Mutex<Vec<Arc<NodeRelay>>>,
     last_scan: tokio::sync::Mutex<ConnectionScan>,
 }
 
+/// The result of one scan of `/proc`: the node that owns each connection.
 #[derive(Debug, Default)]
 struct ConnectionScan {
     started_at: Option<Instant>,
@@ -39,11 +40,14 @@ struct ConnectionScan {
 }
 
 impl StreamCallers {
-    /// The node that has an open connection between these addresses. `None`: no known process has
-    /// it.
+    /// Finds the node that has an open connection between these addresses.
+    ///
+    /// Returns `None` if no known process has it.
     pub async fn find(&self, from: SocketAddr, to: SocketAddr) -> Option<Arc<NodeRelay>> {
         let requested_at = Instant::now();
         let mut scan = self.last_scan.lock().await;
+
+        // A scan that started before this call may have missed the connection.
         if scan
             .started_at
             .is_none_or(|started_at| started_at <= requested_at)
@@ -60,10 +64,12 @@ impl StreamCallers {
                 .ok()?;
             *scan = ConnectionScan { started_at, owners };
         }
+
         scan.owners.get(&(from, to)).cloned()
     }
 }
 
+/// Maps each TCP connection of a node's process to that node's relay.
 fn read_owners(nodes: &[Arc<NodeRelay>]) -> HashMap<CallerSocket, Arc<NodeRelay>> {
     let by_supervisor: HashMap<_, _> = nodes
         .iter()
@@ -72,12 +78,14 @@ fn read_owners(nodes: &[Arc<NodeRelay>]) -> HashMap<CallerSocket, Arc<NodeRelay>
     if by_supervisor.is_empty() {
         return HashMap::new();
     }
+
     let mut by_inode = HashMap::new();
     for (process, parent) in usage::parents() {
         if let Some(node) = by_supervisor.get(&parent) {
             by_inode.extend(socket_inodes(process).map(|inode| (inode, *node)));
         }
     }
+
     let table = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
     let connections = table.lines().filter_map(parse_connection);
     connections
@@ -101,7 +109,7 @@ fn socket_inodes(process: u32) -> impl Iterator<Item = u64> {
     })
 }
 
-/// The addresses and the inode in a line of `/proc/net/tcp`.
+/// Parses the addresses and the inode in a line of `/proc/net/tcp`.
 fn parse_connection(line: &str) -> Option<(CallerSocket, u64)> {
     let mut fields = line.split_whitespace();
     let local = parse_address(fields.nth(1)?)?;
@@ -109,7 +117,8 @@ fn parse_connection(line: &str) -> Option<(CallerSocket, u64)> {
     Some(((local, remote), fields.nth(6)?.parse().ok()?))
 }
 
-/// The kernel prints the four bytes of the host as one number, in the byte order of the machine.
+/// Parses a hexadecimal `host:port`. The kernel prints the four bytes of the host as one number, in
+/// the byte order of the machine.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let host = Ipv4Addr::from(u32::from_str_radix(host, 16).ok()?.to_ne_bytes());

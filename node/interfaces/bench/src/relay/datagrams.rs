@@ -1,8 +1,8 @@
 //! Carries UDP datagrams between nodes.
 //!
 //! A datagram leaves through the socket of its sender's relay. So the receiver sees the address
-//! that the sender advertises, and its response passes a relay, too. Datagrams of other programs are
-//! dropped.
+//! that the sender advertises, and its response passes a relay, too. Datagrams of other programs
+//! are dropped.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::node::{NodeRelay, transmit};
 
-/// The most that UDP can carry.
+/// The maximum size of a UDP datagram.
 const MAX_DATAGRAM_BYTES: usize = 65_535;
-/// Datagrams on their way to one node. Further ones are lost.
+/// The maximum number of datagrams in flight to one node. Further ones are dropped.
 const MAX_DATAGRAMS_IN_FLIGHT: usize = 1_024;
 
 /// A node's relay with its socket.
@@ -34,6 +34,7 @@ pub type DatagramPorts = Arc<Mutex<HashMap<SocketAddr, DatagramPort>>>;
 pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
     let mut in_flight = JoinSet::new();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+
     loop {
         // An error reports an earlier datagram that did not arrive.
         let Ok((length, from)) = port.socket.recv_from(&mut buffer).await else {
@@ -42,6 +43,7 @@ pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
         let Some(sender) = senders.lock().get(&from).cloned() else {
             continue;
         };
+
         while in_flight.try_join_next().is_some() {}
         let conditions = port.node.conditions();
         if conditions.blocked
@@ -50,6 +52,7 @@ pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
         {
             continue;
         }
+
         let due = transmit(Some(&sender.node), Some(&port.node), length, Instant::now())
             + conditions.delay;
         let datagram = buffer[..length].to_vec();

@@ -43,6 +43,7 @@ impl RelayNetwork {
         std::thread::Builder::new()
             .name("relay".to_owned())
             .spawn(move || runtime.block_on(dropped))?;
+
         Ok(Self {
             runtime: handle,
             conditions: Mutex::new(LinkConditions::PERFECT),
@@ -56,7 +57,7 @@ impl RelayNetwork {
     ///
     /// # Errors
     ///
-    /// The relay cannot listen on the number of that port.
+    /// The relay cannot bind the port of `target` on its own address.
     pub fn add(&self, target: SocketAddr) -> io::Result<Arc<NodeRelay>> {
         let mut nodes = self.callers.nodes.lock();
         let number = u16::try_from(nodes.len() + 1)
@@ -65,6 +66,7 @@ impl RelayNetwork {
             Ipv4Addr::from(BASE_ADDRESS.to_bits() + u32::from(number)),
             target.port(),
         ));
+
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let socket = std::net::UdpSocket::bind(address)?;
@@ -79,6 +81,7 @@ impl RelayNetwork {
         };
         nodes.push(Arc::clone(&node));
         self.ports.lock().insert(target, port.clone());
+
         self.runtime.spawn(streams::serve(
             listener,
             Arc::clone(&node),
@@ -95,7 +98,7 @@ impl RelayNetwork {
         self.callers.nodes.lock()[node].set(conditions);
     }
 
-    /// Changes the conditions of all nodes, also of those that are added later.
+    /// Changes the conditions of all nodes, including those that are added later.
     pub fn set_all(&self, conditions: LinkConditions) {
         *self.conditions.lock() = conditions;
         for node in self.callers.nodes.lock().iter() {

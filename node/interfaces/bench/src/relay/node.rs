@@ -1,5 +1,5 @@
-//! The state of one node's relay, and the time at which bytes pass it. The time is an argument, and
-//! nothing here waits.
+//! The state of one node's relay, and the model that computes when bytes pass through it. The model
+//! takes the time as an argument and never sleeps.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -15,16 +15,16 @@ use tokio::time::Instant;
 pub struct LinkConditions {
     /// The delay in each direction: half of a round trip.
     pub delay: Duration,
-    /// Bytes per second. `None`: there is no limit.
+    /// The bandwidth in bytes per second, or `None` for no limit.
     pub bandwidth: Option<NonZeroU64>,
-    /// The share of pieces and datagrams that get lost, from 0 to 1.
+    /// The fraction of stream chunks and datagrams that get lost, from 0 to 1.
     pub loss: f64,
-    /// Nothing passes, and the sender gets no error.
+    /// Whether all traffic is blocked. The sender gets no error.
     pub blocked: bool,
 }
 
 impl LinkConditions {
-    /// Everything passes at once.
+    /// A link without delay, loss or a bandwidth limit.
     pub const PERFECT: Self = Self {
         delay: Duration::ZERO,
         bandwidth: None,
@@ -32,7 +32,7 @@ impl LinkConditions {
         blocked: false,
     };
 
-    /// A network whose only flaw is this round trip.
+    /// Returns an otherwise perfect link with this round-trip time.
     pub fn with_round_trip(round_trip: Duration) -> Self {
         Self {
             delay: round_trip / 2,
@@ -40,17 +40,18 @@ impl LinkConditions {
         }
     }
 
+    /// Decides at random whether the next chunk or datagram is lost.
     pub(super) fn should_drop(self) -> bool {
         self.loss > 0.0 && rand::random_bool(self.loss)
     }
 }
 
-/// The content of all streams and datagrams of one node, since its relay has opened.
+/// The payload bytes of all streams and datagrams of one node since its relay opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RelayedBytes {
-    /// From the node to other nodes.
+    /// The bytes sent to other nodes.
     pub sent: u64,
-    /// From other nodes to the node.
+    /// The bytes received from other nodes.
     pub received: u64,
 }
 
@@ -78,23 +79,23 @@ impl NodeRelay {
         }
     }
 
-    /// The address that the node must advertise. It has the number of the node's own port.
+    /// The address that the node must advertise. Its port is the same as the node's.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Changes the conditions. Bytes that are on their way keep their time of arrival.
+    /// Changes the conditions. Bytes already in flight keep their arrival time.
     pub fn set(&self, conditions: LinkConditions) {
         self.conditions.send_replace(conditions);
     }
 
-    /// Names the parent of the node's process, once. Streams that its children open then count for
-    /// this node.
+    /// Sets the parent of the node's process. Streams that its children open are then attributed to
+    /// this node. Only the first call has an effect.
     pub fn set_supervisor(&self, process: u32) {
         self.supervisor.get_or_init(|| process);
     }
 
-    /// What has passed so far.
+    /// Returns the number of bytes relayed so far.
     pub fn bytes(&self) -> RelayedBytes {
         RelayedBytes {
             sent: self.uplink.lock().bytes,
@@ -116,8 +117,9 @@ impl NodeRelay {
     }
 }
 
-/// Counts `length` bytes, and returns when they have passed the sender's uplink and the receiver's
-/// downlink. The delay comes after that. An end that is `None` is unknown, and has no limit.
+/// Counts `length` bytes, and returns the time at which they will have passed the sender's uplink
+/// and the receiver's downlink. The delay comes after that. An end that is `None` is unknown, and
+/// has no limit.
 pub(super) fn transmit(
     from: Option<&NodeRelay>,
     to: Option<&NodeRelay>,
@@ -134,6 +136,7 @@ pub(super) fn transmit(
             .lock()
             .push(length, node.conditions().bandwidth, now)
     });
+
     sent.max(received).unwrap_or(now)
 }
 
@@ -141,11 +144,13 @@ pub(super) fn transmit(
 #[derive(Debug, Default)]
 struct LinkQueue {
     bytes: u64,
-    /// When the last byte has passed. `None`: there was none, or there is no limit.
+    /// The time at which the last queued byte passes. `None` if nothing was sent, or there is no
+    /// limit.
     busy_until: Option<Instant>,
 }
 
 impl LinkQueue {
+    /// Queues `length` bytes and returns the time at which they will have passed.
     fn push(&mut self, length: usize, bandwidth: Option<NonZeroU64>, now: Instant) -> Instant {
         self.bytes += length as u64;
         let start = self

@@ -1,9 +1,9 @@
 //! Carries TCP streams through a delay line.
 //!
-//! One half reads pieces and notes when each is due, and the other half writes them at that time.
-//! So many pieces are on their way at once, and the delay does not limit the throughput. The
-//! reading half waits for the bandwidth and for room in the line. TCP passes that wait on to the
-//! sender.
+//! One half reads chunks and records when each is due, and the other half writes them at that time.
+//! Many chunks are thus in flight at once, so the delay does not limit the throughput. The reading
+//! half waits for bandwidth and for capacity in the line, and TCP propagates that backpressure to
+//! the sender.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -18,25 +18,25 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::callers::StreamCallers;
 use super::node::{NodeRelay, transmit};
 
-/// The streams of a node take turns with pieces of this size.
+/// The maximum size of the chunks in which the streams of a node are interleaved.
 const MAX_CHUNK_BYTES: usize = 16 << 10;
-/// Pieces in one direction of one stream: at most 32 MiB, which allows 300 MB/s at a round trip of
-/// 200 ms.
+/// The maximum number of chunks in flight in one direction of a stream. That is at most 32 MiB,
+/// which allows 300 MB/s at a round trip of 200 ms.
 const MAX_CHUNKS_IN_FLIGHT: usize = 2_048;
-/// Streams to one node at a time.
+/// The maximum number of concurrent streams to one node.
 const MAX_STREAMS: usize = 4_096;
-/// The next piece is read this long before the link is free, so that a late timer wastes no
+/// How long before the link is free the next chunk is read, so that a late timer wastes no
 /// bandwidth.
 const READ_AHEAD: Duration = Duration::from_millis(5);
-/// The shortest time after which TCP sends a lost piece again.
+/// The extra delay of a lost chunk: TCP's minimum retransmission timeout.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
-/// The pause after the listener has failed, for example for lack of descriptors.
+/// The backoff after a failed accept, for example for lack of descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The nodes at the two ends of a stream.
 struct RelayedStreamEnds {
-    /// Empty until it is found. The stream does not wait for that, because the wait would add to
-    /// the delay.
+    /// The node that opened the stream, once it is identified. The stream does not wait for the
+    /// lookup, which would add to the delay.
     caller: OnceLock<Arc<NodeRelay>>,
     callee: Arc<NodeRelay>,
 }
@@ -54,6 +54,7 @@ pub async fn serve(listener: TcpListener, callee: Arc<NodeRelay>, callers: Arc<S
         while streams.len() >= MAX_STREAMS {
             streams.join_next().await;
         }
+
         let Ok((inbound, from)) = listener.accept().await else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
@@ -68,6 +69,7 @@ pub async fn serve(listener: TcpListener, callee: Arc<NodeRelay>, callers: Arc<S
     }
 }
 
+/// Connects to the callee and relays both directions until one of them ends.
 async fn relay_stream(
     mut inbound: TcpStream,
     from: SocketAddr,
@@ -86,6 +88,7 @@ async fn relay_stream(
     {
         return;
     }
+
     let ends = RelayedStreamEnds {
         caller: OnceLock::new(),
         callee,
@@ -96,6 +99,7 @@ async fn relay_stream(
         }
         std::future::pending().await
     };
+
     let (from_caller, to_caller) = inbound.split();
     let (from_callee, to_callee) = outbound.split();
     // When one direction ends, both end: nodes do not use half-open streams.
@@ -106,7 +110,9 @@ async fn relay_stream(
     }
 }
 
-/// Ends when `from` has ended and all its bytes are written, or when `to` fails.
+/// Copies bytes from `from` to `to` under the link's conditions.
+///
+/// Returns when `from` has ended and all its bytes are written, or when `to` fails.
 async fn delay_line(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -114,6 +120,7 @@ async fn delay_line(
     direction: StreamDirection,
 ) {
     let (line, mut chunks) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
+
     let read = async move {
         let mut buffer = vec![0; MAX_CHUNK_BYTES];
         while let Ok(permit) = line.reserve().await
@@ -132,9 +139,12 @@ async fn delay_line(
             ));
             sleep_unless_due(transmitted_at - READ_AHEAD).await;
         }
+
         drop(line);
+        // Only the writing half ends the `select!`, so that it can drain the line first.
         std::future::pending().await
     };
+
     let write = async move {
         while let Some((due, chunk)) = chunks.recv().await {
             sleep_unless_due(due).await;
@@ -144,13 +154,15 @@ async fn delay_line(
             }
         }
     };
+
     tokio::select! {
         () = read => {}
         () = write => {}
     }
 }
 
-/// Unlike `sleep_until`, this does not wait for the next tick of the timer if the time has come.
+/// Sleeps until `time`. Unlike `sleep_until`, it does not wait for a timer tick if `time` has
+/// passed.
 async fn sleep_unless_due(time: Instant) {
     if time > Instant::now() {
         sleep_until(time).await;

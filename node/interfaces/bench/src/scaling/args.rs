@@ -57,7 +57,7 @@ pub struct ScalingBenchArgs {
 }
 
 impl ScalingBenchArgs {
-    /// A time as a number of round trips.
+    /// Converts a duration to a number of round trips.
     pub fn in_round_trips(&self, time: Duration) -> f64 {
         time.div_duration_f64(self.round_trip)
     }

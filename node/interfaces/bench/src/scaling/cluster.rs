@@ -27,24 +27,25 @@ use crate::wire::PreparedRequest;
 const BASE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 78, 0, 0);
 /// How long all moves after a change may take.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The cluster must be at rest for this long, because a further plan may follow the last move.
+/// How long the cluster must stay unchanged to count as settled, because another plan may follow
+/// the last move.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a list of requests may take, if each is sent once.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// What a node does in its cluster.
+/// The role of a node in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BenchNodeRole {
-    /// It holds copies, and has no app.
+    /// A storage node without an app.
     Storage,
-    /// It holds copies, and its app hosts actors.
+    /// A storage node whose app hosts actors.
     StorageWithApp,
-    /// It holds no copies, and its app hosts actors.
+    /// A node that holds no replicas, and whose app hosts actors.
     Gateway,
 }
 
-/// A node that runs.
+/// A running node and its relay.
 #[derive(Debug, Clone)]
 pub struct RelayedNode {
     pub name: String,
@@ -54,12 +55,12 @@ pub struct RelayedNode {
     pub relay: Arc<NodeRelay>,
 }
 
-/// The nodes of one row. The first one makes the cluster.
+/// The nodes started for one row of the table. The first one bootstraps the cluster.
 #[derive(Debug)]
 pub struct RelayedCluster<'a> {
     pub nodes: Vec<RelayedNode>,
-    /// For the nodes that start from here on. Unlike a flag, a variable does not stop an older
-    /// binary.
+    /// The environment variables for nodes started later. An older binary ignores an unknown
+    /// variable, whereas an unknown flag would stop it.
     pub variables: Vec<(String, String)>,
     /// The name of the cluster, and the id of all apps.
     id: String,
@@ -70,7 +71,8 @@ pub struct RelayedCluster<'a> {
 }
 
 impl<'a> RelayedCluster<'a> {
-    /// A cluster without nodes. Its place is added to `deployments`, and the caller stops it.
+    /// Creates a cluster without nodes. Its deployment is added to `deployments` for the caller to
+    /// stop.
     pub fn new(
         scaling: &ScalingBenchArgs,
         env: &'a ProcessEnv,
@@ -85,6 +87,7 @@ impl<'a> RelayedCluster<'a> {
             ..BenchArgs::parse_from(["callboard bench"])
         };
         let deployment = BenchDeployment::add_empty(&args, env, deployments)?;
+
         let mut cluster = Self {
             nodes: Vec::new(),
             variables: Vec::new(),
@@ -94,12 +97,13 @@ impl<'a> RelayedCluster<'a> {
             network,
             deployment,
         };
+
         // The data is removed after the stop, so a node needs no time to hand it over.
         cluster.set_default_flag("--dapr-graceful-shutdown-seconds", "1");
         Ok(cluster)
     }
 
-    /// Gives a flag to the nodes that start from here on, unless the user has given it.
+    /// Sets a flag for nodes started later, unless the user has already set it.
     pub fn set_default_flag(&mut self, flag: &str, value: &str) {
         if !self
             .args
@@ -116,13 +120,13 @@ impl<'a> RelayedCluster<'a> {
         self.network.set_all(conditions);
     }
 
-    /// Adds nodes with this duty until there are `count` of them, and waits until nothing moves.
+    /// Adds nodes with this role until there are `count` of them, and waits until nothing moves.
     pub async fn grow(&mut self, role: BenchNodeRole, count: usize) -> anyhow::Result<()> {
         for _ in self.with_role(role).count()..count {
             self.add(role).await?;
         }
         self.wait_until_settled().await?;
-        // Until then, new actors go only to the apps that were there before.
+        // Until the hosts count as stable, new actors go only to the apps that were there before.
         tokio::time::sleep(hosts::HOST_WARMUP).await;
         Ok(())
     }
@@ -136,6 +140,7 @@ impl<'a> RelayedCluster<'a> {
             .network
             .add((host, port).into())
             .context("open a relay")?;
+
         let (role_flag, app) = match role {
             BenchNodeRole::Storage => ("storage", None),
             BenchNodeRole::StorageWithApp => ("storage", Some(EchoProtocol::Http)),
@@ -153,6 +158,7 @@ impl<'a> RelayedCluster<'a> {
                 .first()
                 .map(|first| format!("--join={}", first.relay.address())),
         );
+
         let name = format!("node-{number}");
         let launch = BenchNodeLaunch {
             app_id: &self.id,
@@ -165,6 +171,7 @@ impl<'a> RelayedCluster<'a> {
             .deployment
             .start_isolated(&self.args, self.env, &launch, &self.variables, on_spawn)
             .await?;
+
         let node = RelayedNode {
             name,
             role,
@@ -180,12 +187,12 @@ impl<'a> RelayedCluster<'a> {
         self.nodes.iter().filter(move |node| node.role == role)
     }
 
-    /// The HTTP APIs of all nodes.
+    /// Returns the HTTP API addresses of all nodes.
     pub fn addresses(&self) -> Arc<[SocketAddr]> {
         self.nodes.iter().map(|node| node.target.dapr).collect()
     }
 
-    /// Asks the cluster API of the first node.
+    /// Sends a GET to the cluster API of the first node, and parses the response.
     pub async fn get(&self, route: &str) -> anyhow::Result<Value> {
         let address = self
             .nodes
@@ -200,6 +207,7 @@ impl<'a> RelayedCluster<'a> {
             &[],
             b"",
         );
+
         let (status, body) = http::fetch_once(address, &request)
             .await
             .with_context(|| format!("ask for {route}"))?;
@@ -207,8 +215,8 @@ impl<'a> RelayedCluster<'a> {
         Ok(serde_json::from_slice(&body)?)
     }
 
-    /// Changes the cluster through its first node. That runs under this user, so it asks for no
-    /// token.
+    /// Sends a PUT to the cluster API of the first node. The node runs under this user, so it
+    /// requires no token.
     pub async fn put(&self, route: &str) -> anyhow::Result<()> {
         let address = self
             .nodes
@@ -223,6 +231,7 @@ impl<'a> RelayedCluster<'a> {
             &[],
             b"",
         );
+
         let (status, _) = http::fetch_once(address, &request)
             .await
             .with_context(|| format!("put {route}"))?;
@@ -240,6 +249,7 @@ impl<'a> RelayedCluster<'a> {
         } else {
             Duration::ZERO
         };
+
         while last_change.elapsed() < QUIET_PERIOD
             || started.elapsed() < balanced_after + QUIET_PERIOD
         {
@@ -255,7 +265,7 @@ impl<'a> RelayedCluster<'a> {
         Ok(())
     }
 
-    /// Whether all nodes are up, each storage node has copies, and nothing moves.
+    /// Whether all nodes are up, each storage node has replicas, and nothing moves.
     async fn is_settled(&self) -> anyhow::Result<bool> {
         let status = self.get("status").await?;
         let is_owned = status["partitions"]["unowned"]
@@ -267,6 +277,7 @@ impl<'a> RelayedCluster<'a> {
         {
             return Ok(false);
         }
+
         let response = self.get("nodes").await?;
         let nodes = response["nodes"]
             .as_array()
@@ -292,7 +303,7 @@ pub async fn send_once(
     .await
 }
 
-/// A closed loop whose warm-up is a fifth of its duration.
+/// Plans a closed loop whose warm-up is a fifth of its duration.
 pub fn closed_loop(
     to: Arc<[SocketAddr]>,
     requests: Arc<[PreparedRequest]>,
@@ -311,9 +322,10 @@ pub fn closed_loop(
     }
 }
 
-/// Runs a plan. A figure of a run with errors would mislead, so an error fails the row.
+/// Runs a plan and fails if any request fails, because the figures of such a run would mislead.
 pub async fn run_without_errors(plan: LoadPlan) -> anyhow::Result<LoadOutcome> {
     let outcome = load::run_on_threads(plan, 1).await?;
+
     let LoadOutcome {
         refused, broken, ..
     } = &outcome;

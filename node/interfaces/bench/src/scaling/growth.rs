@@ -1,5 +1,5 @@
-//! What changes when a cluster gets more nodes: the spread of the writes, the wait for splits, the
-//! rate of turns, and the idle traffic.
+//! Measures what changes when a cluster gets more nodes: the spread of the writes, the wait for
+//! splits, the rate of turns, and the idle traffic.
 //!
 //! These networks have no delay, because the figures do not depend on it.
 
@@ -18,18 +18,20 @@ use crate::counters;
 use crate::relay::{LinkConditions, RelayedBytes};
 use crate::scenario::{self, Scenario, SidecarTarget};
 
-/// The storage nodes of the small cluster.
+/// The number of storage nodes in the small cluster.
 pub const FEW_NODES: usize = 3;
-/// The storage nodes of the large cluster.
+/// The number of storage nodes in the large cluster.
 pub const MANY_NODES: usize = 9;
-/// The gateways of the small cluster.
+/// The number of gateways in the small cluster.
 pub const FEW_GATEWAYS: usize = 10;
-/// The actors or keys that get one write each. With these, chance changes a share by about 0.01.
+/// The number of actors or keys that get one write each. At this count, a share varies randomly by
+/// about 0.01.
 const SPREAD_WRITES: usize = 3_000;
-/// The value that a turn writes. With the default bandwidth, nine nodes commit so few that two
-/// cores suffice.
+/// The size of the value that a turn writes. With the default bandwidth, nine nodes commit so few
+/// such values that two cores suffice.
 const LARGE_VALUE_BYTES: usize = 16_000;
-/// More connections would only lengthen the queues of the links, in which the heartbeats wait, too.
+/// The number of client connections per node. More would only lengthen the link queues, which also
+/// delay heartbeats.
 const CONNECTIONS_PER_NODE: usize = 4;
 
 const SPREAD_STORE: &str = "\
@@ -39,17 +41,19 @@ metadata: { name: statestore }
 spec: { type: state.callboard, version: v1, metadata: [{ name: partitionBy, value: key }] }
 ";
 
-/// The share of all writes that the busiest node stores, for actors and for a state store that
-/// places each key by itself.
+/// Measures the share of all writes that the busiest node stores, for actors and for a state store
+/// that places each key by itself.
 pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
     let resources = tempfile::TempDir::new().context("make a folder for the resources")?;
     std::fs::write(resources.path().join("store.yaml"), SPREAD_STORE)
         .context("write a Component")?;
     cluster.set_default_flag("--resources-path", &resources.path().to_string_lossy());
+
     cluster.grow(BenchNodeRole::StorageWithApp, 1).await?;
     cluster
         .grow(BenchNodeRole::StorageWithApp, MANY_NODES)
         .await?;
+
     let status = cluster.get("status").await?;
     let replicas = status["replicas"]
         .as_f64()
@@ -57,6 +61,7 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
     let actors = replicas * max_log_entry_share(&cluster, Scenario::ReadWrite).await?;
     let store = replicas * max_log_entry_share(&cluster, Scenario::State).await?;
     let even = replicas / MANY_NODES as f64;
+
     Ok(ScalingCell {
         figure: format!("{actors:.2}; {store:.2}"),
         details: format!(
@@ -66,7 +71,7 @@ pub async fn busiest_share(mut cluster: RelayedCluster<'_>) -> anyhow::Result<Sc
     })
 }
 
-/// Sends the writes, and returns the busiest node's part of the entries that all nodes have added
+/// Sends the writes, and returns the busiest node's share of the entries that all nodes have added
 /// to their logs.
 async fn max_log_entry_share(
     cluster: &RelayedCluster<'_>,
@@ -77,9 +82,11 @@ async fn max_log_entry_share(
         ..cluster.nodes[0].target.clone()
     };
     let writes = scenario::requests(scenario, &target).context(scenario.requirement())?;
+
     let before = log_entries(cluster).await?;
     send_once(cluster.addresses(), writes, cluster.nodes.len()).await?;
     let after = log_entries(cluster).await?;
+
     let added: Vec<f64> = after
         .iter()
         .zip(before)
@@ -98,7 +105,8 @@ async fn log_entries(cluster: &RelayedCluster<'_>) -> anyhow::Result<Vec<f64>> {
     .await
 }
 
-/// The longest wait of a turn while the partitions double, and that without a split.
+/// Measures the maximum latency of a turn while the partitions double, and without a split for
+/// comparison.
 pub async fn split_wait(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -108,6 +116,7 @@ pub async fn split_wait(
         .await?;
     let turns = scenario::requests(Scenario::ReadWrite, &cluster.nodes[0].target)
         .context("the node has no app")?;
+
     let load = || {
         run_without_errors(closed_loop(
             cluster.addresses(),
@@ -122,8 +131,9 @@ pub async fn split_wait(
             .context("no number of partitions")
     };
     let (before, baseline) = (partition_count().await?, load().await?);
+
     let split = async {
-        // After the warm-up.
+        // Start the split after the warm-up has ended.
         tokio::time::sleep(args.duration / 4).await;
         cluster
             .put(&format!("partitions?count={}", 2 * before))
@@ -135,6 +145,7 @@ pub async fn split_wait(
         after == 2 * before,
         "the splits have outlasted the load; give a longer --duration"
     );
+
     let [splitting, baseline] =
         [splitting, baseline].map(|outcome| outcome.latencies.summary().max / 1e3);
     Ok(ScalingCell {
@@ -143,8 +154,8 @@ pub async fn split_wait(
     })
 }
 
-/// The rate of turns of many nodes to that of few, when the bandwidth of each node is the limit.
-/// The details have the rate at each size on the way.
+/// Measures the turn rate of the large cluster relative to the small one, when each node's
+/// bandwidth is the bottleneck. The details list the rate at each intermediate size.
 pub async fn bandwidth_limited_turns(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -155,6 +166,7 @@ pub async fn bandwidth_limited_turns(
         many = limited_rate(args, &mut cluster, nodes).await?;
         curve.push(many.to_string());
     }
+
     Ok(ScalingCell {
         figure: format!("{:.2}", many.rate / few.rate),
         details: curve.join("; "),
@@ -167,11 +179,11 @@ struct LimitedRun {
     nodes: usize,
     /// Turns per second.
     rate: f64,
-    /// The part of its bandwidth that the busiest link has used. If it is far below 1, something
-    /// else was the limit.
+    /// The fraction of its bandwidth that the busiest link has used. If it is far below 1,
+    /// something else was the limit.
     utilization: f64,
-    /// The bytes that all nodes have sent for each byte of a value. Three copies need 2; more is
-    /// sent repeatedly.
+    /// The bytes that all nodes have sent for each byte of a value. Three replicas need 2; anything
+    /// above that was sent repeatedly.
     amplification: f64,
 }
 
@@ -191,7 +203,7 @@ impl fmt::Display for LimitedRun {
     }
 }
 
-/// Grows the cluster without a limit, and measures it with one.
+/// Grows the cluster without a bandwidth limit, and measures it with one.
 async fn limited_rate(
     args: &ScalingBenchArgs,
     cluster: &mut RelayedCluster<'_>,
@@ -250,7 +262,7 @@ async fn limited_rate(
     })
 }
 
-/// The idle traffic of a gateway among many to that among few.
+/// Measures the idle traffic per gateway with many gateways, relative to that with few.
 pub async fn idle_traffic(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -258,6 +270,7 @@ pub async fn idle_traffic(
     cluster.grow(BenchNodeRole::Storage, FEW_NODES).await?;
     let few = idle_rate(args, &mut cluster, FEW_GATEWAYS).await?;
     let many = idle_rate(args, &mut cluster, usize::from(args.gateways)).await?;
+
     Ok(ScalingCell {
         figure: format!("{:.2}", many / few),
         details: format!(
@@ -268,7 +281,7 @@ pub async fn idle_traffic(
     })
 }
 
-/// The bytes per second that a gateway sends and receives, as the mean of all gateways.
+/// Measures the bytes per second that a gateway sends and receives, as the mean of all gateways.
 async fn idle_rate(
     args: &ScalingBenchArgs,
     cluster: &mut RelayedCluster<'_>,
@@ -276,6 +289,7 @@ async fn idle_rate(
 ) -> anyhow::Result<f64> {
     cluster.grow(BenchNodeRole::Gateway, gateways).await?;
     tokio::time::sleep(args.idle_after).await;
+
     let total = || {
         let bytes = cluster
             .with_role(BenchNodeRole::Gateway)
@@ -285,6 +299,7 @@ async fn idle_rate(
     let before = total();
     tokio::time::sleep(args.duration).await;
     let traffic = total() - before;
+
     let nodes = &cluster.get("status").await?["nodes"];
     ensure!(
         nodes["up"] == cluster.nodes.len(),

@@ -1,12 +1,12 @@
-//! How long a second storage node takes to get its copies.
+//! Measures how long a second storage node takes to receive its replicas.
 //!
-//! The time begins with the start of its process, and ends when each of its replicas has applied
-//! all that the first node had applied before. The details show how much of it passed before the
-//! first replica of a partition existed. That part does not depend on the data.
+//! The time runs from the start of its process until each of its replicas has applied everything
+//! that the first node had applied before. The details show how much of it passed before the first
+//! replica of a partition existed. That part does not depend on the data.
 //!
 //! The cluster has one partition, because only a few partitions move at a time: with more, the
-//! figure would depend on the place of the rows in that queue. The rows must arrive as a snapshot,
-//! as they do in a cluster that has run for long.
+//! figure would depend on the position of the rows in that queue. The rows must arrive as a
+//! snapshot, as they do in a long-running cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,14 +23,16 @@ use crate::relay::LinkConditions;
 use crate::wire::PreparedRequest;
 use crate::{app, counters};
 
-/// The key and the value of one row.
+/// The size of one row's key and value.
 pub const ROW_BYTES: usize = KEY_BYTES + VALUE_BYTES;
 const KEY_BYTES: usize = 16;
 const VALUE_BYTES: usize = 48;
 const ROWS_PER_REQUEST: usize = 1_000;
-/// The requests that are in memory at a time.
+/// The number of requests that are in memory at a time.
 const REQUESTS_PER_BATCH: usize = 100;
 
+/// The memory budget of the store.
+///
 /// A node purges a log when it flushes its state, if the log has 1,024 entries. With this memory,
 /// it flushes after 16 MiB of log.
 const STORE_MEMORY: &str = "64Mi";
@@ -43,6 +45,7 @@ const PURGE_TIME: Duration = Duration::from_secs(2);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Fills one node with rows, and measures the join of a second node in round trips.
 pub async fn measure(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -55,6 +58,7 @@ pub async fn measure(
         .variables
         .push(("CALLBOARD_STORE_MEMORY".to_owned(), STORE_MEMORY.to_owned()));
     cluster.grow(BenchNodeRole::Storage, 1).await?;
+
     let first = cluster.nodes[0].clone();
     purge_log(&first).await.context("fill the log")?;
     write_rows(&first, args.join_rows)
@@ -84,6 +88,7 @@ pub async fn measure(
         entries < SMALL_WRITES as f64,
         "the copy came as {entries} entries of the log, and not as a snapshot"
     );
+
     let details = format!(
         "{:.0} before the copy, {:.0} for it; {} MB received",
         args.in_round_trips(before_copy),
@@ -106,6 +111,7 @@ async fn purge_log(node: &RelayedNode) -> anyhow::Result<()> {
     };
     let small = std::iter::repeat_n(filler(1), SMALL_WRITES);
     let large = std::iter::repeat_n(filler(LARGE_BYTES), LARGE_WRITES);
+
     send_once(
         [node.target.dapr].into(),
         small.chain(large).chain([filler(1)]).collect(),
@@ -128,6 +134,7 @@ async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
             &(first..rows).take(ROWS_PER_REQUEST).map(row).collect(),
         )
     };
+
     for first in (0..rows).step_by(ROWS_PER_REQUEST * REQUESTS_PER_BATCH) {
         let batch: Arc<[_]> = (first..rows)
             .step_by(ROWS_PER_REQUEST)
@@ -143,7 +150,9 @@ fn save_request(node: &RelayedNode, items: &Value) -> PreparedRequest {
     node.target.save_items(items.to_string().as_bytes()).into()
 }
 
-/// Reads the node's metrics, because they need no message to another node.
+/// Waits until the applied indexes of the node's partitions satisfy `condition`.
+///
+/// It polls the node's metrics, because they need no message to another node.
 async fn wait_until_applied(
     node: &RelayedNode,
     condition: impl Fn(&BTreeMap<u32, u64>) -> bool,

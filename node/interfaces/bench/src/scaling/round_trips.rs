@@ -1,5 +1,5 @@
-//! The latency of writes and turns, in round trips between nodes. The client and the apps reach
-//! their nodes without delay.
+//! Measures the latency of writes and turns, in round trips between nodes. The client and the apps
+//! reach their nodes without delay.
 //!
 //! Each cluster forms on a fast network, which then becomes slow. Each figure is a median.
 
@@ -19,16 +19,16 @@ use crate::scenario::{self, Scenario};
 use crate::stats::LatencyRecorder;
 use crate::wire::PreparedRequest;
 
-/// The connections that write to one partition at the same time.
+/// The number of connections that write to one partition at the same time.
 pub const CONNECTIONS: usize = 32;
-/// After this time without a write, a partition has no heartbeats of its own.
+/// The time without a write after which a partition stops sending its own heartbeats.
 pub const IDLE_TIME: Duration = Duration::from_secs(3);
 const STORAGE_NODES: usize = 3;
 const GATEWAYS: usize = 2;
-/// The writes that show in which partition a key is.
+/// The number of writes used to detect which partition holds a key.
 const PROBES: usize = 20;
 
-/// Many writes to one state store, sent to the owner of its partition.
+/// Measures concurrent writes to one state store, sent to the owner of its partition.
 pub async fn commit(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -36,6 +36,7 @@ pub async fn commit(
     cluster.grow(BenchNodeRole::Storage, STORAGE_NODES).await?;
     let writes = requests(Scenario::State, &cluster.nodes[0])?;
     let owner = find_owner(&cluster, &writes[0]).await?;
+
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let outcome = run_without_errors(closed_loop(
         [owner.target.dapr].into(),
@@ -47,8 +48,8 @@ pub async fn commit(
     Ok(latency_cell(args, &outcome.latencies))
 }
 
-/// Single turns of an active actor, sent to its owner. The owner's app runs them, so only the write
-/// needs the network.
+/// Measures single turns of an active actor, each sent to its owner after an idle period. The
+/// owner's app runs them, so only the write needs the network.
 pub async fn turn_after_idle(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -58,6 +59,7 @@ pub async fn turn_after_idle(
         .await?;
     let turn = requests(Scenario::HotReadWrite, &cluster.nodes[0])?;
     let owner = find_owner(&cluster, &turn[0]).await?;
+
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let mut latencies = LatencyRecorder::default();
     for _ in 0..=args.duration.as_secs() / IDLE_TIME.as_secs() {
@@ -71,13 +73,14 @@ pub async fn turn_after_idle(
     Ok(latency_cell(args, &latencies))
 }
 
-/// One turn after the other of an active actor, sent to a gateway. Only gateways have apps.
+/// Measures sequential turns of an active actor, sent to a gateway. Only gateways have apps.
 pub async fn gateway_turn(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
     cluster.grow(BenchNodeRole::Storage, STORAGE_NODES).await?;
     cluster.grow(BenchNodeRole::Gateway, GATEWAYS).await?;
+
     let gateway = cluster
         .with_role(BenchNodeRole::Gateway)
         .next()
@@ -86,6 +89,7 @@ pub async fn gateway_turn(
     send_once([gateway.target.dapr].into(), Arc::clone(&turn), 1)
         .await
         .context("activate the actor")?;
+
     cluster.set_network(LinkConditions::with_round_trip(args.round_trip));
     let outcome = run_without_errors(closed_loop(
         [gateway.target.dapr].into(),
@@ -97,7 +101,7 @@ pub async fn gateway_turn(
     Ok(latency_cell(args, &outcome.latencies))
 }
 
-/// As [`gateway_turn`], with one commit at the end of each turn.
+/// Runs [`gateway_turn`], with one commit at the end of each turn.
 pub async fn gateway_turn_end(
     args: &ScalingBenchArgs,
     mut cluster: RelayedCluster<'_>,
@@ -120,6 +124,7 @@ async fn find_owner(
         .await
         .context("find the owner")?;
     let after = cluster.get("partitions").await?;
+
     let [before, after] =
         [&before, &after].map(|response| response["partitions"].as_array().into_iter().flatten());
     let busiest = before.zip(after).max_by_key(|(before, after)| {
@@ -129,6 +134,7 @@ async fn find_owner(
             .map(|(after, before)| after.saturating_sub(before))
     });
     let (_, partition) = busiest.context("the cluster has no partition")?;
+
     let owner = cluster
         .nodes
         .iter()

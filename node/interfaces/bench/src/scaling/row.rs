@@ -1,4 +1,4 @@
-//! The rows of the table, and what their cells have.
+//! The rows and cells of the scaling table.
 
 use std::fmt;
 
@@ -30,9 +30,9 @@ pub enum ScalingRow {
 /// The result of one row for one binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScalingCell {
-    /// What the row's title names.
+    /// The value that the row's title describes.
     pub figure: String,
-    /// What a reader needs to judge the figure.
+    /// The context that a reader needs to judge the figure.
     pub details: String,
 }
 

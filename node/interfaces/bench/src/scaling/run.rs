@@ -38,6 +38,7 @@ pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         },
     )
     .context("raise the limit of open files")?;
+
     let first = args
         .binary
         .clone()
@@ -59,6 +60,7 @@ pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         .chain(compared)
         .collect();
     let table = table::format_aligned(std::iter::once(header).chain(rows).collect());
+
     writeln!(
         std::io::stdout().lock(),
         "{table}\n{}. A round trip takes {:?}.",
@@ -68,7 +70,7 @@ pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     Ok(u8::from(has_failed))
 }
 
-/// The cells of each row: its title, and one for each binary.
+/// Measures the selected rows, and returns the cells of each: its title, and one per binary.
 async fn measure_rows(
     args: &ScalingBenchArgs,
     env: &ProcessEnv,
@@ -111,6 +113,7 @@ async fn measure_cell(
     // The network outlives the nodes. Otherwise they would warn about each other while they stop.
     let network = RelayNetwork::start().context("start the relays")?;
     let cluster = |deployments| RelayedCluster::new(args, env, binary, &network, deployments);
+
     let result = match row {
         ScalingRow::Join => join::measure(args, cluster(&mut *deployments)?).await,
         ScalingRow::Commit => round_trips::commit(args, cluster(&mut *deployments)?).await,
@@ -129,6 +132,7 @@ async fn measure_cell(
         ScalingRow::IdleGateway => growth::idle_traffic(args, cluster(&mut *deployments)?).await,
         ScalingRow::Loopback => loopback_turns(args, env, binary, deployments).await,
     };
+
     while let Some(deployment) = deployments.pop() {
         deployment.stop().await;
     }
@@ -148,6 +152,7 @@ async fn loopback_turns(
         node_flags: args.node_flags.clone(),
         ..defaults
     };
+
     let rate = table::three_node_turn_rate(&table_args, env, binary, deployments).await?;
     Ok(ScalingCell {
         figure: human::rounded(rate),
@@ -155,7 +160,7 @@ async fn loopback_turns(
     })
 }
 
-/// The text in the first column.
+/// Returns the text of the row's first column.
 fn title(row: ScalingRow, args: &ScalingBenchArgs) -> String {
     match row {
         ScalingRow::Join => {

@@ -55,7 +55,7 @@ pub struct TableBenchArgs {
     pub node_flags: Vec<String>,
 }
 
-/// Whether arguments without a subcommand ask for the table: there are none, or one is a flag that
+/// Whether arguments without a subcommand imply the table: there are none, or one is a flag that
 /// only the table has.
 pub fn is_implied_by(args: &[OsString]) -> bool {
     let mut flags = args

@@ -10,17 +10,17 @@ use super::results::{BenchFigure, TableResults};
 use super::row::BenchRow;
 
 const WIDTH: usize = 720;
-/// Where the bars begin, and the length of the longest one.
+/// The x coordinate at which the bars begin.
 const BARS_LEFT: usize = 270;
 const MAX_BAR_LENGTH: f64 = 320.0;
-/// The height of a bar with the space below it, and the space between two rows.
+/// The height of a bar, including the space below it.
 const LINE_HEIGHT: usize = 17;
 const ROW_GAP: usize = 8;
 const GREY: &str = "#7a828c";
 /// The colours of the binaries.
 const COLOURS: [&str; 4] = ["#3b82f6", "#d97706", "#16a34a", "#a855f7"];
 
-/// The text of the SVG file.
+/// Renders the chart as an SVG document.
 pub fn svg(results: &TableResults) -> String {
     let bars = |row: BenchRow| -> Vec<(usize, f64, f64)> {
         let of = |binary, figure| results.median(row, binary, figure);
@@ -51,6 +51,7 @@ pub fn svg(results: &TableResults) -> String {
         .flat_map(|(_, bars)| bars)
         .map(|(_, h, _)| *h)
         .fold(1.0, f64::max);
+
     let mut parts = vec![text(
         BARS_LEFT,
         ROW_GAP,
@@ -58,6 +59,8 @@ pub fn svg(results: &TableResults) -> String {
         "Processor time per request (less is better)",
     )];
     let mut y = LINE_HEIGHT + 2 * ROW_GAP;
+
+    // A legend is needed only to tell several binaries apart.
     if results.binaries.len() > 1 {
         for (binary, name) in results.binaries.iter().enumerate() {
             parts.extend([
@@ -68,6 +71,7 @@ pub fn svg(results: &TableResults) -> String {
         }
         y += 2 * ROW_GAP;
     }
+
     for (row, bars) in rows.iter().filter(|(_, bars)| !bars.is_empty()) {
         parts.push(text(BARS_LEFT - 10, y, "end", row.title()));
         for (binary, h, rate) in bars {
@@ -86,6 +90,7 @@ pub fn svg(results: &TableResults) -> String {
         }
         y += ROW_GAP;
     }
+
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{y}' viewBox='0 0 {WIDTH} {y}' \
          font-family='Helvetica, Arial, sans-serif' font-size='13' fill='{GREY}'>\n{}\n</svg>\n",

@@ -9,14 +9,15 @@ use super::results::BenchFigure::{
 use super::results::TableResults;
 use super::row::BenchRow;
 
-/// One column for each binary. After each binary but the first follows the ratio of the first one
-/// to it.
+/// Renders the table with one column per binary. Each binary but the first is followed by a column
+/// with the ratio of the first binary to it.
 pub fn table(results: &TableResults) -> String {
     let mut header = vec![String::new()];
     for (binary, name) in results.binaries.iter().enumerate() {
         header.push(name.clone());
         header.extend((binary > 0).then(|| format!("{} / {name}", results.binaries[0])));
     }
+
     let mut lines = vec![header];
     for row in &results.rows {
         let mut line = vec![row.title().to_owned(), format_cell(results, *row, 0)];
@@ -31,10 +32,11 @@ pub fn table(results: &TableResults) -> String {
         }
         lines.push(line);
     }
+
     format_aligned(lines)
 }
 
-/// The figures that a row shows, and how many of them, from the first, get a ratio.
+/// Returns the figures that a row displays, and how many of the leading ones get a ratio.
 const fn displayed_figures(row: BenchRow) -> (&'static [BenchFigure], usize) {
     match row {
         BenchRow::Proxy => (&[Rate, Micros, Switches], 0),
@@ -60,6 +62,7 @@ fn format_cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
     if values.iter().all(|(_, value)| value.is_none()) {
         return "-".to_owned();
     }
+
     let errors = Some(results.errors(row, binary))
         .filter(|errors| *errors > 0.0)
         .map(|errors| (Errors, Some(errors)));
@@ -74,6 +77,7 @@ fn format_cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
 fn format_with_unit(figure: BenchFigure, value: Option<f64>) -> String {
     let number =
         |digits: usize| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"));
+
     match figure {
         Rate => format!(
             "{}/s",
@@ -91,6 +95,7 @@ fn format_with_unit(figure: BenchFigure, value: Option<f64>) -> String {
     }
 }
 
+/// Formats the figures of the first binary divided by those of `binary`.
 fn format_ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
     let ratio = |figure: &BenchFigure| {
         let other = results
@@ -110,6 +115,7 @@ fn format_ratios(results: &TableResults, row: BenchRow, binary: usize) -> String
             results.median(row, 0, *figure)? / other
         ))
     };
+
     let (figures, ratio_count) = displayed_figures(row);
     let ratios: Vec<_> = figures.iter().take(ratio_count).filter_map(ratio).collect();
     if ratios.is_empty() {
@@ -119,7 +125,9 @@ fn format_ratios(results: &TableResults, row: BenchRow, binary: usize) -> String
     }
 }
 
-/// The first line is the head. All lines have the same number of cells.
+/// Formats cells as a Markdown table with aligned columns.
+///
+/// The first line is the header. All lines must have the same number of cells.
 pub fn format_aligned(mut lines: Vec<Vec<String>>) -> String {
     let width = |column: usize| {
         lines
@@ -129,6 +137,7 @@ pub fn format_aligned(mut lines: Vec<Vec<String>>) -> String {
     };
     let widths: Vec<_> = (0..lines[0].len()).map(width).collect();
     lines.insert(1, widths.iter().map(|width| "-".repeat(*width)).collect());
+
     let format_line = |line: &Vec<String>| {
         let cells: Vec<_> = line
             .iter()

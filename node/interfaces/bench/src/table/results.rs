@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::row::BenchRow;
 
-/// What is measured in a run.
+/// A quantity that is measured in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BenchFigure {
     /// Successful requests per second.
     Rate,
-    /// Processor time per request, in microseconds.
+    /// CPU time per request, in microseconds.
     Micros,
-    /// Processor time per request, divided by that of the plain proxy in the same round.
+    /// CPU time per request, divided by that of the plain proxy in the same round.
     H,
     /// Context switches per request.
     Switches,
-    /// Latencies in milliseconds.
+    /// The median latency in milliseconds.
     P50,
+    /// The 99th percentile latency in milliseconds.
     P99,
     /// The rate, divided by that of nginx in the same round.
     NginxRatio,
@@ -36,9 +37,9 @@ pub type RunMeasurements = BTreeMap<BenchFigure, f64>;
 pub struct TableResults {
     /// The names of the binaries. The first one is compared with the others.
     pub binaries: Vec<String>,
-    /// The rows to show, also those that no binary could run.
+    /// The rows to show, including those that no binary could run.
     pub rows: BTreeSet<BenchRow>,
-    /// By row and index of the binary.
+    /// The figures of each round, keyed by row and binary index.
     runs: BTreeMap<(BenchRow, usize), Vec<RunMeasurements>>,
 }
 
@@ -55,7 +56,7 @@ impl TableResults {
         self.runs.entry((row, binary)).or_default().push(figures);
     }
 
-    /// The median of the rounds. `None` if the figure was not measured.
+    /// Returns the median over all rounds, or `None` if the figure was not measured.
     pub fn median(&self, row: BenchRow, binary: usize, figure: BenchFigure) -> Option<f64> {
         let mut values: Vec<_> = self.values(row, binary, figure).collect();
         values.sort_by(f64::total_cmp);
@@ -63,12 +64,13 @@ impl TableResults {
         Some(upper.midpoint(values[(values.len() - 1) / 2]))
     }
 
-    /// The failed requests of all rounds. A median would hide a round with errors.
+    /// Returns the total number of failed requests in all rounds. A median would hide a round with
+    /// errors.
     pub fn errors(&self, row: BenchRow, binary: usize) -> f64 {
         self.values(row, binary, BenchFigure::Errors).sum()
     }
 
-    /// The rate of the binary that is slowest in this row.
+    /// Returns the rate of the binary that is slowest in this row.
     pub fn lowest_rate(&self, row: BenchRow) -> Option<f64> {
         (0..self.binaries.len())
             .filter_map(|binary| self.median(row, binary, BenchFigure::Rate))

@@ -46,6 +46,7 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
             .chain(compared)
             .collect(),
     );
+
     let config_dir = tempfile::TempDir::new().context("make a folder for the proxies")?;
     let outcome = measurement::with_places(async |deployments| {
         measure(
@@ -60,6 +61,7 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     if outcome.is_none() {
         return Ok(measurement::EXIT_INTERRUPTED);
     }
+
     let machine = report::machine();
     let actors = human::count(args.actors);
     let rounds = args.rounds;
@@ -70,6 +72,7 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
         markdown::table(&results),
         args.duration
     )?;
+
     if let Some(file) = &args.chart {
         std::fs::write(file, chart::svg(&results))
             .with_context(|| format!("--chart {}", file.display()))?;
@@ -94,6 +97,7 @@ pub async fn three_node_turn_rate(
     };
     let mut results = TableResults::new(vec![binary.display().to_string()]);
     let config_dir = tempfile::TempDir::new().context("make a folder for the proxies")?;
+
     measure(
         &args,
         env,
@@ -102,6 +106,7 @@ pub async fn three_node_turn_rate(
         &mut results,
     )
     .await?;
+
     let errors = results.errors(BenchRow::TurnThree, 0);
     ensure!(errors == 0.0, "{errors} requests failed");
     results
@@ -109,6 +114,7 @@ pub async fn three_node_turn_rate(
         .context("no rate is known")
 }
 
+/// Starts each setup in turn, measures its rows, and stops it.
 async fn measure(
     args: &TableBenchArgs,
     env: &ProcessEnv,
@@ -123,6 +129,7 @@ async fn measure(
         else {
             continue;
         };
+
         for rows in &phases {
             match rows.as_slice() {
                 [row] if row.is_idle() => {
@@ -131,6 +138,7 @@ async fn measure(
                 rows => run_load_rounds(args, rows, &mut servers, results).await?,
             }
         }
+
         while let Some(deployment) = deployments.pop() {
             deployment.stop().await;
         }
@@ -138,6 +146,7 @@ async fn measure(
     Ok(())
 }
 
+/// Measures the CPU and memory use of each binary's nodes while they get no requests.
 async fn run_idle_rounds(
     args: &TableBenchArgs,
     row: BenchRow,
@@ -145,6 +154,7 @@ async fn run_idle_rounds(
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
     tokio::time::sleep(QUIESCE_TIME).await;
+
     for nodes in (0..args.rounds).flat_map(|_| binaries) {
         let (started, count) = (Instant::now(), nodes.processes.len() as f64);
         let ((), cpu_usage) =
@@ -152,6 +162,7 @@ async fn run_idle_rounds(
         let (cpu_usage, memory) = cpu_usage
             .zip(usage::resident_memory(&nodes.processes))
             .context("a node has stopped")?;
+
         let share = 100.0 * cpu_usage.time.div_duration_f64(started.elapsed()) / count;
         eprintln!(
             "{}, {}: {share:.2} %",
@@ -167,13 +178,14 @@ async fn run_idle_rounds(
     Ok(())
 }
 
+/// Measures `rows` under load, for all binaries and rounds.
 async fn run_load_rounds(
     args: &TableBenchArgs,
     rows: &[BenchRow],
     servers: &mut SetupServers,
     results: &mut TableResults,
 ) -> anyhow::Result<()> {
-    // A row that needs another one finds its actors active.
+    // A row with a prerequisite finds its actors already active.
     let calls_all_actors =
         |row: BenchRow| matches!(scenario(row), Some(Scenario::Noop | Scenario::ReadWrite));
     if rows
@@ -234,6 +246,7 @@ async fn run_load_rounds(
                 format!(", {}", results.binaries[*binary])
             };
             let name = format!("{}{name}", row.title());
+
             let mut figures = run_once(*row, workload, *arrival, args.duration)
                 .await
                 .with_context(|| name.clone())?;
@@ -251,7 +264,7 @@ async fn run_load_rounds(
     Ok(())
 }
 
-/// `None` if the row calls no actors.
+/// Returns the scenario of a row, or `None` if the row calls no actors.
 const fn scenario(row: BenchRow) -> Option<Scenario> {
     match row {
         BenchRow::Call | BenchRow::CallP99 => Some(Scenario::Noop),
@@ -287,7 +300,7 @@ async fn activate_actors(nodes: &BinaryNodes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One run with its warm-up. It has all figures that need no other run.
+/// Performs one run with its warm-up, and returns the figures that depend on no other run.
 async fn run_once(
     row: BenchRow,
     workload: &mut ServerWorkload,
@@ -300,9 +313,10 @@ async fn run_once(
         CONNECTIONS
     };
     let warm_up = duration / WARM_UP_DIVISOR;
-    // The CPU time covers a whole plan, so its requests must be known. The closed loop warms
-    // up in a plan of its own. The open loop has a fixed rate, and must keep its connections:
-    // opening them would raise the p99.
+
+    // The CPU time covers a whole plan, so the number of all its requests must be known. The closed
+    // loop warms up in a plan of its own. The open loop has a fixed rate, and must keep its
+    // connections: opening them would raise the p99.
     let (warm_up, warm_up_requests) = match arrival {
         ArrivalModel::Closed => {
             let outcome =
@@ -312,6 +326,7 @@ async fn run_once(
         }
         ArrivalModel::Open(rate) => (warm_up, rate * warm_up.as_secs_f64()),
     };
+
     let plan = LoadPlan {
         arrival,
         warm_up,
@@ -346,14 +361,14 @@ async fn run_once(
     ]))
 }
 
-/// Lets each connection go on where it has stopped. Otherwise short runs would call the same few
-/// actors in each round.
+/// Rotates the requests so that each connection resumes where it stopped. Otherwise short runs
+/// would call the same few actors in each round.
 fn advance(workload: &mut ServerWorkload, sent: usize) {
     let requests = Arc::make_mut(&mut workload.requests);
     requests.rotate_left(sent % requests.len());
 }
 
-/// A closed loop without warm-up.
+/// Plans a closed loop without warm-up.
 fn closed_loop_plan(workload: &ServerWorkload, connections: usize, duration: Duration) -> LoadPlan {
     LoadPlan {
         servers: Arc::clone(&workload.addresses),

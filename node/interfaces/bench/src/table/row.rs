@@ -47,9 +47,10 @@ pub enum NodeSetup {
     WithIngress,
 }
 
-/// The setups run one after the other, so that idle nodes do not take time from the measured ones.
-/// Each has phases: the rows of a phase take turns, and have all their rounds before the next phase
-/// begins.
+/// The setups and their phases, in the order in which they run.
+///
+/// Setups run one at a time, so that idle nodes take no CPU time from the measured ones. The rows
+/// of a phase are interleaved, and complete all their rounds before the next phase begins.
 const ORDER: [(NodeSetup, &[&[BenchRow]]); 4] = [
     (
         NodeSetup::Standalone,
@@ -63,8 +64,8 @@ const ORDER: [(NodeSetup, &[&[BenchRow]]); 4] = [
     (NodeSetup::WithIngress, &[&[Ingress]]),
 ];
 
-/// The setups and phases for the chosen rows and the rows that they need. No chosen row means all
-/// rows.
+/// Returns the setups and phases for the selected rows and their prerequisites. An empty selection
+/// means all rows.
 pub fn schedule(selection: &[BenchRow]) -> Vec<(NodeSetup, Vec<Vec<BenchRow>>)> {
     let is_selected = |row: &BenchRow| {
         selection.is_empty()
@@ -78,6 +79,7 @@ pub fn schedule(selection: &[BenchRow]) -> Vec<(NodeSetup, Vec<Vec<BenchRow>>)> 
             .map(|rows| rows.iter().copied().filter(is_selected).collect::<Vec<_>>());
         phases.filter(|rows| !rows.is_empty()).collect()
     };
+
     ORDER
         .into_iter()
         .map(|(setup, setup_phases)| (setup, phases(setup_phases)))
@@ -121,7 +123,7 @@ impl BenchRow {
         matches!(self, Idle | IdleAfter)
     }
 
-    /// Whether the row measures another program than a node. Such a row has only the first column.
+    /// Whether the row measures a program other than a node. Such a row has only the first column.
     pub const fn is_reference(self) -> bool {
         matches!(self, Proxy | Nginx)
     }

@@ -40,7 +40,7 @@ pub struct BinaryNodes {
     pub ingress: Option<ServerWorkload>,
 }
 
-/// All that runs for one setup.
+/// All servers that run for one setup.
 #[derive(Debug)]
 pub struct SetupServers {
     pub nodes: Vec<BinaryNodes>,
@@ -49,8 +49,8 @@ pub struct SetupServers {
 }
 
 impl SetupServers {
-    /// Starts the servers, and adds them to `deployments`. Their files are in `config_dir`. A binary that
-    /// refuses the flags of the setup is left out. Returns `None` if all refuse them.
+    /// Starts the servers, and adds them to `deployments`. Their files go in `config_dir`. A binary
+    /// that refuses the flags of the setup is left out. Returns `None` if all refuse them.
     ///
     /// # Errors
     ///
@@ -73,11 +73,13 @@ impl SetupServers {
         let (Some(first), Some(deployment)) = (nodes.first(), deployments.first_mut()) else {
             return Ok(None);
         };
+
         let target = &first.targets[0];
         let backend = target.app.context("the node has no app")?;
         let proxy = start_proxy(target, backend, deployment)
             .await
             .context("the plain proxy")?;
+
         let nginx = match setup == NodeSetup::WithIngress {
             true => NginxProxy::start(&args.nginx, config_dir, backend, deployment).await?,
             false => None,
@@ -89,6 +91,7 @@ impl SetupServers {
             ),
             None => None,
         };
+
         Ok(Some(Self {
             nodes,
             proxy,
@@ -98,6 +101,7 @@ impl SetupServers {
 }
 
 impl BinaryNodes {
+    /// Starts the nodes of one binary. Returns `None` if it does not support the setup's flags.
     async fn start(
         setup: NodeSetup,
         (args, env): (&TableBenchArgs, &ProcessEnv),
@@ -117,6 +121,7 @@ impl BinaryNodes {
         node_args
             .node_flags
             .push("--dapr-graceful-shutdown-seconds=1".to_owned());
+
         let mut ingress = None;
         match setup {
             NodeSetup::Standalone => {}
@@ -134,6 +139,7 @@ impl BinaryNodes {
                 node_args.node_flags.extend(flags);
             }
         }
+
         match node_args.nodes {
             Some(_) => BenchDeployment::add_cluster(&node_args, env, deployments).await?,
             None => BenchDeployment::add(&node_args, env, deployments).await?,
@@ -141,6 +147,7 @@ impl BinaryNodes {
         let BenchDeployment {
             targets, processes, ..
         } = deployments.last().context("no node has started")?;
+
         let ingress = match ingress.zip(targets[0].app) {
             Some((address, backend)) => {
                 let path = ingress::write_pass_through(config_dir, backend)?;
@@ -148,6 +155,7 @@ impl BinaryNodes {
             }
             None => None,
         };
+
         Ok(Some(Self {
             binary,
             processes: processes.clone(),
@@ -156,7 +164,7 @@ impl BinaryNodes {
         }))
     }
 
-    /// The requests of a scenario, spread over the nodes.
+    /// Builds the requests of a scenario, spread over the nodes.
     pub fn workload(&self, scenario: Scenario) -> Option<ServerWorkload> {
         Some(ServerWorkload {
             addresses: self
@@ -171,7 +179,8 @@ impl BinaryNodes {
 }
 
 impl ServerWorkload {
-    /// Waits until the server answers a GET of `path`.
+    /// Builds a workload of GET requests for `path`, after waiting until the server responds to
+    /// one.
     async fn for_path(
         address: SocketAddr,
         path: &str,
@@ -187,7 +196,7 @@ impl ServerWorkload {
     }
 }
 
-/// Whether `callboard run` knows the flag. It reports an unknown flag also beside `--help`.
+/// Returns whether `callboard run` knows the flag. It rejects an unknown flag even with `--help`.
 async fn supports_flag(binary: &Path, flag: &str) -> anyhow::Result<bool> {
     Ok(tokio::process::Command::new(binary)
         .args(["run", flag, "--help"])
@@ -211,6 +220,7 @@ async fn start_proxy(
     ];
     let argv =
         std::iter::once(std::env::current_exe()?.into_os_string()).chain(args.map(OsString::from));
+
     let group = AppCommand::from_args(argv, AppOutput::Stderr)
         .context("no command")?
         .start(&[])?;
@@ -219,6 +229,7 @@ async fn start_proxy(
         .context("it has no process id")?
         .unsigned_abs();
     deployment.stop_with_nodes(group);
+
     let health_check = ServerWorkload::for_path(address, ingress::BACKEND_PATH, Vec::new()).await?;
     let requests = scenario::requests(Scenario::Direct, target).context("the node has no app")?;
     Ok(ServerWorkload {

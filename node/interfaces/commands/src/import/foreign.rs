@@ -10,7 +10,7 @@
 //!   survey       counts the rows, and keeps the first errors
 //! ```
 //!
-//! The source is read once, into a temporary file of lines that has no name. That file is read
+//! The source is read once, into an unnamed temporary file of lines. That file is read
 //! twice: to check all rows, and then to give them to the loader. So a source that breaks off or
 //! has an error changes nothing.
 
@@ -49,9 +49,9 @@ mod reminders;
 mod survey;
 mod workflows;
 
-/// The longest line in bytes. It has room for the largest value as JSON and in base64.
+/// The maximum length of a line, which fits the largest value as JSON and in base64.
 const MAX_LINE_BYTES: u64 = 64 << 20;
-/// Rows between two updates of the progress.
+/// The number of rows between two progress updates.
 const PROGRESS_ROWS: u64 = 64;
 
 /// The flags of `import` that are only for Redis and for JSON lines.
@@ -78,7 +78,7 @@ pub enum ForeignSource {
 }
 
 impl ForeignSource {
-    /// The source that the command line names. `None`: it names only data directories.
+    /// Parses the source from the command line. Returns `None` if it names only data directories.
     pub fn from_args(
         sources: &[PathBuf],
         args: &ForeignArgs,
@@ -94,6 +94,7 @@ impl ForeignSource {
             ensure!(*args == ForeignArgs::default(), message);
             return Ok(None);
         }
+
         let [source] = sources else {
             bail!("give one URL or one file at a time")
         };
@@ -110,6 +111,7 @@ impl ForeignSource {
     }
 }
 
+/// Reads and checks the whole source, imports its rows, and marks it as imported.
 pub async fn run(
     context: &ClientContext<'_>,
     source: ForeignSource,
@@ -250,10 +252,12 @@ impl ImportInput {
         })
     }
 
+    /// Checks and counts all rows without importing any.
     fn survey(&mut self) -> anyhow::Result<ImportSurvey> {
         self.lines.rewind()?;
         let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
         let (mut survey, mut progress) = (ImportSurvey::default(), ProgressLine::new());
+
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
             self.keys
@@ -265,10 +269,13 @@ impl ImportInput {
         Ok(survey)
     }
 
+    /// Passes the marks of the stores that are partitioned by key to `loader`, and then all
+    /// importable rows.
     async fn load(&mut self, mut loader: RowLoader) -> anyhow::Result<LoadTotals> {
         self.lines.rewind()?;
         let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
         let mut progress = ProgressLine::new();
+
         let by_key_layouts = self
             .keys
             .layouts()
@@ -288,6 +295,7 @@ impl ImportInput {
                 })
                 .await?;
         }
+
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
             for record in self
@@ -300,14 +308,15 @@ impl ImportInput {
             }
             show_progress(&mut progress, "Importing", number, self.count);
         }
+
         loader
             .finish_with_progress(|fraction| progress.show("Importing reminders", fraction, ""))
             .await
     }
 }
 
-/// The rows that an import without flags takes from these lines. The fuzz tests use it, because it
-/// needs no file.
+/// Returns the rows that an import without flags takes from these lines. The fuzz tests use it,
+/// because it needs no file.
 pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
     let Ok(mut keys) = DaprKeys::new(DaprKeyOptions::default()) else {
         return Vec::new();
@@ -318,6 +327,7 @@ pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
     {
         return Vec::new();
     }
+
     lines
         .iter()
         .flat_map(|line| keys.convert_line(line, Timestamp::from_secs(1)))
@@ -325,7 +335,7 @@ pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
         .collect()
 }
 
-/// Shows a line to `keys`, and returns the digest of its row, or 0 if it has none.
+/// Indexes a line in `keys`, and returns the digest of its row, or 0 if it has none.
 fn index_line(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
     match ImportLine::parse(line) {
         Ok(Some(ImportLine::Dapr(row))) => {
@@ -367,7 +377,7 @@ fn next_line(reader: &mut impl BufRead, line: &mut Vec<u8>) -> anyhow::Result<bo
     Ok(length > 0)
 }
 
-/// `total` is 0 if it is not known.
+/// Updates the progress line every `PROGRESS_ROWS` rows. `total` is 0 if it is unknown.
 fn show_progress(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
     if done.is_multiple_of(PROGRESS_ROWS) {
         let fraction = if total == 0 {
@@ -379,11 +389,13 @@ fn show_progress(progress: &mut ProgressLine, title: &str, done: u64, total: u64
     }
 }
 
-/// This import can change the layout, so it has advice of its own.
+/// Fails if `layout` conflicts with the cluster's. This kind of import can change the layout, so
+/// its errors give their own advice.
 async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyhow::Result<()> {
     if layout.fits(context).await? {
         return Ok(());
     }
+
     let store = layout.bucket.store;
     match layout.partition_by {
         PartitionBy::Prefix => {
@@ -398,8 +410,8 @@ async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyh
     }
 }
 
-/// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note
-/// it when they start.
+/// Records the import in the data directories of the cluster's local nodes, for `run --check`.
+/// Other nodes record it when they start.
 fn record_in_local_nodes(
     context: &ClientContext<'_>,
     namespace: &str,
@@ -409,6 +421,7 @@ fn record_in_local_nodes(
     let Some(chosen) = local_tokens::node_at(&context.endpoint()?, &running) else {
         return Ok(());
     };
+
     for node in &running {
         let is_same_cluster = node.pid == chosen.pid || node.shares_cluster_with(chosen);
         // Root must not write to a path that a service has chosen.

@@ -1,13 +1,12 @@
-//! Which requests of an import the cluster has answered. If the import is interrupted, the next run
-//! leaves them out.
+//! Records which requests of an import the cluster has acknowledged, so that the next run of an
+//! interrupted import skips them.
 //!
-//! The cluster uses the rows as soon as it has them. If they were sent again, it would fire
-//! reminders again that have fired since, and bring back values that it has deleted. Only requests
-//! that had no response yet are sent twice.
+//! The cluster uses rows as soon as it has them. Sending them again would repeat reminders that
+//! have fired since, and bring back deleted values. Only unacknowledged requests are sent twice.
 //!
-//! The list is a file in the first of the directories, and is removed at the end of the import. It
-//! names a request by a digest of its whole content. So what has changed in the directories since
-//! is sent.
+//! The progress file is in the first source directory, and is removed when the import ends. It
+//! identifies a request by a digest of its whole content, so data that has changed since the last
+//! run is sent.
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};
@@ -19,9 +18,10 @@ use ring::digest::{Context, SHA256};
 
 const PROGRESS_FILE: &str = "importing";
 
-/// The beginning of a digest.
+/// The first 16 bytes of a request's SHA-256 digest.
 pub type RequestDigest = u128;
 
+/// The open progress file of an import.
 pub struct ImportProgress {
     /// When the first run began. Each run reads the rows that had not expired by then, so that it
     /// makes the same requests.
@@ -32,7 +32,7 @@ pub struct ImportProgress {
 }
 
 impl ImportProgress {
-    /// Continues the list in `directory`, or begins one.
+    /// Opens the progress file in `directory`, creating it if needed.
     pub fn open(directory: &Path, now: Timestamp) -> io::Result<Self> {
         let path = directory.join(PROGRESS_FILE);
         let contents = match fs::read_to_string(&path) {
@@ -40,6 +40,7 @@ impl ImportProgress {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
+
         let mut lines = contents.lines();
         let began = lines
             .next()
@@ -49,11 +50,13 @@ impl ImportProgress {
         let acknowledged = lines
             .filter_map(|line| RequestDigest::from_str_radix(line, 16).ok())
             .collect();
+
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
         if began.is_none() {
             file.set_len(0)?;
             write!(file, "{}", now.as_micros())?;
         }
+
         Ok(Self {
             began: began.unwrap_or(now),
             acknowledged,
@@ -62,7 +65,7 @@ impl ImportProgress {
         })
     }
 
-    /// Whether an earlier run has done a part.
+    /// Returns whether an earlier run has completed part of the import.
     pub fn is_resumed(&self) -> bool {
         !self.acknowledged.is_empty()
     }
@@ -75,9 +78,9 @@ impl ImportProgress {
         self.acknowledged.contains(&request)
     }
 
-    /// Notes that the cluster has answered the request.
+    /// Records that the cluster has acknowledged the request.
     pub fn add(&mut self, request: RequestDigest) -> io::Result<()> {
-        // In one write, and with the line break first: the last line may have been cut off.
+        // Use a single write, with the line break first: the last line may have been cut off.
         self.file.write_all(format!("\n{request:032x}").as_bytes())
     }
 
@@ -86,12 +89,13 @@ impl ImportProgress {
     }
 }
 
-/// The digest of a request to `cluster`.
+/// Computes the digest of a request to `cluster`.
 pub fn digest(cluster: &str, overwrite: bool, body: &[u8]) -> RequestDigest {
     let mut context = Context::new(&SHA256);
     for part in [cluster.as_bytes(), &[u8::from(overwrite)], body] {
         context.update(part);
     }
+
     let hash = context.finish();
     hash.as_ref()
         .first_chunk()

@@ -13,7 +13,7 @@ use callboard_types::{ActorKey, Timestamp};
 use crate::loader::{BatchCapacity, REMINDER_OVERHEAD_BYTES, remaining_reminder};
 use crate::restore::belongs_to_topics;
 
-/// Rows read at a time.
+/// The number of rows read at a time.
 const PAGE_SIZE: usize = 64;
 
 /// The content of one request.
@@ -25,7 +25,7 @@ pub struct ImportBatch {
     pub ops: Vec<ActorOp>,
 }
 
-/// All rows of the partition that have not expired by `now`, in order, without those of pub/sub.
+/// Returns the partition's rows in ordered batches, except pub/sub rows and those expired by `now`.
 pub fn batches(
     reader: PartitionReader,
     now: Timestamp,
@@ -40,10 +40,12 @@ pub fn batches(
         !row.as_ref()
             .is_ok_and(|row| belongs_to_topics(&row.actor.namespace))
     });
+
     let reminders = paged(move |last: Option<&ReminderRow>| {
         let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
         reader.scan_reminders(None, last.as_ref(), PAGE_SIZE)
     });
+
     ImportBatches {
         state: state.peekable(),
         reminders: reminders.peekable(),
@@ -51,7 +53,9 @@ pub fn batches(
     }
 }
 
-/// Iterates over rows. `read` returns the rows after a given one. After an error the iterator ends.
+/// Iterates over rows that are read in pages, and stops after an error.
+///
+/// `read` returns the page that follows the given row.
 fn paged<R, E>(
     mut read: impl FnMut(Option<&R>) -> Result<Vec<R>, E>,
 ) -> impl Iterator<Item = Result<R, E>> {
@@ -97,6 +101,7 @@ where
         if let Some(Err(error)) = self.reminders.next_if(Result::is_err) {
             return Some(Err(error));
         }
+
         let state_actor = self
             .state
             .peek()
@@ -106,6 +111,7 @@ where
             .peek()
             .and_then(|row| Some(&row.as_ref().ok()?.0));
         let actor = state_actor.into_iter().chain(reminder_actor).min()?.clone();
+
         let mut capacity = BatchCapacity::for_actor(&actor);
         let mut ops = Vec::new();
         let is_first = self.last_actor.as_ref() != Some(&actor);
@@ -113,6 +119,7 @@ where
         if is_first && actor.is_workflow_instance() && capacity.try_reserve(0) {
             ops.push(ActorOp::DeleteActor);
         }
+
         // The key counts twice, because the condition of the write contains it, too.
         let fits = |capacity: &mut BatchCapacity, row: &StateRow| {
             row.actor == actor && capacity.try_reserve(2 * row.key.len() + row.value.value.len())
@@ -127,6 +134,7 @@ where
                 expires_at: row.value.expires_at,
             });
         }
+
         let fits = |capacity: &mut BatchCapacity, (row_actor, name, reminder): &ReminderRow| {
             let data_len = reminder
                 .spec
@@ -142,6 +150,7 @@ where
         {
             ops.push(remaining_reminder(&actor, name, reminder));
         }
+
         self.last_actor = Some(actor.clone());
         Some(Ok(ImportBatch {
             actor,

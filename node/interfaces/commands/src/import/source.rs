@@ -21,10 +21,10 @@ use callboard_storage::{OpenOptions, StateDb};
 use callboard_types::{GroupId, NodeId, PartitionId};
 use tempfile::{Builder, TempDir};
 
-/// Cache for each directory. There may be several.
+/// The cache size for each directory. Several may be open at once.
 const MEMORY_BYTES: usize = 16 << 20;
-/// Name of the copied store. It is not `store`, because nodes search the directories beside theirs for
-/// that name.
+/// Name of the copied store. It is not `store`, because nodes search the directories beside theirs
+/// for that name.
 const COPY_DIR: &str = "copy";
 /// How long to wait until RocksDB has closed its files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +37,7 @@ pub struct ImportSource {
 }
 
 impl ImportSource {
+    /// Validates and locks the data directory at `path`. Fails if another process is using it.
     pub fn lock(path: &Path) -> anyhow::Result<Self> {
         let mut path = path
             .canonicalize()
@@ -44,12 +45,14 @@ impl ImportSource {
         if data_dir::has_shared_store(&path) {
             path.push(data_dir::DATA);
         }
+
         let display_path = path.display();
         ensure!(
             path.join("store").is_dir(),
             "{display_path}: this is no data directory of a node: it has no store"
         );
         data_dir::check_format(&path)?;
+
         match data_dir::lock_if_free(&path).with_context(|| format!("lock {display_path}"))? {
             Some(lock) => Ok(Self { path, _lock: lock }),
             None => {
@@ -70,6 +73,7 @@ impl ImportSource {
             .any(|into| into == cluster)
     }
 
+    /// Records in the directory that it has been imported into `cluster`.
     pub fn mark_imported(&self, cluster: &str) -> io::Result<()> {
         import_mark::mark_imported(&self.path, cluster)
     }
@@ -80,7 +84,8 @@ impl ImportSource {
         let copied = tokio::task::spawn_blocking(move || copy_store(&path)).await?;
         let directory = copied.with_context(|| format!("copy {}", self.path.display()))?;
         let opened = StoreCopy::open(directory.path()).await;
-        // The user knows the path of the directory and not that of the copy.
+
+        // Errors name the original store, because the user does not know the path of the copy.
         let [copy_path, original_path] = [directory.path().join(COPY_DIR), self.path.join("store")]
             .map(|path| path.display().to_string());
         let with_original_path = |error| {
@@ -91,6 +96,7 @@ impl ImportSource {
             )
         };
         let (groups, store) = opened.map_err(with_original_path)?;
+
         Ok(StoreCopy {
             groups,
             store,
@@ -102,7 +108,7 @@ impl ImportSource {
 /// The opened copy of a store. It is removed when this is dropped.
 pub struct StoreCopy {
     groups: Groups,
-    /// Cannot be upgraded any more when the store is closed.
+    /// A handle for detecting that the store has closed: it can then no longer be upgraded.
     store: Weak<dyn StateDb>,
     _directory: TempDir,
 }
@@ -127,11 +133,13 @@ impl StoreCopy {
             Ok::<_, callboard_storage::Error>((stores, groups))
         });
         let (stores, held) = opened.await??;
+
         ensure!(
             held.iter()
                 .any(|group| matches!(group, GroupId::Partition(_))),
             "there is no data to import: its node was a gateway, which stores none"
         );
+
         let store = Arc::downgrade(&stores.state);
         // This node has no peers, so its id does not matter.
         let config = groups_config(NodeId(1));
@@ -144,11 +152,12 @@ impl StoreCopy {
         self.groups.partitions()
     }
 
-    /// The cluster state that the node knew.
+    /// Returns the cluster state as the node last saw it.
     pub fn cluster(&self) -> Arc<MetaState> {
         self.groups.meta().state()
     }
 
+    /// Stops the Raft groups, waits for the store to close, and removes the copy.
     pub async fn close(self) {
         let Self {
             groups,
@@ -156,6 +165,7 @@ impl StoreCopy {
             _directory,
         } = self;
         groups.shutdown().await;
+
         let closed = async {
             while store.strong_count() > 0 {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -165,8 +175,10 @@ impl StoreCopy {
     }
 }
 
-/// Copies the store to a directory beside its directory. There large files can be linked and need no
-/// extra space. If that directory cannot be written, the copy is in the system's temporary directory.
+/// Copies the store into a temporary sibling of the data directory.
+///
+/// There, large files can be hard-linked and need no extra space. If the parent directory is not
+/// writable, the system's temporary directory is used.
 fn copy_store(path: &Path) -> io::Result<TempDir> {
     let (parent, name) = (
         path.parent().unwrap_or(path),
@@ -175,6 +187,7 @@ fn copy_store(path: &Path) -> io::Result<TempDir> {
     let name = format!("@import-{name}");
     // A killed import may have left this directory.
     let _ = fs::remove_dir_all(parent.join(&name));
+
     let private = Permissions::from_mode(0o700);
     let directory = Builder::new()
         .prefix(&name)
@@ -187,6 +200,7 @@ fn copy_store(path: &Path) -> io::Result<TempDir> {
             .permissions(private)
             .tempdir()
     })?;
+
     copy_directory(&path.join("store"), &directory.path().join(COPY_DIR))?;
     Ok(directory)
 }
@@ -200,6 +214,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
             copy_directory(&from, &to)?;
             continue;
         }
+
         // RocksDB never changes a table file, so both directories can share it.
         let is_table = from.extension().is_some_and(|extension| extension == "sst");
         if !is_table || fs::hard_link(&from, &to).is_err() {

@@ -1,4 +1,4 @@
-//! Sends rows to a node, and repeats each request until the cluster has taken it.
+//! Sends rows to a node, and retries each request until the cluster accepts it.
 
 use std::time::Duration;
 
@@ -20,21 +20,21 @@ use super::totals::LoadTotals;
 use crate::client::ApiConnection;
 use crate::operator_client::{ClusterApiError, OperatorClient};
 
-/// Requests for single actors at a time.
+/// The maximum number of concurrent single-actor requests.
 const MAX_CONCURRENT_REQUESTS: usize = 8;
-/// How long a request is repeated. Its actor may be in a turn, or its partition may have no owner
+/// How long a request is retried. Its actor may be in a turn, or its partition may have no owner
 /// at the moment.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long one response may take. A node gives up before that.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The cluster API of one node, over connections that stay open.
+/// A client for one node's cluster API that reuses connections and retries requests.
 pub struct ImportClient {
     node: OperatorClient,
-    /// The run of the restore that sends the rows. `None`: an import does.
+    /// The restore run that sends the rows, or `None` for an import.
     pub run: Option<u64>,
-    /// At most [`MAX_CONCURRENT_REQUESTS`].
+    /// The idle connections, at most [`MAX_CONCURRENT_REQUESTS`].
     idle: Mutex<Vec<ApiConnection>>,
 }
 
@@ -47,8 +47,9 @@ impl ImportClient {
         }
     }
 
-    /// Sends all actors in one request, and then each alone that the node has left out. `on_commit`
-    /// gets the position of an actor as soon as the cluster has its rows.
+    /// Sends all actors in one request, then resends individually those that the node skipped.
+    ///
+    /// `on_commit` is called with the index of an actor as soon as the cluster has its rows.
     pub async fn load(
         &self,
         actors: &[LoadedActor],
@@ -59,6 +60,7 @@ impl ImportClient {
         if actors.is_empty() {
             return Ok(());
         }
+
         let request = ImportActors {
             overwrite,
             run: self.run,
@@ -67,10 +69,12 @@ impl ImportClient {
             parse_response(self.send(request, encode_actors(actors)).await)?;
         totals.actor_rows += outcome.of_actors;
         totals.store_rows += outcome.of_stores;
+
         outcome.left.sort_unstable();
         let (skipped, done): (Vec<_>, Vec<_>) =
             (0..actors.len()).partition(|index| outcome.left.binary_search(index).is_ok());
         done.into_iter().for_each(&mut on_commit);
+
         let single_requests = skipped
             .into_iter()
             .map(|index| async move { (index, self.load_one(&actors[index], overwrite).await) });
@@ -108,13 +112,14 @@ impl ImportClient {
 impl AdminClient for ImportClient {
     type Error = ClusterApiError;
 
-    /// Repeats the request while it may succeed in a moment.
+    /// Sends the request, and retries it after transient failures.
     async fn exchange(
         &self,
         request: EncodedRequest,
     ) -> Result<http::Response<Bytes>, ClusterApiError> {
         let deadline = clock::monotonic().saturating_add(RETRY_TIMEOUT);
         let request = self.node.authorize(request);
+
         loop {
             let idle = self.idle.lock().pop();
             let mut connection = match idle {
@@ -126,11 +131,13 @@ impl AdminClient for ImportClient {
                     .await
                     .map_err(ClusterApiError::Unanswered)?,
             };
+
             let response =
                 tokio::time::timeout(RESPONSE_TIMEOUT, connection.fetch(request.clone())).await;
             let response = response
                 .unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.node.endpoint.url())));
-            // An error may succeed, too: the node may have closed an idle connection.
+
+            // Transport errors are retried too: the node may have closed an idle connection.
             let is_final = response
                 .as_ref()
                 .is_ok_and(|response| !is_retryable(response.status));
@@ -147,7 +154,7 @@ impl AdminClient for ImportClient {
     }
 }
 
-/// The JSON of a successful answer.
+/// Parses the JSON body of a successful response.
 pub fn parse_response<T: DeserializeOwned>(
     response: Result<RawJson, ClusterApiError>,
 ) -> anyhow::Result<T> {

@@ -1,13 +1,14 @@
-//! Turns a stored reminder into the request that lets another cluster go on with it.
+//! Turns a stored reminder into the request that lets another cluster resume it.
 
 use callboard_backup::rfc3339_micros;
 use callboard_dapr::reminder::job;
 use callboard_machine::partition::{ActorOp, ReminderSpec, StoredReminder};
 use callboard_types::ActorKey;
 
-/// Registers the remaining firings of a reminder. Its next occurrence becomes the first one. The
-/// later ones are computed from texts, so these must contain points in time: durations would count
-/// from the import.
+/// Returns the operation that registers the remaining firings of a reminder.
+///
+/// The next occurrence becomes the first. Later ones are computed from the spec's strings, so these
+/// must be absolute times: durations would count from the import.
 ///
 /// A period of months counts from the next occurrence, too. If a reminder began on the 31st and is
 /// next due on a 30th, it then fires on the 30th of each month.
@@ -24,6 +25,7 @@ pub fn remaining_reminder(actor: &ActorKey, name: String, reminder: StoredRemind
         (Some(left), None) if spec.period.starts_with(['R', 'r']) => format!("R{left}"),
         (_, _) => spec.period.clone(),
     };
+
     let due_time = rfc3339_micros(due).unwrap_or(spec.due_time);
     let ttl = spec.expires_at.and_then(rfc3339_micros).unwrap_or_default();
     ActorOp::PutReminder {

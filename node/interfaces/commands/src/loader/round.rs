@@ -1,4 +1,4 @@
-//! Which rows go into one request, and which of them into one commit.
+//! Groups rows into *rounds*, each sent as one request, and *batches*, each applied as one commit.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,17 @@ use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::{ActorOp, check_op};
 use callboard_types::{ActorKey, bucket};
 
-/// Keys of a state store need not be in one commit, and smaller requests put less load on the
-/// cluster.
+/// The maximum size of a batch of state store keys. These need not share a commit, and smaller
+/// requests put less load on the cluster.
 const MAX_BUCKET_BATCH_BYTES: usize = 1 << 20;
-/// Bytes of the texts of a reminder, and some overhead.
+/// The bytes reserved for a reminder's strings and other overhead.
 pub const REMINDER_OVERHEAD_BYTES: usize = 1_024;
-/// A request ends with the actor at which it has this many rows, or [`ROUND_BYTES`].
+/// The row count at which a round is full, unless it reaches [`ROUND_BYTES`] first. A full round
+/// still accepts rows of its last actor.
 const ROUND_ROWS: usize = 8_192;
 const ROUND_BYTES: usize = 4 << 20;
 
-/// The remaining room in a batch.
+/// The remaining capacity of a batch.
 pub struct BatchCapacity {
     ops: usize,
     bytes: usize,
@@ -35,7 +36,7 @@ impl BatchCapacity {
         }
     }
 
-    /// Takes the room for a row if there is enough. The first row always fits.
+    /// Reserves capacity for a row, and returns whether it fits. The first row always fits.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         let fits = self.ops == MAX_OPS || (self.ops > 0 && bytes <= self.bytes);
         if fits {
@@ -46,7 +47,7 @@ impl BatchCapacity {
     }
 }
 
-/// How much one request has.
+/// The size of one request, in rows and bytes.
 #[derive(Default)]
 pub struct RoundSize {
     rows: usize,
@@ -74,7 +75,7 @@ pub struct LoadRound {
     last_actor: Option<ActorKey>,
 }
 
-/// The order of an actor's operations. Of two rows with the same place, the later one counts.
+/// The sort key of an actor's operations. A later row replaces an earlier one in the same slot.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum RowSlot {
     WholeActor,
@@ -83,13 +84,14 @@ enum RowSlot {
 }
 
 impl LoadRound {
-    /// Adds an `Upsert`, a `PutReminder` or a `DeleteActor`. Gives it back if this round must be
-    /// sent first; an empty round takes everything. Adjacent rows of one actor stay together, as
-    /// long as they fit into one commit.
+    /// Adds an `Upsert`, a `PutReminder` or a `DeleteActor`. Returns the operation if this round
+    /// must be sent first; an empty round accepts any operation. Adjacent rows of one actor stay
+    /// together, as long as they fit into one commit.
     pub fn add(&mut self, actor: &ActorKey, op: ActorOp) -> Option<ActorOp> {
         if self.size.is_full() && self.last_actor.as_ref() != Some(actor) {
             return Some(op);
         }
+
         let (capacity, ops) = self
             .actors
             .entry(actor.clone())
@@ -97,8 +99,10 @@ impl LoadRound {
         if !capacity.try_reserve(op_size(&op)) {
             return Some(op);
         }
+
         self.size.add(actor, &op);
         self.last_actor = Some(actor.clone());
+
         let slot = if let ActorOp::Upsert { key, .. } = &op {
             RowSlot::Value(key.clone())
         } else if let ActorOp::PutReminder { name, .. } = &op {
@@ -110,7 +114,7 @@ impl LoadRound {
         None
     }
 
-    /// Empties the round. Each actor is in the result once.
+    /// Empties the round and returns its rows, with one entry per actor.
     pub fn take(&mut self) -> Vec<LoadedActor> {
         let actors = std::mem::take(self).actors.into_iter();
         actors
@@ -122,7 +126,8 @@ impl LoadRound {
     }
 }
 
-/// A key counts twice, because the condition of its write contains it, too.
+/// Returns the size of `op` in a command. A key counts twice, because the write's condition also
+/// contains it.
 fn op_size(op: &ActorOp) -> usize {
     let condition = if let ActorOp::Upsert { key, .. } = op {
         key.len()

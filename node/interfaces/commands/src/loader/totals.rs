@@ -1,4 +1,4 @@
-//! Counts the rows that a cluster has taken, and shows them to the user.
+//! Counts the rows that were loaded into a cluster, and prints the totals.
 
 use std::fmt::{self, Display};
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use crate::table;
 
 #[derive(Debug, Default, Clone, Copy)]
 pub struct LoadTotals {
-    /// An actor counts several times if its rows were not adjacent.
+    /// The number of actors. An actor is counted more than once if its rows were not adjacent.
     pub actors: u64,
     pub actor_rows: ImportedRows,
     pub store_rows: ImportedRows,
@@ -31,7 +31,7 @@ impl LoadTotals {
         }
     }
 
-    /// Prints a table of what has become of the rows.
+    /// Prints how many rows were written, were already present, and were kept with another value.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let row = |name: &str, counts: ImportCounts| {
             let numbers =
@@ -45,6 +45,7 @@ impl LoadTotals {
             row("keys of stores", stores.state),
         ];
         table::print(out, &["", "BROUGHT IN", "THERE ALREADY", "KEPT"], &rows)?;
+
         if actors.state.kept + actors.reminders.kept + stores.state.kept > 0 {
             writeln!(
                 out,

@@ -26,7 +26,8 @@ pub struct WorkflowsCommand {
     pub address: Option<String>,
     #[arg(long, short, global = true, hide = true)]
     pub kubernetes: bool,
-    // With these, Dapr finds its store and its scheduler. Here every node has both.
+    // Accepted for compatibility: Dapr uses these flags to find its store and scheduler. Here every
+    // node has both.
     #[arg(long, short, global = true, hide = true)]
     connection_string: Option<String>,
     #[arg(long, short, global = true, hide = true)]
@@ -199,8 +200,9 @@ fn status(name: &str) -> anyhow::Result<WorkflowPhase> {
         .ok_or_else(|| anyhow::anyhow!("expected one of {}", valid_names()))
 }
 
-/// SDKs read a payload as JSON, so a plain word becomes a string. Broken JSON is an error of the
-/// user.
+/// Converts an argument to JSON, which is how SDKs read a payload.
+///
+/// Plain text becomes a JSON string. Text that starts like JSON but is malformed is an error.
 fn parse_payload(text: &str) -> serde_json::Result<String> {
     match serde_json::from_str::<IgnoredAny>(text) {
         Ok(_) => Ok(text.to_owned()),

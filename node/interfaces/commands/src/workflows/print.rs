@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use super::args::WorkflowForm;
 use crate::table::{self, printable};
 
-/// The longest cell. A user copies ids from the table, and those of children are long.
+/// The maximum width of a cell. Users copy ids from the table, and the ids of child workflows are
+/// long.
 const MAX_CELL_WIDTH: usize = 160;
 
 /// The title of each column, and its field.
@@ -59,6 +60,7 @@ const SHORT_EVENTS: &FieldColumns = &[
     WIDE_EVENTS[7],
 ];
 
+/// Prints a list of instances.
 pub fn instances(
     out: &mut impl Write,
     lines: &[WorkflowLine],
@@ -79,6 +81,7 @@ pub fn instances(
             "failureMessage": table::optional(line.failure.as_ref()),
         })
     };
+
     let columns = if form == WorkflowForm::Wide {
         WIDE_INSTANCES
     } else {
@@ -93,6 +96,7 @@ pub fn instances(
     )
 }
 
+/// Prints the stored events of an instance, each with the time since the previous one.
 pub fn history(
     out: &mut impl Write,
     details: &WorkflowDetails,
@@ -114,6 +118,7 @@ pub fn history(
             .instance
             .as_ref()
             .map(|related_instance| related_instance.id.clone());
+
         json!({
             "namespace": instance.namespace,
             "appID": instance.app,
@@ -130,6 +135,7 @@ pub fn history(
             "attrs": join_pairs(&[(data_label, &event.data), ("errorMsg", &event.error)], ";"),
         })
     };
+
     let previous = events.first().into_iter().chain(events);
     let stored = events.iter().take_while(|event| event.turn.is_some());
     let columns = if form == WorkflowForm::Wide {
@@ -146,7 +152,7 @@ pub fn history(
     )
 }
 
-/// One instance for people.
+/// Prints a human-readable summary of an instance, followed by its steps.
 pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<()> {
     let WorkflowLine {
         name,
@@ -161,6 +167,7 @@ pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<(
         "{}",
         printable(&format!("{name} {id} of {app}: {}", status.name()))
     )?;
+
     let parent = details
         .parent
         .as_ref()
@@ -181,6 +188,7 @@ pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<(
             )?;
         }
     }
+
     let steps: Vec<_> = details.events.iter().filter_map(timeline_row).collect();
     if steps.is_empty() {
         return Ok(());
@@ -194,6 +202,7 @@ pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<(
     )
 }
 
+/// Returns the table row for an event, or `None` if the event has no title.
 fn timeline_row(event: &WorkflowEventLine) -> Option<Vec<String>> {
     let remark = table::optional(event.remark().map(|remark| format!(", {remark}")));
     let event = event.clone();
@@ -202,6 +211,7 @@ fn timeline_row(event: &WorkflowEventLine) -> Option<Vec<String>> {
         event.instance.map(|other| other.id),
         event.app.map(|app| format!("at {app}")),
     ];
+
     Some(vec![
         event.at,
         table::optional(event.step.or(event.ends)),
@@ -215,7 +225,7 @@ pub fn purged(out: &mut impl Write, id: &str) -> io::Result<()> {
     writeln!(out, "Purged workflow instance \"{}\"", printable(id))
 }
 
-/// `id` is the field for the form that has only ids.
+/// Prints `rows` in the given form. The `Ids` form prints only the field named by `id`.
 fn print_rows(
     out: &mut impl Write,
     rows: &[Value],
@@ -235,7 +245,7 @@ fn print_rows(
         }
         WorkflowForm::Short | WorkflowForm::Wide if rows.is_empty() => writeln!(out, "None.")?,
         WorkflowForm::Short | WorkflowForm::Wide => {
-            // Scripts split a line at its spaces.
+            // Scripts split each line at spaces, so no cell may be empty.
             let dash_if_empty = |cell: String| {
                 if cell.is_empty() {
                     "-".to_owned()
@@ -249,6 +259,7 @@ fn print_rows(
                     .map(|(_, field)| dash_if_empty(table::cell(row.get(field))))
                     .collect()
             };
+
             let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
             table::print_with_max_width(
                 out,
@@ -261,7 +272,7 @@ fn print_rows(
     Ok(())
 }
 
-/// `name=value` for each value that exists.
+/// Joins `name=value` pairs with `separator`, skipping absent values.
 fn join_pairs(values: &[(&str, &Option<String>)], separator: &str) -> String {
     let pairs = values
         .iter()
@@ -269,7 +280,7 @@ fn join_pairs(values: &[(&str, &Option<String>)], separator: &str) -> String {
     pairs.collect::<Vec<_>>().join(separator)
 }
 
-/// The time between two times of the cluster API, as one word.
+/// Formats the duration between two RFC 3339 timestamps, without spaces.
 fn format_elapsed(from: &str, to: &str) -> Option<String> {
     let span = DateTime::parse_from_rfc3339(to).ok()? - DateTime::parse_from_rfc3339(from).ok()?;
     Some(human::millis(span.num_milliseconds().max(0) as f64).replace(' ', ""))

@@ -1,8 +1,8 @@
-//! The map of calls: a card for each app, in columns, so that calls go from left to right.
+//! Draws the call map: one card per app, in columns, so that calls go from left to right.
 //!
-//! Each arrow ends at a row of its own in the callee's card, and that row has its numbers. So no
-//! labels overlap. An arrow that passes a column has a place in it, so it crosses no card. The
-//! layout depends only on names, so cards stay in place when rates change.
+//! Each arrow ends at its own row in the callee's card, and that row holds its numbers, so labels
+//! never overlap. An arrow that passes through a column gets a slot in it, so it crosses no card.
+//! The layout depends only on names, so cards stay in place when rates change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +11,22 @@ use callboard_util::human::ellipsize;
 use super::SvgDrawing;
 use crate::view::{Markup, Tone, markup};
 
-/// The columns use this width, if they fit.
+/// The width that the columns spread over, if they fit.
 const PREFERRED_WIDTH: f64 = 1_040.0;
-/// A wider map would be too small to read if it shrank, so the user scrolls it.
+/// The width up to which a map shrinks to fit the page. A wider map would become unreadable, so it
+/// scrolls instead.
 const MAX_SHRINKABLE_WIDTH: f64 = 1_400.0;
 const MIN_CARD_WIDTH: f64 = 200.0;
-/// Between the side of a card and its texts.
+/// The space between the side of a card and its text.
 const PADDING: f64 = 14.0;
-/// Names have a monospaced font with letters of this width, and are cut after this many.
+/// The width of one character in the monospaced font used for names.
 const CHAR_WIDTH: f64 = 7.3;
 const MAX_NAME_CHARS: usize = 32;
 const HEADER_HEIGHT: f64 = 40.0;
 const ROW_HEIGHT: f64 = 44.0;
-/// Between the places of a column.
+/// The vertical space between the slots of a column.
 const GAP: f64 = 22.0;
-/// Around the drawing. The arrows from an app to itself are in it.
+/// The space around the drawing. Arrows from an app to itself are drawn in it.
 const MARGIN: f64 = 28.0;
 
 /// The calls of one app to another app, or to one of its actor types or subscriptions.
@@ -33,28 +34,29 @@ const MARGIN: f64 = 28.0;
 pub struct MapArrow {
     pub from: String,
     pub to: String,
-    /// What is called in that app.
+    /// The actor type, topic or other target that is called in the app `to`.
     pub target: String,
-    /// The page of the target, or empty.
+    /// The URL of the target's page, or empty if it has none.
     pub href: String,
     pub rate: f64,
-    /// A few characters, for the row.
+    /// The short text in the arrow's row.
     pub label: String,
     pub tooltip: String,
     pub tone: Tone,
 }
 
-/// What has a place in a column.
+/// A vertical position in a column, taken by a card or by a passing arrow.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum MapSlot<'a> {
     Card(&'a str),
-    /// The arrow with this index passes the column with this index.
+    /// An arrow that passes through a column, as arrow index and column index.
     Passage(usize, usize),
 }
 
+/// Renders the arrows and the apps that they connect as an SVG drawing.
 pub fn call_map(arrows: &[MapArrow]) -> Markup {
     let mut arrows: Vec<&MapArrow> = arrows.iter().collect();
-    // The calls of an app to itself come first. Their arrows are short then, and cross no others.
+    // Calls from an app to itself come first, which keeps their arrows short and clear of others.
     arrows.sort_by_key(|arrow| {
         (
             &arrow.to,
@@ -63,6 +65,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
             &arrow.target,
         )
     });
+
     let layout = MapLayout::new(&arrows);
     let label = "Who calls whom. The table below has the same numbers.";
     let card_width = layout.card_width;
@@ -72,6 +75,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
         "map"
     };
     let mut drawing = SvgDrawing::new(class, label, layout.width, layout.height);
+
     for app in layout.columns.keys() {
         let (x, y) = (
             layout.left(layout.columns[app]),
@@ -89,6 +93,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
             "",
         );
     }
+
     let max_rate = arrows
         .iter()
         .map(|arrow| arrow.rate)
@@ -104,6 +109,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
             + (row as f64 + 0.5) * ROW_HEIGHT;
         let (line, tip) = layout.line(arrow_index, arrow, y);
         let weight = (arrow.rate / max_rate * 3.0).ceil().max(1.0);
+
         drawing.shape(
             "rule",
             format!("M{x:.1} {:.1}h{card_width}", y - ROW_HEIGHT / 2.0),
@@ -115,6 +121,7 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
             &arrow.tooltip,
         );
         drawing.shape(format!("tip {}", arrow.tone), tip, "");
+
         drawing.text(
             "target",
             (x + PADDING, y - 9.0),
@@ -128,16 +135,19 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
         };
         drawing.text(class, (x + PADDING, y + 9.0), arrow.label.clone(), "");
     }
+
     markup(&drawing)
 }
 
+/// The positions and sizes of everything on a map.
 struct MapLayout<'a> {
-    /// Of each app.
+    /// The column index of each app.
     columns: BTreeMap<&'a str, usize>,
+    /// The y coordinate of each slot's top edge.
     tops: BTreeMap<MapSlot<'a>, f64>,
-    /// The width of each card: the longest name fits.
+    /// The width of every card, chosen so that the longest name fits.
     card_width: f64,
-    /// From one column to the next.
+    /// The distance from the left edge of one column to that of the next.
     column_step: f64,
     width: f64,
     height: f64,
@@ -150,6 +160,7 @@ impl<'a> MapLayout<'a> {
         let routes: Vec<Vec<MapSlot<'a>>> = (0..arrows.len())
             .map(|arrow_index| arrow_route(arrow_index, arrows[arrow_index], &columns))
             .collect();
+
         let slot_height = |slot: &MapSlot<'a>| match slot {
             MapSlot::Card(app) => card_height(arrows, app),
             MapSlot::Passage(..) => 0.0,
@@ -167,6 +178,7 @@ impl<'a> MapLayout<'a> {
                 .collect()
         };
         let stacks: Vec<Vec<MapSlot<'a>>> = (0..column_count).map(in_column).collect();
+
         let stack_height = |stack: &Vec<MapSlot<'a>>| {
             stack
                 .iter()
@@ -174,9 +186,10 @@ impl<'a> MapLayout<'a> {
                 .sum::<f64>()
         };
         let height = stacks.iter().map(stack_height).fold(GAP, f64::max);
+
         let mut tops: BTreeMap<MapSlot<'a>, f64> = BTreeMap::new();
         for mut stack in stacks {
-            // Few arrows cross if each place is near its neighbours in the column before.
+            // Few arrows cross if each slot is near its neighbours in the column before.
             let mean_neighbour_top = |slot: &MapSlot<'a>| {
                 let steps = routes
                     .iter()
@@ -189,12 +202,14 @@ impl<'a> MapLayout<'a> {
                 neighbour_tops.iter().sum::<f64>() / neighbour_tops.len().max(1) as f64
             };
             stack.sort_by(|a, b| mean_neighbour_top(a).total_cmp(&mean_neighbour_top(b)));
+
             let mut top = (height - stack_height(&stack) + GAP) / 2.0;
             for slot in stack {
                 tops.insert(slot, top);
                 top += slot_height(&slot) + GAP;
             }
         }
+
         let names = arrows
             .iter()
             .flat_map(|arrow| [&arrow.from, &arrow.to, &arrow.target]);
@@ -209,6 +224,7 @@ impl<'a> MapLayout<'a> {
         let column_step = ((PREFERRED_WIDTH - 2.0 * MARGIN - card_width) / gaps.max(1.0))
             .clamp(card_width + 60.0, card_width + 200.0)
             .floor();
+
         Self {
             columns,
             tops,
@@ -219,18 +235,20 @@ impl<'a> MapLayout<'a> {
         }
     }
 
+    /// Returns the x coordinate of a column's left edge.
     fn left(&self, column: usize) -> f64 {
         MARGIN + column as f64 * self.column_step
     }
 
-    /// The paths of an arrow and of its tip. It begins at the name of the caller, and ends at the
-    /// height `end`.
+    /// Returns the SVG paths of an arrow's line and tip. The arrow starts at the caller's name and
+    /// ends at the y coordinate `end`.
     fn line(&self, arrow_index: usize, arrow: &'a MapArrow, end: f64) -> (String, String) {
         let (from, to) = (
             self.columns[arrow.from.as_str()],
             self.columns[arrow.to.as_str()],
         );
         let start = self.tops[&MapSlot::Card(&arrow.from)] + HEADER_HEIGHT / 2.0;
+
         // The side of a card at which the arrow arrives, the side at which it leaves, and its
         // direction.
         let (entry_offset, exit_offset, direction) = if to < from {
@@ -245,6 +263,7 @@ impl<'a> MapLayout<'a> {
             8.0 * direction,
             -8.0 * direction
         );
+
         if from == to {
             let (side, bend) = (self.left(to), self.left(to) - MARGIN);
             return (
@@ -252,6 +271,7 @@ impl<'a> MapLayout<'a> {
                 tip,
             );
         }
+
         let curve = |(x0, y0): (f64, f64), (x, y): (f64, f64)| {
             format!(
                 "C{bend} {y0:.1} {bend} {y:.1} {x} {y:.1}",
@@ -271,12 +291,13 @@ impl<'a> MapLayout<'a> {
                 last = (x + exit_offset, y);
             }
         }
+
         (line + &curve(last, (base, end)), tip)
     }
 }
 
-/// The column of each app: right of all its callers. One call of each circle does not count, and
-/// goes to the left.
+/// Assigns each app a column to the right of all its callers. One call of each cycle is exempt, and
+/// points to the left.
 fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
     let calls: BTreeSet<(&str, &str)> = arrows
         .iter()
@@ -284,6 +305,7 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
         .collect();
     let mut unplaced: BTreeSet<&str> = calls.iter().flat_map(|(from, to)| [*from, *to]).collect();
     let mut columns: BTreeMap<&str, usize> = BTreeMap::new();
+
     loop {
         let callers = |app: &'a str| {
             calls
@@ -304,6 +326,7 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
         let Some(app) = unplaced.iter().copied().min_by_key(rank) else {
             return columns;
         };
+
         let neighbours = calls.iter().filter(|(from, to)| *from == app || *to == app);
         let placed =
             neighbours.filter_map(|(from, to)| columns.get(from).or_else(|| columns.get(to)));
@@ -313,7 +336,7 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
     }
 }
 
-/// The places of an arrow, from its caller to its callee.
+/// Returns the slots that an arrow visits, from its caller to its callee.
 fn arrow_route<'a>(
     arrow_index: usize,
     arrow: &'a MapArrow,
@@ -325,6 +348,7 @@ fn arrow_route<'a>(
     let passages = passed
         .into_iter()
         .map(|column| MapSlot::Passage(arrow_index, column));
+
     [MapSlot::Card(&arrow.from)]
         .into_iter()
         .chain(passages)
@@ -336,6 +360,7 @@ fn card_height(arrows: &[&MapArrow], app: &str) -> f64 {
     HEADER_HEIGHT + arrows.iter().filter(|arrow| arrow.to == app).count() as f64 * ROW_HEIGHT
 }
 
+/// Returns the SVG path of a rectangle with rounded corners.
 fn rounded_box(x: f64, y: f64, width: f64, height: f64) -> String {
     let (across, down) = (width - 16.0, height - 16.0);
     let top = format!("M{:.1} {y:.1}h{across}q8 0 8 8", x + 8.0);

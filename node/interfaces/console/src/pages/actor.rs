@@ -1,5 +1,5 @@
-//! One actor: where it lives, what it does, and what it has stored. Looking at it does not activate
-//! it.
+//! The page of one actor: its location, its calls and its stored data. Viewing the page does not
+//! activate the actor.
 
 use callboard_admin::calls::{LiveActor, LiveTimer};
 use callboard_admin::client::AdminClient;
@@ -24,14 +24,14 @@ use crate::view::{
 use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
-/// The names of the actor that a page is about.
+/// The identity of the actor that the page displays.
 struct ViewedActor {
     namespace: Option<String>,
     actor_type: String,
     id: String,
 }
 
-/// A request about a [`ViewedActor`], with its other fields.
+/// Builds a request from the identity of a [`ViewedActor`] and the remaining fields.
 macro_rules! about {
     ($actor:ident, $request:ident { $($rest:tt)* }) => {
         $request {
@@ -109,6 +109,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         lead: siblings.note(namespace_label(namespace)),
         ..ConsolePage::new("actor", "/actors", name)
     };
+
     let render_live =
         |render: fn(&LiveActor) -> Markup| live.as_ref().map(render).unwrap_or_default();
     let turns_panel = panel("turns", "Last turns").class(if call.is_empty() {
@@ -116,6 +117,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     } else {
         "panel two-thirds"
     });
+
     page.tools(delete)
         .with(render_live(|live| unresponsive_notice(&live.silent)))
         .with(panel("place", "").body(render_result(&live, location_facts)))
@@ -141,6 +143,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         )
 }
 
+/// Renders the actor's status and where it runs.
 fn location_facts(live: &LiveActor) -> Markup {
     let status = match &live.activation {
         None if live.owner.is_none() => badge(Tone::Warn, "not known"),
@@ -152,6 +155,7 @@ fn location_facts(live: &LiveActor) -> Markup {
         .activation
         .as_ref()
         .and_then(|active| active.host.as_ref());
+
     facts(vec![
         ("Status", status),
         ("Runs in the app at", host.map_or_else(dash, plain)),
@@ -181,9 +185,11 @@ fn mailbox_table(live: &LiveActor) -> Markup {
             [inline("mono", &call.method), state.and(cycle), caller, age],
         );
     }
+
     table.unless_empty()
 }
 
+/// Renders one page of the actor's state, with forms to edit and delete each value.
 fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> Markup {
     let mut table = DataTable::new(&["Key", "*Value", ">Size", ">Expires", ">"]);
     for line in &stored.state {
@@ -201,6 +207,7 @@ fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> 
                 etag: Some(line.etag.clone())
             }
         );
+
         let text = words::pretty_json(&line.value);
         let edit = visit
             .form(&set, "Save")
@@ -214,6 +221,7 @@ fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> 
             "Delete the value {}?",
             human::ellipsize(&line.key, MAX_CELL_CHARS)
         );
+
         let cells = [
             inline("mono", &line.key),
             code(&text)
@@ -235,6 +243,7 @@ fn state_table(visit: &PageVisit, actor: &ViewedActor, stored: &StoredActor) -> 
         ];
         table.row(&line.key, Tone::Plain, cells);
     }
+
     let table = table.or_empty(
         "It has no state",
         "Values appear here when its app saves them.",
@@ -252,6 +261,7 @@ fn turn_table(last: &LastTurns) -> Markup {
             "" => inline("mono", &turn.method),
             trace => link("mono", &turn.method, url("/trace", &[("id", trace)])),
         };
+
         let cells = [
             method,
             badge(if turn.failed { Tone::Bad } else { Tone::Good }, result),
@@ -261,6 +271,7 @@ fn turn_table(last: &LastTurns) -> Markup {
         ];
         table.row(&turn.at, Tone::Plain, cells);
     }
+
     table.or_empty(
         "No recent turns",
         "The nodes remember the turns of the actors that were called last.",
@@ -282,5 +293,6 @@ fn timer_table(timers: &[LiveTimer]) -> Markup {
         ];
         table.row(&timer.name, Tone::Plain, cells);
     }
+
     table.or_empty("It has no timers", "")
 }

@@ -1,4 +1,4 @@
-//! Actors by type and method, and the search by id.
+//! The actors page: traffic by type and method, and a search by id.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +22,9 @@ use crate::view::{
 };
 use crate::visit::{PageVisit, url};
 
-/// How many types and methods the page lists.
+/// The maximum number of types, and of methods, that the page lists.
 const MAX_RANKED_ROWS: usize = 50;
-/// The rows of one page of stored or active actors.
+/// The number of rows on one page of stored or active actors.
 const ACTOR_ROWS: PageLimit = PageLimit(20);
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
@@ -32,6 +32,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let namespace = query.get("namespace");
     let actor_type = query.get("type");
     let prefix = query.get("q");
+
     let stored = ListActors {
         namespace: non_empty(namespace),
         actor_type: non_empty(actor_type),
@@ -51,6 +52,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         actor_type: non_empty(actor_type),
         ..GetStats::default()
     };
+
     let (stored, active, stats, nodes) = join4(
         visit.request(stored),
         visit.request(active),
@@ -58,6 +60,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         visit.request(ListNodes::default()),
     )
     .await;
+
     let all_nodes = nodes.iter().flat_map(|response| &response.nodes);
     let hosted: BTreeSet<&str> = all_nodes
         .flat_map(|node| &node.types)
@@ -92,6 +95,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                 .unwrap_or_default(),
         )
         .with(panel("filter", "").body(filter.done()));
+
     if prefix.is_empty() {
         let methods = panel("methods", "Methods").hint("last minute");
         let method_table = render_result(&stats, |stats| {
@@ -109,6 +113,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                 .with(methods.body(method_table))
         };
     }
+
     let count = active
         .as_ref()
         .map(|active| format!("the cluster has {} in all", human::count(active.active)));
@@ -121,7 +126,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(active_panel.body(render_result(&active, |active| active_table(visit, active))))
 }
 
-/// The types that were called, and then the others that an app hosts.
+/// Renders the types that were called, followed by the idle types that apps host.
 fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
     let mut table = traffic::table(&["Type", "App"]);
     for row in stats.types.iter().take(MAX_RANKED_ROWS) {
@@ -136,6 +141,7 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
             cells,
         );
     }
+
     let idle = hosted
         .iter()
         .copied()
@@ -147,12 +153,14 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
             traffic::cells(vec![traffic::type_link("", name), dash()], None),
         );
     }
+
     table.or_empty(
         "No app hosts actors",
         "An app names its actor types in its answer to GET /dapr/config.",
     )
 }
 
+/// Renders one page of stored actors, leaving out those that hold the jobs of an app.
 fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
     let mut table = DataTable::new(&["Actor", "Keys", ">Reminders"]);
     for actor in stored
@@ -184,6 +192,7 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
             cells,
         );
     }
+
     let (title, hint) = match (stored.next.is_some(), visit.query.get("q")) {
         (true, _) => ("None on this page", "The next page may have some."),
         (false, "") => (
@@ -200,8 +209,9 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
         .and(visit.pager("after", stored.next.as_deref()))
 }
 
-/// Every actor exists, also one that has never been called. So a search also leads to the id as it
-/// is.
+/// Renders links that use the search text as an exact actor id.
+///
+/// Every actor exists, even if it has never been called, so any id leads to a page.
 fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
     let (namespace, actor_type, id) = (
         visit.query.get("namespace"),
@@ -216,6 +226,7 @@ fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
     if id.is_empty() || types.is_empty() {
         return Markup::default();
     }
+
     let links = types.into_iter().map(|name| {
         let href = url(
             "/actor",
@@ -235,7 +246,8 @@ fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
 fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
     let prefix = visit.query.get("q");
     let mut table = DataTable::new(&["Actor", "Host", ">Last turn"]);
-    // By name, so that a row stays in place while the page updates itself.
+
+    // Sort by name, so that a row stays in place while the page updates itself.
     let mut actors: Vec<_> = active.actors.iter().collect();
     actors.sort_by(|a, b| (&a.actor_type, &a.actor_id).cmp(&(&b.actor_type, &b.actor_id)));
     for actor in actors {
@@ -249,6 +261,7 @@ fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
                 format!("{} ago", human::millis(actor.last_turn_ms as f64)),
             ),
         };
+
         let name = actor_link(&actor.namespace, &actor.actor_type, &actor.actor_id);
         let key = row_key(&[&actor.namespace, &actor.actor_type, &actor.actor_id]);
         table.row(
@@ -257,6 +270,7 @@ fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
             [name, actor.host.as_ref().map_or_else(dash, plain), turn],
         );
     }
+
     let (title, hint) = match (active.next.is_some(), prefix) {
         (true, _) => ("None on this page", "The next page may have some."),
         (false, "") => (

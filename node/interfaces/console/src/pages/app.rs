@@ -1,4 +1,4 @@
-//! One app: its Components, its subscriptions, and what it has stored.
+//! The page of one app: its Components, its subscriptions, and what it has stored.
 
 use callboard_admin::apps::{AppComponentLine, AppDetails, StoreValueLine, StoreValuePage};
 use callboard_admin::client::AdminClient;
@@ -26,6 +26,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         id: id.to_owned(),
     };
     let (app, stats) = join(visit.request(request), visit.request(GetStats::default())).await;
+
     let page = ConsolePage::new("app", "/apps", id);
     let app = match app {
         Ok(app) => app,
@@ -35,6 +36,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         }
         Err(refusal) => return page.with(refusal.notice()),
     };
+
     let values = values_panel(visit, &app).await;
     let other_namespaces = app
         .namespaces
@@ -52,6 +54,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let lead =
         plain(format!("Runs at {}.", join_names(&app.nodes))).note(namespace_label(&app.namespace));
     let deliveries = render_result(&stats, |stats| delivery_table(stats, &app.namespace, id));
+
     ConsolePage { lead, ..page }
         .tools(other_namespaces)
         .with(unresponsive_notice(&app.silent))
@@ -69,7 +72,7 @@ fn join_names(nodes: &[String]) -> String {
     human::ellipsize(&nodes.join(", "), MAX_CELL_CHARS)
 }
 
-/// Empty if these are all nodes of the app.
+/// Returns a note that lists `nodes`, or an empty string if they are all of the app's nodes.
 fn node_subset_note(nodes: &[String], app: &AppDetails) -> String {
     if nodes.len() == app.nodes.len() {
         String::new()
@@ -103,6 +106,7 @@ fn component_table(app: &AppDetails) -> Markup {
             ],
         );
     }
+
     table.or_empty(
         "It has no Components",
         "Its node reads them from the folders of --resources-path.",
@@ -127,6 +131,7 @@ fn subscription_table(app: &AppDetails) -> Markup {
                 badge(Tone::Warn, "refused").note("its Component is missing, or forbids the topic"),
             ),
         };
+
         let cells = [
             link("mono", &line.topic, href).note(&line.pubsub),
             group,
@@ -136,6 +141,7 @@ fn subscription_table(app: &AppDetails) -> Markup {
         ];
         table.row(index, tone, cells);
     }
+
     table.or_empty(
         "It has no subscriptions",
         "An app names them at /dapr/subscribe, or in a Subscription file.",
@@ -155,10 +161,11 @@ fn delivery_table(stats: &ClusterStats, namespace: &str, id: &str) -> Markup {
         );
         table.row(row_key(&[&row.kind, &row.name]), Tone::Plain, cells);
     }
+
     table.unless_empty()
 }
 
-/// One page of the store that the user has chosen, or of the first one.
+/// Fetches and renders one page of values from the selected store, which defaults to the first.
 async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
     let mut stores: Vec<&AppComponentLine> = app
         .components
@@ -173,6 +180,7 @@ async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
     else {
         return Markup::default();
     };
+
     let request = ListStoreValues {
         namespace: Some(app.namespace.clone()),
         store: store.name.clone(),
@@ -181,6 +189,7 @@ async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
         after: visit.query.non_empty("after"),
     };
     let page = visit.request(request).await;
+
     let tabs = stores.iter().map(|line| {
         let href = url(
             "/app",
@@ -200,6 +209,7 @@ async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
             href,
         )
     });
+
     let table = render_result(&page, |page| {
         value_table(page, store).and(visit.pager("after", page.next.as_deref()))
     });
@@ -230,6 +240,7 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
         } else {
             format!("partition key {partition_key}")
         };
+
         let cells = [
             inline("mono", &line.key).note(partition),
             value,
@@ -240,6 +251,7 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
         ];
         table.row(row_key(&[partition_key, &line.key]), Tone::Plain, cells);
     }
+
     table.or_empty(
         "No values",
         "Values appear here when the app saves them. Each actor has its state on its own page.",

@@ -1,4 +1,4 @@
-//! Which app runs where, and who calls whom.
+//! The apps page: where each app runs, and the calls between apps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use crate::drawings::{MapArrow, call_map};
 use crate::view::{ConsolePage, Markup, Tone, badge, dash, empty, inline, link, panel, plain};
 use crate::visit::PageVisit;
 
-/// How many arrows the map has. The table has all.
+/// The maximum number of arrows on the map. The table lists all connections.
 const MAX_ARROWS: usize = 20;
-/// An arrow is red if more than one of this many calls fails.
+/// An arrow is red if more than one in this many calls fails.
 const CALLS_PER_TOLERATED_ERROR: u64 = 100;
-/// How many nodes and types the row of an app names.
+/// The maximum number of nodes, and of actor types, in an app's row.
 const MAX_CHIPS: usize = 12;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
@@ -32,6 +32,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         visit.request(ListApps {}),
     )
     .await;
+
     let roster = roster.unwrap_or_default();
     let hint = match &stats {
         Ok(stats) if stats.edges.len() > MAX_ARROWS => {
@@ -43,6 +44,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .as_ref()
         .map(|stats| edge_table(&stats.edges))
         .unwrap_or_default();
+
     ConsolePage::new("apps", "/apps", "Apps")
         .lead("Your programs, each beside a node.")
         .with(
@@ -64,6 +66,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(panel("edges", "Connections").body(edges))
 }
 
+/// Renders the apps that the nodes report, followed by the roster's apps that have no port.
 fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterStats>) -> Markup {
     let mut apps: BTreeMap<&str, Vec<&ListedNode>> = BTreeMap::new();
     for node in &response.nodes {
@@ -71,6 +74,7 @@ fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterS
             apps.entry(app.id.as_str()).or_default().push(node);
         }
     }
+
     let mut table = traffic::table(&["App", "Instances", "Nodes", "Actor types"]);
     for (&app, nodes) in &apps {
         let is_healthy = |node: &ListedNode| node.app.as_ref().is_some_and(|app| app.healthy);
@@ -80,6 +84,7 @@ fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterS
         } else {
             Tone::Warn
         };
+
         let node_chips = nodes.iter().map(|node| {
             inline(
                 if is_healthy(node) {
@@ -106,6 +111,7 @@ fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterS
             .map(|row| &row.figures);
         table.row(app, Tone::Plain, traffic::cells(leading_cells, figures));
     }
+
     for app in roster
         .apps
         .iter()
@@ -124,12 +130,14 @@ fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterS
             traffic::cells(leading_cells, None),
         );
     }
+
     table.or_empty(
         "No app runs",
         "Start one: callboard run --app-id shop --app-port 8080 -- python app.py",
     )
 }
 
+/// Renders the first `MAX_CHIPS` names and the number of the rest.
 fn chip_list(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
     let more = names.len().saturating_sub(MAX_CHIPS);
     let more = (more > 0).then(|| inline("dim", format!("and {more} more")));
@@ -141,6 +149,7 @@ fn chip_list(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
     }
 }
 
+/// Renders the call map for the first `MAX_ARROWS` edges.
 pub fn render_map(edges: &[CallEdge]) -> Markup {
     if edges.is_empty() {
         return empty(
@@ -160,6 +169,7 @@ pub fn render_map(edges: &[CallEdge]) -> Markup {
         } else {
             edge.to.clone()
         };
+
         let rate = human::rounded(figures.calls_per_second)
             + if edge.topic.is_some() { " events" } else { "" };
         let failed = traffic::failed_share(figures);
@@ -179,6 +189,7 @@ pub fn render_map(edges: &[CallEdge]) -> Markup {
             "{} calls {to}, {target}: {label}, p50 {median} {namespace}",
             edge.from
         );
+
         MapArrow {
             from: edge.from.clone(),
             to,
@@ -221,5 +232,6 @@ fn edge_table(edges: &[CallEdge]) -> Markup {
             traffic::cells(leading_cells, Some(&edge.figures)),
         );
     }
+
     table.unless_empty()
 }

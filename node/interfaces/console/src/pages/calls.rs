@@ -1,4 +1,5 @@
-//! The turns and deliveries that run at this moment, the calls behind them, and deadlocks.
+//! The page of running calls: turns and deliveries in progress, the calls queued behind them, and
+//! deadlocks.
 
 use callboard_admin::calls::{
     CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn,
@@ -16,13 +17,14 @@ use crate::view::{
 };
 use crate::visit::{PageVisit, url};
 
-/// How many of the calls that wait for a turn its row names.
+/// The maximum number of waiting calls listed in a turn's row.
 const MAX_LISTED_WAITERS: usize = 3;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let calls = visit.request(ListCalls::default()).await;
     let render_calls =
         |render: fn(&RunningCalls) -> Markup| calls.as_ref().map(render).unwrap_or_default();
+
     let hint = calls.as_ref().map(|calls| {
         format!(
             "{} running, {} waiting",
@@ -35,6 +37,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .as_ref()
         .map(|calls| format!("{} running", calls.delivering));
     let deliveries = panel("deliveries", "Events and jobs").hint(hint.unwrap_or_default());
+
     ConsolePage::new("calls", "/calls", "Running calls")
         .lead(
             "An actor runs one turn at a time, and its other calls wait. The longest turn is \
@@ -52,7 +55,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(deliveries.body(render_calls(|calls| delivery_table(&calls.deliveries))))
 }
 
-/// How a call in a cycle is marked: the tone of its row, and a badge.
+/// Returns the row tone and the badge that mark a call as part of a cycle.
 pub fn cycle_badge(cycle: Option<CycleCertainty>) -> (Tone, Markup) {
     match cycle {
         Some(CycleCertainty::Certain) => (Tone::Bad, badge(Tone::Bad, "deadlock")),
@@ -61,6 +64,7 @@ pub fn cycle_badge(cycle: Option<CycleCertainty>) -> (Tone, Markup) {
     }
 }
 
+/// Renders a certain or suspected deadlock, with its calls and advice.
 fn cycle_notice(cycle: &CallCycle) -> Markup {
     let (tone, title, advice) = match cycle.certainty {
         CycleCertainty::Certain => (
@@ -96,6 +100,7 @@ fn cycle_notice(cycle: &CallCycle) -> Markup {
             if call.waits { "waits" } else { "runs" },
             human::millis(call.age_ms as f64)
         );
+
         link("mono", name, href).note(state).within("chip")
     };
     let title = format!("{title}, for {}", human::millis(cycle.age_ms as f64));
@@ -124,6 +129,7 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
     for turn in turns {
         let call = &turn.call;
         let (tone, cycle) = cycle_badge(call.cycle);
+
         let mut waiting = if turn.waiting == 0 {
             dash()
         } else {
@@ -141,6 +147,7 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
                 human::millis(waiter.age_ms as f64)
             ));
         }
+
         let cells = [
             actor_link(&call.namespace, &call.actor_type, &call.actor_id),
             inline("mono", &call.method).and(cycle),
@@ -160,6 +167,7 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
             cells,
         );
     }
+
     table.or_empty(
         "No turn runs at this moment",
         "Most turns end within milliseconds. One that hangs stays here.",
@@ -179,6 +187,7 @@ fn delivery_table(deliveries: &[DeliveryLine]) -> Markup {
         ];
         table.row(index, Tone::Plain, cells);
     }
+
     table.or_empty(
         "No app handles an event or a job at this moment",
         "A handler that hangs stays here.",

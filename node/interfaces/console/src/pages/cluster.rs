@@ -1,4 +1,4 @@
-//! The ring, the nodes, the moves and the partitions; and what a drain would do.
+//! The cluster page (ring, nodes, moves and partitions), and the page that previews a drain.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +20,15 @@ use crate::view::{
 };
 use crate::visit::{PageVisit, relative_time, url};
 
-/// How many colours the style sheet has for nodes.
+/// The number of node colours in the style sheet.
 pub const COLOURS: usize = 8;
-/// The reports of the nodes are not of the same moment. So under load, a current copy may seem this
-/// far behind.
+/// The lag, in log entries, up to which a replica counts as current. Nodes report at different
+/// moments, so under load a current replica can appear this far behind.
 const TOLERATED_LAG: u64 = 1_000;
-/// A cluster may have thousands of gateways.
+/// The maximum number of nodes listed. A cluster may have thousands of gateways.
 const MAX_NODE_ROWS: usize = 200;
 
-/// The class with the colour of each storage node, by its id.
+/// Maps the id of each storage node to the CSS class of its colour.
 pub struct NodeColours(BTreeMap<String, String>);
 
 impl NodeColours {
@@ -48,6 +48,7 @@ impl NodeColours {
         self.0.get(id).map_or("", String::as_str)
     }
 
+    /// Renders a node's name with its colour swatch.
     pub fn swatch(&self, id: &str, name: &str) -> Markup {
         inline(&format!("swatch {}", self.class(id)), name)
     }
@@ -87,6 +88,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .hint("owners outside, copies inside");
     let nodes_panel = panel("nodes", "Nodes").class("panel two-thirds");
     let partitions = panel("partitions", "Partitions").hint("lag is in entries of the log");
+
     ConsolePage::new("cluster", "/cluster", "Cluster")
         .lead(
             "Each actor belongs to one partition. One node owns the partition, and others keep \
@@ -108,7 +110,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         })))
 }
 
-/// What is to say about one copy of a group.
+/// The condition of one replica of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReplicaCondition {
     Current,
@@ -129,7 +131,7 @@ impl ReplicaCondition {
         }
     }
 
-    /// Its class on the ring, and its word in the table.
+    /// Returns the CSS class for the ring and the label for the table.
     const fn class_and_label(self) -> (&'static str, &'static str) {
         match self {
             Self::Current => ("copy", ""),
@@ -141,6 +143,7 @@ impl ReplicaCondition {
     }
 }
 
+/// Returns the number of entries by which a replica trails its group, if both positions are known.
 fn lag(group: &ListedGroup, replica: &ListedCopy) -> Option<u64> {
     Some(group.applied?.saturating_sub(replica.applied?))
 }
@@ -158,6 +161,7 @@ fn render_ring(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             |owner| format!("owner {}", owner.name),
         );
         let mut tooltip = format!("Partition {}: {owner_label}", group.partition);
+
         for replica in group
             .replicas
             .iter()
@@ -167,6 +171,7 @@ fn render_ring(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             bands.push(format!("{} {class}", colours.class(&replica.id)));
             tooltip.push_str(&format!("\nCopy on {} {label}", replica.name));
         }
+
         RingSector {
             name: group.partition.to_string(),
             tooltip,
@@ -183,6 +188,7 @@ fn render_ring(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
 fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) -> Markup {
     let mut sorted: Vec<&ListedNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.role != ListedNodeRole::Storage);
+
     let mut table = DataTable::new(&[
         "Node", "State", "App", ">Owns", ">Copies", ">Disk", "Version", ">",
     ]);
@@ -210,6 +216,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
                 url("/cluster/drain", &[("node", node.id.as_str())]),
             )
         });
+
         let cells = [
             colours
                 .swatch(&node.id, &node.name)
@@ -235,6 +242,7 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
             cells,
         );
     }
+
     let more = nodes.len().saturating_sub(MAX_NODE_ROWS);
     let more = (more > 0).then(|| {
         inline(
@@ -253,6 +261,7 @@ fn disk_cell(disk: ListedNodeDisk) -> Markup {
         .into_iter()
         .filter(|(applies, _)| *applies);
     let warnings: Markup = warnings.map(|(_, label)| badge(Tone::Bad, label)).collect();
+
     let tooltip = format!(
         "The size of its data. Its slowest recent sync took {}.",
         human::millis(disk.sync_ms)
@@ -260,6 +269,7 @@ fn disk_cell(disk: ListedNodeDisk) -> Markup {
     let data = disk.data_bytes.map_or_else(dash, |bytes| {
         inline_with_tooltip("", human::size(bytes), &tooltip)
     });
+
     warnings.and(data).note(
         disk.free_bytes
             .map(|bytes| format!("{} free", human::size(bytes)))
@@ -276,6 +286,7 @@ fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
             .collect::<Markup>()
             .within("chips"),
     };
+
     let mut table = DataTable::new(&["Partition", "From", "To", ">Began"]);
     for partition_move in &moves.moves {
         let began = partition_move
@@ -290,6 +301,7 @@ fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
         ];
         table.row(&partition_move.partition, Tone::Plain, cells);
     }
+
     let move_list = table.or_empty(
         "No partition is moving",
         "Partitions move when a storage node joins, drains or is lost.",
@@ -328,9 +340,12 @@ fn transfer_table(transfers: &[ListedTransfer], colours: &NodeColours) -> Markup
             cells,
         );
     }
+
     table.unless_empty()
 }
 
+/// Renders all Raft groups: the partitions with their owners, then the meta and registry groups
+/// with their leaders.
 fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
     let mut table = DataTable::new(&[
         "Partition",
@@ -345,6 +360,7 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
     let with_leader = std::iter::once(&groups.meta)
         .chain(&groups.registry)
         .map(|group| (group, &group.leader));
+
     for (group, owner) in with_owner.chain(with_leader) {
         let conditions: Vec<ReplicaCondition> = group
             .replicas
@@ -365,6 +381,7 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
                 name.strip_suffix(": ").unwrap_or(&name),
             )
         });
+
         let (tone, state) = match owner {
             None => (Tone::Bad, "no owner"),
             Some(_) if group.settled < group.version => (Tone::Plain, "moving"),
@@ -376,6 +393,7 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             }
             Some(_) => (Tone::Good, "in order"),
         };
+
         let number =
             |number: Option<u64>| number.map_or_else(dash, |number| plain(human::count(number)));
         let cells = [
@@ -397,10 +415,11 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
         ];
         table.row(&group.partition, Tone::Plain, cells);
     }
+
     table.or_empty("The cluster has no partitions yet", "")
 }
 
-/// The confirmation of a drain.
+/// Builds the page on which the user confirms a drain.
 pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
     let nodes = visit.request(ListNodes::default()).await;
     let id = visit.query.get("node");
@@ -415,6 +434,7 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
         return ConsolePage::new("drain", "/cluster", "Drain")
             .lead("The cluster has no node with this id.");
     };
+
     let back = link("button", "Back to the cluster", "/cluster".to_owned());
     let body = match drain_plan(node, nodes) {
         Ok(steps) => {
@@ -434,12 +454,13 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
         }
         Err(reason) => notice(Tone::Plain, &reason, back.within("chips")),
     };
+
     let page =
         ConsolePage::new("drain", "/cluster", format!("Drain {}", node.name)).lead(&node.address);
     page.with(panel("plan", "").class("bare").body(body))
 }
 
-/// What a drain of `node` will do, or why it cannot be begun here.
+/// Describes the effects of draining `node`, or returns the reason why a drain cannot start here.
 fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, String> {
     let can_take_data = |other: &&ListedNode| {
         other.id != node.id
@@ -455,6 +476,7 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
     let closing_note = format!(
         "{name} still accepts requests and hosts actors. It takes data again after a restart."
     );
+
     match node.state {
         ListedNodeState::Down => {
             return Err(format!("{name} is down, so it cannot hand anything over."));
@@ -483,6 +505,7 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
             closing_note,
         ]);
     }
+
     let safety = match successors.len() {
         0 => {
             return Err(format!(

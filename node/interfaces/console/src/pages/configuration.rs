@@ -1,4 +1,4 @@
-//! The configuration items of Dapr's API and of kie, and the history of one item.
+//! The pages for the configuration items of Dapr's API and of kie, and the history of one item.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage};
@@ -18,9 +18,10 @@ use crate::view::{
 };
 use crate::visit::{ApiResult, PageVisit, relative_time, url};
 
-/// The parameters that name an item. Those of the other API are empty.
+/// The query parameters that identify an item. Those of the other API are empty.
 const ID_PARAMETERS: [&str; 6] = ["namespace", "store", "domain", "project", "labels", "key"];
 
+/// Returns an item's values for `ID_PARAMETERS`, in the same order.
 fn id_values(item: &SettingLine) -> [&str; 6] {
     [
         &item.namespace,
@@ -48,6 +49,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         }),
     )
     .await;
+
     let store = stores
         .as_ref()
         .ok()
@@ -84,6 +86,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             .collapsed("Add an item")
             .within("padded")
     });
+
     let kie = match &kie {
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN => empty(
             "Only operators see these items",
@@ -111,6 +114,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         .done()
         .collapsed("Add an item")
         .within("padded");
+
     ConsolePage::new("configuration", "/configuration", "Configuration")
         .lead("Values that apps read and subscribe to. A change reaches them without a restart.")
         .with(panel("items", "Dapr's configuration API").body(items.and(add.unwrap_or_default())))
@@ -121,7 +125,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         )
 }
 
-/// The store of an item, or its tenant and labels.
+/// Renders the store of an item, or its tenant and labels.
 fn scope(item: &SettingLine) -> Markup {
     if item.store.is_empty() {
         plain(format!("{}/{}", item.domain, item.project)).note(&item.labels)
@@ -144,6 +148,7 @@ fn item_table(page: &SettingPage) -> DataTable {
         ];
         table.row(row_key(&id_values(item)), Tone::Plain, cells);
     }
+
     table
 }
 
@@ -179,6 +184,7 @@ async fn fetch_store_item(visit: &PageVisit, key: &str) -> ViewedItem {
         store: store(),
         key: key.to_owned(),
     };
+
     let (items, history) = join(visit.request(items), visit.request(history)).await;
     ViewedItem {
         items,
@@ -216,6 +222,7 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
         labels: labels(),
         key: key.to_owned(),
     };
+
     let (items, history) = join(visit.request(items), visit.request(history)).await;
     ViewedItem {
         items,
@@ -228,6 +235,7 @@ async fn fetch_kie_item(visit: &PageVisit, key: &str) -> ViewedItem {
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let key = visit.query.get("key");
     let labels = visit.query.get("labels");
+
     let ViewedItem {
         items,
         history,
@@ -242,6 +250,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .iter()
         .flat_map(|page| &page.items)
         .find(|item| item.key == key && item.labels == labels);
+
     let editor = |text: &str| save.text_area("New value", text, "").primary();
     let value = render_result(&items, |_| match item {
         Some(item) => {
@@ -262,6 +271,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         None => empty("This item has no value", "")
             .and(editor("").done().collapsed("Set a value").within("padded")),
     });
+
     let delete = delete.danger().confirm(format!("Delete the item {key}?"));
     let page = ConsolePage::new("item", "/configuration", key);
     ConsolePage {
@@ -295,5 +305,6 @@ fn history_table(history: &SettingHistory) -> Markup {
             ],
         );
     }
+
     table.or_empty("No earlier values are known", "")
 }

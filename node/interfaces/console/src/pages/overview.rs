@@ -1,4 +1,4 @@
-//! The first page: whether all is well, in one sentence, and what to do if not.
+//! The start page: the health of the cluster in one sentence, and advice on any problems.
 
 use callboard_admin::calls::RunningCalls;
 use callboard_admin::client::AdminClient;
@@ -20,11 +20,12 @@ use crate::view::{
 use crate::visit::PageVisit;
 use crate::words;
 
-/// How many nodes and methods the page lists.
+/// The maximum number of nodes, and of methods, that the page lists.
 const MAX_ROWS: usize = 6;
-/// Errors count as trouble from this many, if they are also one of twenty calls.
+/// The minimum number of failed calls for a warning. They must also be at least 5% of all calls.
 const MIN_ERRORS_FOR_WARNING: u64 = 5;
-/// The kinds of problems that another page says more about: the sentence, and that page.
+/// The kinds of problems that have a page with details, each with its headline and that page's
+/// path.
 const HEADLINES: [(ProblemKind, &str, &str); 10] = [
     (
         ProblemKind::NoMajority,
@@ -81,6 +82,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         }),
     )
     .await;
+
     let listed_nodes: &[ListedNode] = nodes
         .as_ref()
         .map(|response| response.nodes.as_slice())
@@ -94,6 +96,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .as_ref()
         .map(|status| summary(status, listed_nodes, calls.as_ref().ok()))
         .unwrap_or_default();
+
     let nodes_panel = panel("nodes", "Nodes").class("panel half").tools(link(
         "",
         "Cluster",
@@ -103,6 +106,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let busiest = busiest.tools(link("", "All actors", "/actors".to_owned()));
     let map_panel = panel("map", "Who calls whom").tools(link("", "Apps", "/apps".to_owned()));
     let edges = stats.as_ref().ok().filter(|stats| !stats.edges.is_empty());
+
     ConsolePage::new("overview", "/", "Overview")
         .lead("Numbers are of the last minute. Charts cover up to five minutes.")
         .with(panel("verdict", "").class("bare").body(notices))
@@ -123,11 +127,12 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         })))
 }
 
-/// The list of problems, under a sentence about the worst one.
+/// Renders the list of problems under a headline about the worst one.
 fn verdict(status: &StatusAnswer) -> Markup {
     let Some(worst) = status.problems.first() else {
         return healthy_notice(status);
     };
+
     let kind = ProblemKind::from_name(&worst.kind);
     let headline = HEADLINES.iter().find(|(other, ..)| *other == kind);
     let details = headline.map(|(_, _, path)| link("", "Show the details", (*path).to_owned()));
@@ -158,6 +163,7 @@ fn problem_item(problem: &ListedProblem) -> Markup {
     } else {
         String::new()
     };
+
     inline(
         "item",
         format!("{description} {advice} First seen {since}{count}."),
@@ -182,6 +188,7 @@ fn healthy_notice(status: &StatusAnswer) -> Markup {
     } else {
         String::new()
     };
+
     notice(
         Tone::Good,
         &format!("All is well: {up} up{spare}."),
@@ -189,8 +196,10 @@ fn healthy_notice(status: &StatusAnswer) -> Markup {
     )
 }
 
-/// Errors may be the responses that an app wants to give. So they are no problem of the cluster, and
-/// have their own notice.
+/// Returns a warning if many recent calls failed.
+///
+/// An app may return errors on purpose, so they get their own notice and do not count as a problem
+/// of the cluster.
 fn failing_calls_notice(total: &CallFigures) -> Option<Markup> {
     (total.errors >= MIN_ERRORS_FOR_WARNING && total.errors >= total.calls / 20).then(|| {
         let sentence = format!(
@@ -209,6 +218,7 @@ fn failing_calls_notice(total: &CallFigures) -> Option<Markup> {
     })
 }
 
+/// Renders the key figures of the cluster.
 fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCalls>) -> Markup {
     let figure = |number: usize| inline("figure", human::count(number));
     let mut apps: Vec<&str> = nodes
@@ -219,6 +229,7 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
     apps.sort_unstable();
     apps.dedup();
     let up = status.nodes.up + status.nodes.leaving;
+
     let running = calls.map_or_else(dash, |calls| {
         figure(calls.running).note(format!("{} waiting", calls.waiting))
     });
@@ -228,6 +239,7 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
         Some(false) => "; not every zone may fail",
         None => "",
     };
+
     let mut entries = vec![
         (
             "Nodes up",
@@ -258,14 +270,16 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
             age.note(human::ellipsize(&backup.to, MAX_CELL_CHARS)),
         ));
     }
+
     facts(entries)
 }
 
-/// The nodes that are down come first.
+/// Renders up to `MAX_ROWS` nodes, starting with those that are down.
 fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
     let colours = NodeColours::new(nodes);
     let mut sorted: Vec<&ListedNode> = nodes.iter().collect();
     sorted.sort_by_key(|node| node.state != ListedNodeState::Down);
+
     let mut table = DataTable::new(&["Node", "State", "App", ">Partitions", ">Calls/s from it"]);
     for node in sorted.into_iter().take(MAX_ROWS) {
         let figures = stats.and_then(|stats| stats.nodes.iter().find(|row| row.id == node.id));
@@ -285,6 +299,7 @@ fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
             ],
         );
     }
+
     let more = nodes.len().saturating_sub(MAX_ROWS);
     let more =
         (more > 0).then(|| link("", format!("{more} more"), "/cluster".to_owned()).within("pager"));

@@ -1,4 +1,4 @@
-//! The small parts that many pages have.
+//! Small helpers shared by the pages.
 
 use callboard_admin::parameters::PageLimit;
 use callboard_util::human;
@@ -6,21 +6,22 @@ use callboard_util::human;
 use crate::view::{Markup, Tone, link, notice, plain};
 use crate::visit::{ApiRefusal, ApiResult, url};
 
-/// The rows of one page of a list.
+/// The number of rows on one page of a list.
 pub const PAGE_ROWS: PageLimit = PageLimit(50);
-/// How many characters of a name or a value a table shows.
+/// The maximum number of characters of a name or value in a table cell.
 pub const MAX_CELL_CHARS: usize = 120;
 
-/// What `render` makes of a response, or why there is none.
+/// Renders a successful response with `render`, and a refusal as a notice.
 pub fn render_result<T>(response: &ApiResult<T>, render: impl FnOnce(&T) -> Markup) -> Markup {
     response.as_ref().map_or_else(ApiRefusal::notice, render)
 }
 
-/// Says that a response lacks the part of some nodes.
+/// Renders a warning that these nodes did not respond, or nothing if `nodes` is empty.
 pub fn unresponsive_notice(nodes: &[String]) -> Markup {
     if nodes.is_empty() {
         return Markup::default();
     }
+
     let title = format!(
         "No answer from {}.",
         human::ellipsize(&nodes.join(", "), MAX_CELL_CHARS)
@@ -32,7 +33,7 @@ pub fn unresponsive_notice(nodes: &[String]) -> Markup {
     )
 }
 
-/// The namespace, unless it is the usual one.
+/// Returns a label for the namespace, or an empty string for the default namespace.
 pub fn namespace_label(namespace: &str) -> String {
     if namespace.is_empty() || namespace == "default" {
         String::new()
@@ -62,7 +63,7 @@ pub fn type_url(namespace: &str, actor_type: &str) -> String {
     url("/actors", &[("namespace", namespace), ("type", actor_type)])
 }
 
-/// A key for a row that several names identify.
+/// Joins the names that identify a row into its key.
 pub fn row_key(names: &[&str]) -> String {
     names.join("/")
 }

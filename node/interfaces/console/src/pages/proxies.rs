@@ -1,4 +1,4 @@
-//! The API proxies that this node serves, and the trace of one request.
+//! The pages for the API proxies that this node serves, and the trace of one request.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
@@ -25,6 +25,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         Ok(_) => "This node has no ingress. --ingress-port opens one.".to_owned(),
         Err(_) => String::new(),
     };
+
     let page = ConsolePage::new("proxies", "/proxies", "Proxies").lead(lead);
     page.with(panel("proxies", "").body(render_result(&response, proxy_table)))
 }
@@ -55,6 +56,7 @@ fn proxy_table(response: &ProxiesAnswer) -> Markup {
         ];
         table.row(row_key(&[&proxy.kind, &proxy.name]), Tone::Plain, cells);
     }
+
     table.or_empty(
         "This node serves no proxy",
         "To learn how to deploy one, run: callboard help ingress",
@@ -72,6 +74,7 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
         .primary()
         .with_output();
     let hint = "press the button, then send a request to this node within 30 seconds";
+
     ConsolePage::new("proxy", "/proxies", name)
         .lead(
             "What each step of the proxy reads, writes and decides. The values of secrets are \
@@ -80,13 +83,14 @@ pub fn page(visit: &PageVisit) -> ConsolePage {
         .with(panel("trace", "Trace").hint(hint).body(form.done()))
 }
 
-/// The result of the action `trace`.
+/// Renders the result of the `trace` action.
 pub fn render_trace(trace: &ProxyTraceAnswer) -> Markup {
     let total = trace
         .steps
         .iter()
         .map(|step| step.begun as f64 + step.took as f64)
         .fold(trace.took as f64, f64::max);
+
     let mut table = DataTable::new(&["Step", "Result", "*Variables", "Time", ">Took"]);
     for (index, step) in trace.steps.iter().enumerate() {
         let (class, result) = match &step.fault {
@@ -109,6 +113,7 @@ pub fn render_trace(trace: &ProxyTraceAnswer) -> Markup {
         ];
         table.row(index, Tone::Plain, cells);
     }
+
     let title = format!(
         "{}: status {} in {}",
         trace.request,
@@ -133,6 +138,7 @@ fn variable_list(label: &str, variables: &[ProxyTraceVariable]) -> Markup {
         )
     };
     let lines: Vec<String> = variables.iter().map(line).collect();
+
     if lines.is_empty() {
         Markup::default()
     } else {

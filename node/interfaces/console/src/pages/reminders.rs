@@ -1,4 +1,4 @@
-//! Reminders and jobs: what fires next, and what was dropped and why.
+//! The page of reminders and jobs: what fires next, and what was dropped and why.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{DroppedPage, ScheduleLine, StoredActor};
@@ -77,6 +77,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                 .and(visit.pager("after", schedule.next.as_deref()))
         }))
     };
+
     let tab = |(label, tab_view): (&'static str, &str)| {
         let actor_type = if tab_view == "jobs" { "" } else { actor_type };
         let parameters = [
@@ -87,6 +88,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         ];
         (label, url("/reminders", &parameters), tab_view == view)
     };
+
     let hidden = vec![
         ("view", view.to_owned()),
         ("namespace", query.get("namespace").to_owned()),
@@ -98,6 +100,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let filter = filter
         .field("app", "Jobs of the app", app, "all apps")
         .done();
+
     ConsolePage::new("reminders", "/reminders", "Reminders and jobs")
         .lead(
             "What fires next, and what was dropped. \"Fire now\" adds a firing, and does not \
@@ -110,7 +113,8 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(list)
 }
 
-/// The buttons for all reminders of the chosen type, or all jobs of the chosen app.
+/// Renders the buttons that act on all reminders of the selected type, or all jobs of the selected
+/// app.
 fn bulk_actions(visit: &PageVisit) -> Markup {
     let selection = match (visit.query.get("type"), visit.query.get("app")) {
         ("", "") => return Markup::default(),
@@ -125,6 +129,7 @@ fn bulk_actions(visit: &PageVisit) -> Markup {
         dropped: visit.query.get("view") == "dropped",
         ..Default::default()
     };
+
     let buttons = if request.dropped {
         let fire = visit.form(&request, "Fire all again");
         fire.confirm(format!(
@@ -145,6 +150,7 @@ fn bulk_actions(visit: &PageVisit) -> Markup {
     buttons.within("pager")
 }
 
+/// Renders the reminders of one actor.
 pub fn actor_reminders(visit: &PageVisit, actor: &StoredActor) -> Markup {
     let list_url = url(
         "/reminders",
@@ -156,6 +162,7 @@ pub fn actor_reminders(visit: &PageVisit, actor: &StoredActor) -> Markup {
     let more = actor
         .more_reminders
         .then(|| link("", "It has more. Show all of its type", list_url).within("pager"));
+
     schedule_table(visit, &actor.reminders)
         .or_empty("It has no reminders", "")
         .and(more.unwrap_or_default())
@@ -169,7 +176,7 @@ pub fn period_cell(period: &str) -> Markup {
     }
 }
 
-/// The request that fires one reminder or job.
+/// Builds the request that fires one reminder or job.
 fn fire_request(namespace: &str, actor_type: &str, id: &str, name: &str) -> FireReminders {
     FireReminders {
         namespace: non_empty(namespace),
@@ -180,7 +187,7 @@ fn fire_request(namespace: &str, actor_type: &str, id: &str, name: &str) -> Fire
     }
 }
 
-/// The request that deletes the same reminders or jobs.
+/// Builds the request that deletes the reminders or jobs that a `FireReminders` selects.
 fn delete_request(
     FireReminders {
         namespace,
@@ -201,13 +208,16 @@ fn delete_request(
     }
 }
 
-/// An action refuses an empty parameter. So a row with an empty name has no buttons.
+/// Whether none of the target's names is empty.
+///
+/// Actions refuse empty parameters, so a row with an empty name gets no buttons.
 fn is_addressable(target: &FireReminders) -> bool {
     [&target.actor_type, &target.id, &target.name]
         .iter()
         .all(|name| name.as_deref() != Some(""))
 }
 
+/// Renders the app that a job belongs to, or the actor that a reminder belongs to.
 fn owner_cell(namespace: &str, actor_type: &str, id: &str, app: Option<&str>) -> Markup {
     match app {
         Some(app) => inline("nowrap", format!("app {app}")).note(namespace_label(namespace)),
@@ -236,6 +246,7 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
             .danger()
             .only_if(is_addressable(&target));
         let delete = delete.confirm(format!("Delete {name}? It will not fire again."));
+
         let missed = match row.missed_firings.as_str() {
             "all" => String::new(),
             other => format!("missed firings: {other}"),
@@ -248,6 +259,7 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
             .repeats
             .map(|repeats| format!(" of {}", human::count(repeats)))
             .unwrap_or_default();
+
         let cells = [
             inline("mono", &name),
             owner_cell(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
@@ -267,6 +279,7 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
             cells,
         );
     }
+
     table
 }
 
@@ -299,6 +312,7 @@ fn dropped_table(visit: &PageVisit, dropped: &DroppedPage) -> Markup {
         ]);
         table.row(key, Tone::Plain, cells);
     }
+
     let table = table.or_empty(
         "No firing was dropped",
         "A firing is dropped when its app has failed it too often.",

@@ -1,5 +1,5 @@
-//! The services of the registry, their instances, and the methods that the catalogue derives from
-//! their contracts.
+//! The pages for the services of the registry, their instances, and the methods that the catalogue
+//! derives from their contracts.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
@@ -58,6 +58,7 @@ fn service_table(visit: &PageVisit, response: &ServicesAnswer) -> Markup {
         ];
         table.row(row_key(&names.map(|(_, value)| value)), Tone::Plain, cells);
     }
+
     let table = table.or_empty(
         "No service is registered",
         "To learn how one registers, run: callboard help registry",
@@ -106,6 +107,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         limit: PageLimit(20),
         after: query.non_empty("methods-after"),
     };
+
     let (services, instances, methods) = join3(
         visit.request(services),
         visit.request(instances),
@@ -122,6 +124,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             return ConsolePage::new("service", "/services", "Service").with(refusal.notice());
         }
     };
+
     let service = &row.service;
     let summary = facts(vec![
         ("Instances", instances_up(row)),
@@ -131,6 +134,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         ("Tenant", plain(tenant(service))),
         ("Registered by", or_dash(&row.registered_by)),
     ]);
+
     ConsolePage::new("service", "/services", &service.name)
         .lead(format!("Service {}", service.service_id))
         .with(panel("summary", "").body(summary))
@@ -168,6 +172,7 @@ fn instance_table(visit: &PageVisit, response: &InstancesAnswer) -> Markup {
         ];
         table.row(&instance.instance_id, Tone::Plain, cells);
     }
+
     let table = table.or_empty(
         "It has no instances",
         "An instance is removed when its heartbeats stop.",
@@ -197,6 +202,7 @@ fn method_table(visit: &PageVisit, response: &MethodsAnswer) -> Markup {
         ];
         table.row(row_key(&[&method.schema, &method.name]), Tone::Plain, cells);
     }
+
     let table = table.or_empty(
         "No methods are known",
         "They come from its contracts: Swagger, OpenAPI or Dubbo.",

@@ -1,4 +1,4 @@
-//! Pub/sub: topics with the lag of their groups, the events of one topic, and one event.
+//! The pub/sub pages: topics with the lag of their groups, the events of one topic, and one event.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{
@@ -16,7 +16,7 @@ use crate::view::{
 use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
-/// The names of the topic that a page or a row is about.
+/// The identity of the topic that a page or row displays.
 struct ViewedTopic<'a> {
     namespace: &'a str,
     pubsub: &'a str,
@@ -41,7 +41,7 @@ impl<'a> ViewedTopic<'a> {
         }
     }
 
-    /// The address of a page about it. `group` and `event` may be empty.
+    /// Returns the URL of a page about this topic. `group` and `event` may be empty.
     fn url(&self, page: &str, group: &str, event: &str) -> String {
         let Self {
             namespace,
@@ -61,7 +61,7 @@ impl<'a> ViewedTopic<'a> {
     }
 }
 
-/// A request about a [`ViewedTopic`], with its other fields.
+/// Builds a request from the identity of a [`ViewedTopic`] and the remaining fields.
 macro_rules! about {
     ($topic:ident, $request:ident { $($rest:tt)* }) => {
         $request {
@@ -82,6 +82,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
          for you."
     };
     let table = render_result(&list, |list| topic_table(&list.topics));
+
     ConsolePage::new("topics", "/topics", "Topics")
         .lead(lead)
         .with(panel("topics", "").body(table))
@@ -114,6 +115,7 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
             )
             .trim_end(),
         );
+
         let amount = |events: u64, bytes: u64| plain(human::count(events)).note(human::size(bytes));
         let waiting = amount(
             line.events.saturating_sub(line.retained),
@@ -129,6 +131,7 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
             waiting.note(delayed),
             amount(line.retained, line.retained_bytes),
         ];
+
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {
             let placeholders = [
@@ -156,6 +159,7 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
             );
         }
     }
+
     table.or_empty(
         "No topics",
         "A topic exists from its first event or subscription on.",
@@ -186,13 +190,14 @@ fn group_cells(topic: &ViewedTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6
     ]
 }
 
-/// With `group`, it lists the parked events of that group. Otherwise it lists the events that are
-/// kept.
+/// Builds the page of one topic. It lists the parked events of the group in the `group` parameter,
+/// or the topic's stored events if there is no such parameter.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let topic = ViewedTopic::from_query(visit);
     let name = topic.name;
     let group = visit.query.get("group");
     let after = visit.query.non_empty("after");
+
     let list = ListTopics {
         namespace: non_empty(topic.namespace),
         pubsub: non_empty(topic.pubsub),
@@ -222,6 +227,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             ))
             .await
     };
+
     let delayed: u64 = list
         .iter()
         .flat_map(|list| &list.topics)
@@ -244,6 +250,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     } else {
         None
     };
+
     let events_panel = if group.is_empty() {
         let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
         let purge = purge.confirm(format!(
@@ -281,6 +288,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(events_panel.body(render_result(&events, |events| {
             event_table(visit, &topic, group, events)
         })));
+
     let Some(events) = delayed_events else {
         return page;
     };
@@ -306,6 +314,7 @@ fn delayed_table(visit: &PageVisit, topic: &ViewedTopic<'_>, page: &EventPage) -
         ];
         table.row(&line.event, Tone::Plain, cells);
     }
+
     table
         .or_empty("No events", "")
         .and(visit.pager("delayed-after", page.next.as_deref()))
@@ -348,6 +357,7 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
             group_cells(&topic, group).into_iter().chain([remove]),
         );
     }
+
     let dropped = match line.dropped {
         0 => String::new(),
         count => format!(
@@ -363,7 +373,7 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
         .note(dropped)
 }
 
-/// The buttons for one parked event, or for all of the group if there is no `event`.
+/// Renders the buttons for one parked event, or for all of the group's if `event` is `None`.
 fn parked_actions(
     visit: &PageVisit,
     topic: &ViewedTopic<'_>,
@@ -378,6 +388,7 @@ fn parked_actions(
         ),
         Some(event) => ("Deliver again", "Delete", format!("the event {event}")),
     };
+
     let redeliver = about!(
         topic,
         RedeliverParked {
@@ -392,6 +403,7 @@ fn parked_actions(
             event: event.map(str::to_owned)
         }
     );
+
     let delete = visit.form(&discard, delete).danger();
     let delete = delete.confirm(format!("Delete {selection}? This cannot be undone."));
     visit
@@ -404,7 +416,7 @@ fn has_dead_letters(page: &EventPage) -> bool {
     page.events.iter().any(|line| line.dead_letter.is_some())
 }
 
-/// Why the event has failed, and for a dead letter also where.
+/// Renders why the event failed and, for a dead letter, in which topic and group.
 fn failure_cell(line: &EventLine) -> Markup {
     let origin = line
         .dead_letter
@@ -413,7 +425,7 @@ fn failure_cell(line: &EventLine) -> Markup {
     plain(&line.reason).note(origin.unwrap_or_default())
 }
 
-/// The button of a dead letter that can go back.
+/// Renders the "Send back" button of a dead letter, or a label if it was already sent back.
 fn dead_letter_action(visit: &PageVisit, topic: &ViewedTopic<'_>, line: &EventLine) -> Markup {
     if line
         .dead_letter
@@ -422,6 +434,7 @@ fn dead_letter_action(visit: &PageVisit, topic: &ViewedTopic<'_>, line: &EventLi
     {
         return inline("dim", "sent back");
     }
+
     let request = about!(
         topic,
         SendBackLetters {
@@ -456,6 +469,7 @@ fn event_table(
     } else {
         &columns[..]
     });
+
     for line in &page.events {
         let cells = [
             link("mono", &line.event, topic.url("/event", group, &line.event)),
@@ -474,6 +488,7 @@ fn event_table(
         ];
         table.row(&line.event, Tone::Plain, cells);
     }
+
     table
         .or_empty("No events", "")
         .and(visit.pager("after", page.next.as_deref()))
@@ -492,6 +507,7 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
             }
         ))
         .await;
+
     let back = link("button", "To the topic", topic.url("/topic", group, ""));
     let is_parked = !group.is_empty() && !name.is_empty() && event.is_ok();
     let tools = if is_parked {
@@ -499,6 +515,7 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
     } else {
         back
     };
+
     ConsolePage::new(
         "event",
         "/topics",
@@ -533,6 +550,7 @@ fn event_details(event: &EventContent) -> Markup {
             .as_ref()
             .map(|_| ("Dead letter", failure_cell(line))),
     );
+
     let metadata: Markup = event
         .metadata
         .iter()
@@ -543,6 +561,7 @@ fn event_details(event: &EventContent) -> Markup {
     } else {
         ""
     };
+
     facts(entries)
         .and(code(&words::pretty_json(&event.content)).note(partial_note))
         .and(metadata.collapsed("Metadata"))

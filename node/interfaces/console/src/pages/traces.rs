@@ -1,4 +1,4 @@
-//! Slow and failed calls, and the steps of one of them on all nodes.
+//! The trace pages: the list of slow and failed calls, and the steps of one call across all nodes.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +19,11 @@ use crate::view::{
 };
 use crate::visit::{PageVisit, relative_time, url};
 
-/// Deeper steps are not indented further.
+/// The maximum indentation level of a step.
 const MAX_DEPTH: usize = 12;
-/// A shorter wait in a mailbox explains nothing.
+/// The mailbox wait below which a step is hidden by default, because it explains nothing.
 const SHORT_WAIT_MS: f64 = 1.0;
-/// How Dapr's errors begin if the app has answered with an error.
+/// The prefix that Dapr adds to an error that the app returned.
 const ERROR_PREAMBLE: &str = "error invoke actor method: error from actor service: ";
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
@@ -39,6 +39,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             ..ListTraces::default()
         })
         .await;
+
     let views = [("All", ""), ("Failed", "failed"), ("Slow", "slow")];
     let slow = calls.as_ref().map(|calls| {
         format!(
@@ -46,6 +47,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             human::millis(calls.slow_ms as f64)
         )
     });
+
     ConsolePage::new("traces", "/traces", "Slow and failed calls")
         .lead(format!(
             "Those of the last 15 minutes, or a sample if there are many.{}",
@@ -88,24 +90,28 @@ fn call_table(calls: &NotableCalls) -> Markup {
         ];
         table.row(&call.trace, Tone::Plain, cells);
     }
+
     table.or_empty(
         "No such call in the last 15 minutes",
         "The nodes keep them by themselves. You need no collector.",
     )
 }
 
-/// It is not fetched again, so it stays when the nodes forget the trace.
+/// Builds the page of one trace. The page does not refresh, so it stays visible after the nodes
+/// drop the trace.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("id");
     let trace = visit.request(GetTrace {
         trace: id.to_owned(),
     });
     let (trace, nodes) = join(trace, visit.request(ListNodes::default())).await;
+
     let first = trace.as_ref().ok().and_then(|trace| trace.steps.first());
     let title = first.map_or("Trace", |step| step.name.as_str());
     let page = ConsolePage::new("trace", "/traces", title)
         .lead(format!("Trace {id}"))
         .without_refresh();
+
     match &trace {
         Ok(trace) => page
             .with(unresponsive_notice(&trace.silent))
@@ -119,6 +125,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     }
 }
 
+/// Renders the summary of a trace and the timeline of its steps.
 fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Markup {
     let (id, shows_all) = (visit.query.get("id"), visit.query.get("steps") == "all");
     let steps = if shows_all {
@@ -131,6 +138,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .map(|step| step.start_ms + step.took_ms)
         .fold(0.0, f64::max);
     let involved_nodes: BTreeSet<&str> = steps.iter().map(|step| step.node.as_str()).collect();
+
     // Storage nodes come first, so they have the colours that they have on the ring.
     let storage = nodes
         .nodes
@@ -176,6 +184,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
             [name, node, time, plain(human::millis(step.took_ms))],
         );
     }
+
     let has_failed = steps.iter().any(|step| step.error.is_some());
     let time = trace.at.get(..19).map_or_else(
         || trace.at.clone(),
@@ -194,6 +203,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         ("Began", plain(time)),
         ("Nodes", plain(involved_nodes.len())),
     ]);
+
     let show_all = url("/trace", &[("id", id), ("steps", "all")]);
     let show_all = (steps.len() < trace.steps.len()).then(|| {
         link(
@@ -215,9 +225,10 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .and(steps.body(table.or_empty("No steps", "")))
 }
 
-/// Leaves out short waits, and guesses that are probably wrong: those below a turn that has passed
-/// its context to another call. Such an app passes it to all its calls, so another client has made
-/// these.
+/// Returns the steps without short mailbox waits and guesses that are probably wrong.
+///
+/// A guess is probably wrong if the turn above it passed its trace context to another call. Such an
+/// app passes the context to all its calls, so the guessed call came from another client.
 fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
     let has_certain_sibling = |index: usize| {
         let depth = steps[index].depth;
@@ -241,6 +252,7 @@ fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
         if hidden_depth.is_some_and(|depth| step.depth > depth) {
             continue;
         }
+
         let is_short_wait =
             step.kind == "mailbox" && step.took_ms < SHORT_WAIT_MS && step.error.is_none();
         let is_hidden =
@@ -248,6 +260,7 @@ fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
         hidden_depth = is_hidden.then_some(step.depth);
         visible.extend((!is_hidden).then_some(step));
     }
+
     visible
 }
 

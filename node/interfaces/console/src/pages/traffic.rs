@@ -1,4 +1,4 @@
-//! Rates, errors and durations of calls, as several pages show them.
+//! Tables and charts of call rates, errors and durations, shared by several pages.
 
 use callboard_admin::stats::{CallFigures, ClusterStats, MethodStats, OTHER_NAMES, StatsPoint};
 use callboard_base::clock;
@@ -11,18 +11,20 @@ use crate::words;
 
 /// The columns that [`cells`] fills.
 const COLUMNS: [&str; 4] = [">Calls/s", ">Errors", ">p50", ">p99"];
-/// How many points a chart has at least, and the time of one.
+/// The minimum number of points in a chart.
 const MIN_POINTS: usize = 3;
+/// The time that one point covers.
 const POINT_MS: f64 = 10_000.0;
-/// A point that has just begun has too few calls. It would look like a sudden change.
+/// The minimum age of a charted point. A younger one has too few calls, and would look like a
+/// sudden change.
 const MIN_POINT_AGE_MS: i64 = 2_000;
 
-/// A table with these columns, and then those of the figures.
+/// Creates a table with the `leading` columns, followed by those for the call figures.
 pub fn table(leading: &[&'static str]) -> DataTable {
     DataTable::new(&[leading, &COLUMNS[..]].concat())
 }
 
-/// These cells, and then those of the figures.
+/// Appends the cells for the call figures to `leading`.
 pub fn cells(mut leading: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Markup> {
     match figures.filter(|figures| figures.calls > 0) {
         None => leading.extend([dash(), dash(), dash(), dash()]),
@@ -39,6 +41,7 @@ pub fn cells(mut leading: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Mar
     leading
 }
 
+/// Formats the share of failed calls as a percentage.
 pub fn failed_share(figures: &CallFigures) -> String {
     format!(
         "{}%",
@@ -46,8 +49,8 @@ pub fn failed_share(figures: &CallFigures) -> String {
     )
 }
 
-/// Four charts, each with its value of the last minute. They begin with the first call of the last
-/// five minutes.
+/// Renders four charts, each with its value for the last minute. They start at the first call of
+/// the last five minutes.
 pub fn tiles(stats: &ClusterStats) -> Markup {
     let total = &stats.total;
     let mut history = stats.history.as_slice();
@@ -63,6 +66,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
         .unwrap_or(0);
     let history = &history[idle.min(history.len().saturating_sub(MIN_POINTS))..];
     let period = human::millis(history.len() as f64 * POINT_MS);
+
     let tile = |class: &str,
                 label: &str,
                 note: &str,
@@ -77,6 +81,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
         };
         let points: Vec<(f64, String)> = history.iter().map(point).collect();
         let peak = points.iter().map(|(value, _)| *value).fold(0.0, f64::max);
+
         let figure = if total.calls == 0 {
             inline("figure dim", "\u{2013}")
         } else {
@@ -93,6 +98,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
             .and(chart(label, &points))
             .within(class)
     };
+
     let (error_note, error_class) = match total.errors {
         0 => (String::new(), "tile"),
         _ => (
@@ -130,6 +136,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
             human::millis,
         ),
     ];
+
     panel("traffic", "")
         .class("bare")
         .body(tiles.into_iter().collect::<Markup>().within("tiles"))
@@ -142,7 +149,7 @@ pub fn type_link(namespace: &str, actor_type: &str) -> Markup {
     link("mono", actor_type, type_url(namespace, actor_type))
 }
 
-/// The first `limit` methods.
+/// Renders the traffic of the first `limit` methods.
 pub fn method_table(methods: &[MethodStats], limit: usize) -> Markup {
     let mut rows = table(&["Method"]);
     for row in methods.iter().take(limit) {
@@ -164,6 +171,7 @@ pub fn method_table(methods: &[MethodStats], limit: usize) -> Markup {
             ),
         );
     }
+
     rows.or_empty(
         "No actor was called in the last minute",
         "Call one, and its method appears here.",

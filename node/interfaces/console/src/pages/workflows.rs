@@ -1,4 +1,4 @@
-//! The search for instances of workflows, and one instance as a timeline.
+//! The workflow pages: the search for instances, and the timeline of one instance.
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
@@ -18,10 +18,10 @@ use crate::view::{
 use crate::visit::{PageVisit, relative_time, url};
 use crate::words;
 
-/// The events of one page of a timeline.
+/// The number of events on one page of a timeline.
 const PAGE_EVENTS: PageLimit = PageLimit(200);
 
-/// A request about the instance of a [`WorkflowLine`].
+/// Builds a request about the instance of a [`WorkflowLine`].
 macro_rules! about {
     ($line:ident, $request:ident { $($rest:tt)* }) => {
         $request { namespace: Some($line.namespace.clone()), app: $line.app.clone(), id: $line.id.clone(), $($rest)* }
@@ -42,6 +42,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         after: query.non_empty("after"),
     };
     let results = visit.request(search.clone()).await;
+
     let tab = |status: Option<WorkflowPhase>| {
         let mut parameters = query.pairs();
         parameters.retain(|(name, _)| !["status", "after"].contains(name));
@@ -52,6 +53,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             status == search.status,
         )
     };
+
     let hidden = |name| (name, query.get(name).to_owned());
     let filter = ActionForm::filter(
         "/workflows",
@@ -73,6 +75,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
         .required()
         .field("id", "Id", "", "")
         .required();
+
     let purge = results
         .as_ref()
         .ok()
@@ -80,6 +83,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let list = panel("instances", "Instances")
         .hint("the newest first")
         .tools(purge.unwrap_or_default());
+
     ConsolePage::new("workflows", "/workflows", "Workflows")
         .lead("Open an instance to see what it waits for.")
         .tools(tabs(
@@ -124,6 +128,7 @@ fn instance_table(visit: &PageVisit, results: &WorkflowPage) -> Markup {
             cells,
         );
     }
+
     let hint = if results.next.is_some() {
         "The next page may have some."
     } else {
@@ -134,7 +139,9 @@ fn instance_table(visit: &PageVisit, results: &WorkflowPage) -> Markup {
         .and(visit.pager("after", results.next.as_deref()))
 }
 
-/// `None`: the search names no app, or can find no ended instance.
+/// Renders the form that purges the ended instances that match the search.
+///
+/// Returns `None` if the search names no app, or cannot find an ended instance.
 fn purge_form(visit: &PageVisit, search: ListWorkflows, results: &WorkflowPage) -> Option<Markup> {
     let ListWorkflows {
         app,
@@ -146,6 +153,7 @@ fn purge_form(visit: &PageVisit, search: ListWorkflows, results: &WorkflowPage) 
     } = search;
     let app = app.filter(|_| status.is_none_or(WorkflowPhase::has_ended))?;
     let namespace = Some(results.instances.first()?.namespace.clone());
+
     let question = format!(
         "Delete all ended instances of {app} that match, with their children? This cannot be \
          undone."
@@ -160,6 +168,7 @@ fn purge_form(visit: &PageVisit, search: ListWorkflows, results: &WorkflowPage) 
         force: false,
         after: None,
     };
+
     Some(
         visit
             .form(&request, "Purge ended instances")
@@ -193,6 +202,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         }
         Err(refusal) => return page.with(refusal.notice()),
     };
+
     let tone = if details.is_blocked {
         Tone::Warn
     } else {
@@ -209,6 +219,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                 .collect(),
         )
     };
+
     page.lead(format!(
         "An instance of the workflow {}",
         human::ellipsize(&details.instance.name, MAX_CELL_CHARS)
@@ -237,6 +248,7 @@ fn summary(details: &WorkflowDetails) -> Markup {
         line.custom_status.as_deref().unwrap_or_default(),
         MAX_CELL_CHARS,
     );
+
     facts(vec![
         ("Status", status_badge(line.status).note(custom_status)),
         ("App", app_link(line)),
@@ -246,6 +258,7 @@ fn summary(details: &WorkflowDetails) -> Markup {
     ])
 }
 
+/// Renders the buttons that apply to an instance in its current status.
 fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
     let question = |verb| format!("{verb} this instance and its children? This cannot be undone.");
     if line.status.has_ended() {
@@ -256,6 +269,7 @@ fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
             .confirm(question("Delete"))
             .done();
     }
+
     let toggle = if line.status == WorkflowPhase::Suspended {
         visit.form(&about!(line, ResumeWorkflow {}), "Resume")
     } else {
@@ -268,6 +282,7 @@ fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
         .and(terminate.danger().confirm(question("End")).done())
 }
 
+/// Renders the form that reruns an ended instance, or that raises an event for any other.
 fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
     let line = &details.instance;
     if line.status.has_ended() {
@@ -334,6 +349,7 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
             .fire_at
             .iter()
             .map(|at| inline("dim", "due").and(relative_time(at)));
+
         let cells = [
             event.step.or(event.ends).map(plain).unwrap_or_default(),
             plain(title).and(remark_badge.unwrap_or_default()),
@@ -357,6 +373,7 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
             cells,
         );
     }
+
     let table = table.or_empty(
         "No steps yet",
         "They appear when a worker runs the instance.",

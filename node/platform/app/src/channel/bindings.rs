@@ -1,4 +1,4 @@
-//! Input bindings at the app: whether it wants one, and the delivery of an event.
+//! Checks whether the app accepts an input binding, and delivers the binding's events.
 //!
 //! The ticks of a cron binding are jobs with reserved names. The channel does not send them to the
 //! app as jobs: it gives them to the node's [`TickReceiver`].
@@ -27,14 +27,14 @@ use crate::Error;
 
 const LIST_BINDINGS_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/ListInputBindings";
 const ON_EVENT_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/OnBindingEvent";
-/// Whose share of the app's concurrency these gRPC calls use.
+/// The share of the app's concurrency that these gRPC calls use.
 const USER: &str = "binding";
-/// How many characters of a failed answer are kept.
+/// The maximum number of characters kept from a failure response.
 const MAX_ERROR_CHARS: usize = 256;
 
-/// Takes the runs of the jobs of cron bindings.
+/// Receives the job runs of cron bindings.
 pub trait TickReceiver: Send + Sync {
-    /// Answers as an app answers a job. `headers` say which run of the job it is.
+    /// Handles a tick, and responds as an app responds to a job. `headers` identify the run.
     fn receive<'a>(
         &'a self,
         job: &'a str,
@@ -47,15 +47,15 @@ pub trait TickReceiver: Send + Sync {
 pub struct InputEvent<'a> {
     /// The name of the binding.
     pub binding: &'a str,
-    /// Its path at an app that speaks HTTP.
+    /// The binding's path at an app that speaks HTTP.
     pub route: &'a Uri,
-    /// What the binding says about the event. An app that speaks HTTP gets it as headers.
+    /// The binding's metadata for the event. An app that speaks HTTP gets it as headers.
     pub metadata: Vec<(&'static str, String)>,
     /// Further headers, or gRPC metadata.
     pub headers: HeaderMap,
 }
 
-/// What the app has answered to an event.
+/// The app's response to an event.
 #[derive(Debug)]
 pub enum InputResponse {
     /// The app has handled it. Only an app that speaks gRPC can name output bindings here.
@@ -65,7 +65,7 @@ pub enum InputResponse {
 }
 
 impl AppChannel {
-    /// Names the receiver of ticks. Only the first call counts.
+    /// Sets the receiver of ticks. Only the first call counts.
     pub fn set_tick_receiver(&self, receiver: Weak<dyn TickReceiver>) {
         self.inner.tick_receiver.get_or_init(|| receiver);
     }
@@ -90,8 +90,8 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`]. [`Error::Lost`] also if the app reports an error of its own,
-    /// which is no response.
+    /// The errors of [`AppChannel::call_if`], and [`Error::Lost`] if the app reports an error of
+    /// its own, which leaves the result unknown.
     pub async fn wants_binding(&self, binding: &str, route: &Uri) -> Result<bool, Error> {
         if self.speaks_grpc() {
             return match self
@@ -110,6 +110,7 @@ impl AppChannel {
                 ))),
             };
         }
+
         let status = self
             .call_route(Method::OPTIONS, route, HeaderMap::new())
             .await?
@@ -124,12 +125,13 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`]. A failure that the app reports is a response.
+    /// The same as for [`AppChannel::call_if`]. A failure that the app reports is a response.
     pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputResponse, Error> {
         let delivery =
             self.stats()
                 .delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
         let response = self.call_binding_handler(event).await;
+
         match &response {
             Ok(InputResponse::Handled(_)) => delivery.end(None::<&str>),
             Ok(InputResponse::Failed(_, reason)) => delivery.end(Some(reason)),
@@ -146,6 +148,7 @@ impl AppChannel {
             metadata,
             mut headers,
         } = event;
+
         if self.speaks_grpc() {
             let metadata = metadata
                 .into_iter()
@@ -174,6 +177,7 @@ impl AppChannel {
                 },
             );
         }
+
         for (name, text) in metadata {
             if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(text))
             {
@@ -181,10 +185,12 @@ impl AppChannel {
             }
         }
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
         let response = self.call_route(Method::POST, route, headers).await?;
         if response.status().is_success() {
             return Ok(InputResponse::Handled(BindingEventResponse::default()));
         }
+
         let text: String = String::from_utf8_lossy(response.body())
             .chars()
             .take(MAX_ERROR_CHARS)
@@ -207,6 +213,7 @@ impl AppChannel {
             *request.uri_mut(),
             *request.headers_mut(),
         ) = (method, route.clone(), headers);
+
         self.call_on(self.inner.transport_if_healthy()?, request, OPEN)
             .await
     }

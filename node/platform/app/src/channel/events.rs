@@ -1,12 +1,12 @@
 //! Apps that host actors over an event stream. The app opens the stream, so it needs no port.
 //!
-//! The app first names the types that it hosts. It then gets the requests of turns as messages
+//! The app first declares the types that it hosts. It then gets the requests of turns as messages
 //! (`messages`). An app may open several streams (`streams`).
 //!
 //! When a stream ends, its process may still run, and may come back with old instances of actors.
 //! So the outcome of running turns is unknown, and the instances of types that lose their stream
-//! are doubtful. [`AppView::streams`] tells the host, which ends such an instance before it opens
-//! the actor again.
+//! are in an unknown state. [`AppView::streams`] tells the host, which ends such an instance before
+//! it opens the actor again.
 //!
 //! [`AppView::streams`]: crate::AppView::streams
 
@@ -32,7 +32,7 @@ use crate::Error;
 use messages::StreamRequest;
 use streams::{ActorName, InstancePresence, ServedTypes, StreamId, StreamTable};
 
-/// How many requests a stream holds that its app has not read.
+/// The maximum number of unread requests that a stream buffers.
 const STREAM_CAPACITY: usize = 64;
 
 /// The streams of one app.
@@ -67,13 +67,15 @@ impl StreamResponses {
         let Some((id, response)) = messages::parse_response(message) else {
             return;
         };
+
         let mut state = self.app.inner.events.state.lock();
         let waiter = state
             .open
             .get_mut(&self.stream)
             .and_then(|stream| stream.waiting.remove(&id));
         drop(state);
-        // The caller may have left.
+
+        // The caller may have stopped waiting.
         if let Some(waiter) = waiter {
             let _ = waiter.send(response);
         }
@@ -100,6 +102,7 @@ impl AppChannel {
         if self.inner.speaks_http() {
             return Err(SpeaksHttp);
         }
+
         let (requests, receiver) = mpsc::channel(STREAM_CAPACITY);
         let stream = {
             let mut state = self.inner.events.state.lock();
@@ -114,6 +117,7 @@ impl AppChannel {
             stream
         };
         self.inner.publish();
+
         Ok((
             StreamResponses {
                 app: self.clone(),
@@ -155,6 +159,7 @@ impl AppChannelInner {
             state.table.close(stream);
             state.open.remove(&stream)
         };
+
         // Withdraw the types first. Dropping the stream then tells the waiting callers that they
         // get no response.
         if ended.is_some() {
@@ -165,7 +170,8 @@ impl AppChannelInner {
 }
 
 impl ActorEventStreams {
-    /// The types that are hosted over streams, and the stream of each. `None` without a stream.
+    /// Returns the types that are hosted over streams, and the stream of each. `None` without a
+    /// stream.
     pub fn hosted(&self) -> (Option<HostedTypes>, Arc<ServedTypes>) {
         let state = self.state.lock();
         (state.table.hosted(), state.table.serving().clone())
@@ -190,6 +196,7 @@ impl ActorEventStreams {
         );
         let not_hosted = || Error::NotSent(format!("no stream of the app hosts {}", actor.0));
         let (stream, presence, requests, id) = self.route_request(&actor).ok_or_else(not_hosted)?;
+
         let message = stream_request.into_message(id.clone());
         let size = message.encoded_len();
         if size > limit {
@@ -198,11 +205,13 @@ impl ActorEventStreams {
             );
             return Err(Error::Invalid(reason));
         }
+
         // This waits if the app reads slowly.
         let permit = requests.reserve().await.map_err(|_closed| not_hosted())?;
         if !gate() {
             return Err(Error::Forbidden);
         }
+
         let activated_actor = (!is_end).then(|| actor.clone());
         let (_waiting, response) = self
             .register_request(stream, id, activated_actor)
@@ -211,11 +220,12 @@ impl ActorEventStreams {
         let response = response
             .await
             .map_err(|_dropped| Error::Lost("the app's event stream has ended".to_owned()));
+
         if is_end && response.is_ok() {
             self.state.lock().table.remove_instance(&actor, stream);
         }
         response.map(|mut response| {
-            // If the app never had this instance, it answers with an error. The instance is gone
+            // If the app never had this instance, it responds with an error. The instance is gone
             // either way.
             if is_end && presence == InstancePresence::Possible {
                 *response.status_mut() = StatusCode::OK;
@@ -224,7 +234,7 @@ impl ActorEventStreams {
         })
     }
 
-    /// The stream of the actor, and the id for a new request on it.
+    /// Finds the actor's stream, and allocates the id of a new request on it.
     fn route_request(
         &self,
         actor: &ActorName,
@@ -232,6 +242,7 @@ impl ActorEventStreams {
         let mut state = self.state.lock();
         let (stream, presence) = state.table.locate(actor)?;
         state.last_request_id += 1;
+
         Some((
             stream,
             presence,
@@ -240,7 +251,7 @@ impl ActorEventStreams {
         ))
     }
 
-    /// Registers a request that waits for its response. `activated_actor` is the actor that lives at this
+    /// Registers a request that waits for its response. `activated_actor` lives at this
     /// stream from now on.
     fn register_request(
         &self,
@@ -258,6 +269,7 @@ impl ActorEventStreams {
         if let Some(actor) = activated_actor {
             state.table.insert_instance(actor, stream);
         }
+
         Some((
             ResponseSlot {
                 events: self,
@@ -269,8 +281,8 @@ impl ActorEventStreams {
     }
 }
 
-/// A request that waits for its response. Dropping it removes the entry, so that a caller that leaves
-/// frees it.
+/// The registration of a pending request. Dropping it removes the entry, so a cancelled call leaks
+/// nothing.
 struct ResponseSlot<'a> {
     events: &'a ActorEventStreams,
     stream: StreamId,

@@ -31,7 +31,7 @@ use crate::shares::invocation_user;
 
 pub(super) const ON_INVOKE: &str = "/dapr.proto.runtime.v1.AppCallback/OnInvoke";
 const ON_JOB: &str = "/dapr.proto.runtime.v1.AppCallback/OnJobEvent";
-/// Older SDKs have only this method.
+/// The alpha job callback, which is the only one that older SDKs have.
 const ON_JOB_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnJobEventAlpha1";
 pub(super) const HEALTH_CHECK: &str = "/dapr.proto.runtime.v1.AppCallbackHealthCheck/HealthCheck";
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -43,7 +43,7 @@ impl AppChannel {
     /// # Errors
     ///
     /// [`Error::Invalid`] if the app speaks HTTP/1, and otherwise as [`AppChannel::forward`]. A
-    /// gRPC status of the app is no error here.
+    /// gRPC status of the app is not an error here.
     pub async fn proxy(&self, request: Request<Body>, span: Span) -> Result<Response<Body>, Error> {
         let mut rpc = SentRpc::new(&self.inner, request.uri().path().to_owned(), span);
         let response = self.send_proxied(request).await;
@@ -60,12 +60,12 @@ impl AppChannel {
         matches!(self.inner.transport, Some(AppTransport::Grpc(_)))
     }
 
-    /// Calls the method `path` of an app that speaks gRPC, and returns the encoded message or the
-    /// status of its response. `user`: whose share of the app's concurrency the call uses.
+    /// Calls the gRPC method at `path`, and returns the encoded response message or the error
+    /// status. The call uses `user`'s share of the app's concurrency.
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port.
+    /// The errors of [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port.
     pub async fn callback(
         &self,
         user: &str,
@@ -88,6 +88,7 @@ impl AppChannel {
                 "the app does not speak gRPC: start it with --app-protocol grpc".to_owned(),
             ));
         }
+
         let user = invocation_user(request.headers());
         let slot = inner.acquire_slot(user).await?;
         let (head, response) = inner.exchange(transport, request, OPEN).await?.into_parts();
@@ -110,6 +111,7 @@ pub(super) async fn invoke(
         .collect(u64::MAX)
         .await
         .map_err(|error| Error::Invalid(error.to_string()))?;
+
     let text = |header: Option<HeaderValue>| {
         header
             .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
@@ -131,6 +133,7 @@ pub(super) async fn invoke(
             querystring,
         }),
     };
+
     head.headers.remove(CONTENT_LENGTH);
     let (headers, result) = call(
         inner,
@@ -140,10 +143,12 @@ pub(super) async fn invoke(
         headers::into_metadata(head.headers),
     )
     .await?;
+
     let mut response = match result {
         Ok(result) => success_response(result)?,
         Err(status) => error_response(&status),
     };
+
     let body_headers = [CONTENT_TYPE, CONTENT_LENGTH];
     for (name, value) in headers
         .iter()
@@ -172,6 +177,7 @@ pub(super) async fn run_job(
             querystring: String::new(),
         }),
     };
+
     let mut result = call(inner, transport, ON_JOB, &message, metadata.clone())
         .await?
         .1;
@@ -183,6 +189,7 @@ pub(super) async fn run_job(
             .await?
             .1;
     }
+
     let mut response = Response::default();
     if let Err(status) = result {
         *response.status_mut() = to_http_status(status.code);
@@ -208,11 +215,13 @@ fn verb(method: &Method) -> Verb {
     Verb::from_str_name(method.as_str()).unwrap_or(Verb::Post)
 }
 
+/// Converts an encoded `InvokeResponse` into an HTTP response.
 fn success_response(message: Bytes) -> Result<Response<Body>, Error> {
     let message =
         InvokeResponse::decode(message).map_err(|error| Error::Lost(error.to_string()))?;
     let data = message.data.unwrap_or_default();
     let mut response = Response::new(Body::full(data.value));
+
     let headers = response.headers_mut();
     let mut insert = |name: HeaderName, text: String| {
         if let Ok(value) = HeaderValue::try_from(text)
@@ -226,7 +235,8 @@ fn success_response(message: Bytes) -> Result<Response<Body>, Error> {
     Ok(response)
 }
 
-/// The response for callers over HTTP. A header holds the status itself for callers over gRPC.
+/// Converts a gRPC error into a response for callers over HTTP. A header holds the status itself
+/// for callers over gRPC.
 fn error_response(status: &GrpcStatus) -> Response<Body> {
     let mut response = Response::new(Body::full(status.to_json().to_string()));
     *response.status_mut() = to_http_status(status.code);
@@ -249,6 +259,7 @@ pub(super) async fn call(
 ) -> Result<(HeaderMap, Result<Bytes, GrpcStatus>), Error> {
     let mut rpc = SentRpc::new(inner, path, Span::none());
     let response = exchange(inner, transport, path, message, metadata).await;
+
     let (status, response_len) = match &response {
         Ok((_, Ok(encoded))) => (Code::Ok, encoded.len()),
         Ok((_, Err(status))) => (status.code, 0),
@@ -261,6 +272,7 @@ pub(super) async fn call(
     response
 }
 
+/// Sends a unary request and reads the whole response, without recording metrics.
 async fn exchange(
     inner: &AppChannelInner,
     transport: &AppTransport,
@@ -278,13 +290,14 @@ async fn exchange(
     request
         .headers_mut()
         .insert(TE, HeaderValue::from_static("trailers"));
+
     let (mut head, response) = inner.exchange(transport, request, OPEN).await?.into_parts();
     if let Some(status) = GrpcStatus::take(&mut head.headers) {
         return Ok((head.headers, Err(status)));
     }
     if head.status != StatusCode::OK {
         let reason = format!("the app answered {} where gRPC was expected", head.status);
-        // Servers on Connect, as in the SDK for JavaScript, answer a method that they do not know
+        // Servers on Connect, as in the SDK for JavaScript, respond to an unknown method
         // with a plain 404. See "HTTP to gRPC Status Code Mapping" in the documents of gRPC.
         let code = if head.status == StatusCode::NOT_FOUND {
             Code::Unimplemented
@@ -293,6 +306,7 @@ async fn exchange(
         };
         return Ok((head.headers, Err(GrpcStatus::new(code, reason))));
     }
+
     let lost = |reason: String| {
         inner.on_connection_failed();
         Error::Lost(reason)
@@ -317,6 +331,7 @@ async fn exchange(
             }
         }
     }
+
     let response = match status {
         Some(status) if status.code == Code::Ok => {
             let encoded = frame::extract_message(buffer.freeze(), inner.limits.body);

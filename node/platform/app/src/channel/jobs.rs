@@ -33,7 +33,7 @@ use crate::{Error, path};
 const JSON_TYPE_URL: &str = "type.googleapis.com/google.protobuf.Value";
 
 impl AppChannel {
-    /// Whether this is the channel to that app.
+    /// Whether this channel connects to the app `app_id`.
     pub fn is_for_app(&self, app_id: &str) -> bool {
         self.inner.app_id.as_bytes() == app_id.as_bytes()
     }
@@ -43,8 +43,8 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port. A failure
-    /// that the app reports is a response.
+    /// The errors of [`AppChannel::call_if`], and [`Error::NotInitialized`] if the app has no port.
+    /// A failure that the app reports is a response.
     pub async fn run_job(
         &self,
         name: &str,
@@ -54,15 +54,18 @@ impl AppChannel {
         if job::is_cron_binding_job(name) {
             return self.run_tick(name, headers).await;
         }
+
         let started_at = clock::monotonic();
         let delivery = self.stats().delivery(DeliveryKind::Job, name, "", &headers);
         let response = self.send_job(name, data, headers).await;
+
         match response.as_ref().map(Response::status) {
             Ok(status) => delivery
                 .end((!status.is_success()).then(|| format!("the app has answered {status}"))),
             Err(error) if error.class() == ErrorClass::Busy => delivery.discard(),
             Err(error) => delivery.end(Some(error)),
         }
+
         let is_success = response
             .as_ref()
             .is_ok_and(|response| response.status().is_success());
@@ -79,6 +82,7 @@ impl AppChannel {
     ) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
         let transport = inner.transport_if_healthy()?;
+
         let mut response = match transport {
             AppTransport::Grpc(_) => {
                 let _slot = inner.acquire_slot("job").await?;
@@ -103,6 +107,7 @@ impl AppChannel {
                         Error::Invalid(reason)
                     }
                 });
+
                 let mut request = Request::new(body?);
                 (*request.method_mut(), *request.uri_mut()) = (Method::POST, path::job(name));
                 *request.headers_mut() = headers;
@@ -112,6 +117,7 @@ impl AppChannel {
                 self.call_on(transport, request, OPEN).await?
             }
         };
+
         if response.status() == StatusCode::NOT_FOUND {
             response
                 .headers_mut()
@@ -121,8 +127,8 @@ impl AppChannel {
     }
 }
 
-/// The body for an app that speaks HTTP: JSON, text and bytes without their wrapper, other types as
-/// encoded messages.
+/// Builds the body for an app that speaks HTTP: JSON, text and bytes without their wrapper, other
+/// types as encoded messages.
 fn to_http_body(data: Any) -> Result<Bytes, OverBudget> {
     let Any { type_url, value } = data;
     let bytes = Bytes::from(value);
@@ -135,13 +141,14 @@ fn to_http_body(data: Any) -> Result<Bytes, OverBudget> {
     Ok(plain.unwrap_or(bytes))
 }
 
-/// `None`: the bytes are no `google.protobuf.Value`.
+/// Decodes a `google.protobuf.Value` as JSON. Returns `None` if the bytes are not such a value.
 fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
     let _memory = frame::hold_fields("google.protobuf.Value", encoded)?;
     Ok(Value::decode(encoded).ok().map(value_to_json))
 }
 
-/// Reads JSON text. `None`: it is not JSON, or nested too deeply for a protobuf message.
+/// Parses JSON text into job data. Returns `None` if it is not JSON, or nested too deeply for a
+/// protobuf message.
 pub fn read_json(text: &[u8]) -> Option<Any> {
     let value = json_to_value(parse_json(text).ok()?).encode_to_vec();
     Value::decode(&*value).ok()?;
@@ -151,7 +158,7 @@ pub fn read_json(text: &[u8]) -> Option<Any> {
     })
 }
 
-/// The data as the HTTP API shows it. `None`: there is none.
+/// Renders job data for the HTTP API. Returns `None` if the data is empty.
 ///
 /// # Errors
 ///
@@ -160,6 +167,7 @@ pub fn render_data(data: &Any) -> Result<Option<Json>, OverBudget> {
     if data.type_url.is_empty() && data.value.is_empty() {
         return Ok(None);
     }
+
     let value = match data.type_url == JSON_TYPE_URL {
         true => decode_json(&data.value)?.unwrap_or_default(),
         false => Json::String(STANDARD.encode(&data.value)),
@@ -174,11 +182,11 @@ pub fn render_data(data: &Any) -> Result<Option<Json>, OverBudget> {
 struct StoredData {
     #[serde(rename = "@type")]
     type_url: String,
-    /// In base64.
+    /// The encoded message, in base64.
     value: String,
 }
 
-/// The JSON text to be stored.
+/// Encodes job data as the JSON text that is stored.
 pub fn encode_data(data: &Any) -> Bytes {
     let stored = StoredData {
         type_url: data.type_url.clone(),
@@ -188,7 +196,7 @@ pub fn encode_data(data: &Any) -> Bytes {
     serde_json::to_vec(&stored).unwrap_or_default().into()
 }
 
-/// Reads what [`encode_data`] wrote. A job without data has an empty message.
+/// Decodes what [`encode_data`] wrote. A job without data has an empty message.
 pub fn decode_data(text: Option<&[u8]>) -> Any {
     let stored = text.and_then(|text| serde_json::from_slice::<StoredData>(text).ok());
     stored.map_or_else(Any::default, |stored| Any {
@@ -219,6 +227,7 @@ pub(super) fn json_to_value(json: Json) -> Value {
 fn value_to_json(value: Value) -> Json {
     /// Up to this number, a float can represent every whole number.
     const MAX_EXACT_INTEGER: f64 = (1_i64 << 53) as f64;
+
     match value.kind {
         None | Some(Kind::NullValue(_)) => Json::Null,
         Some(Kind::BoolValue(value)) => value.into(),

@@ -1,8 +1,8 @@
-//! Lists an app that is away or frozen among the problems of the node. This changes no route.
+//! Reports an app that is down or frozen as a problem of the node. This does not affect routing.
 //!
 //! The kernel accepts connections for a frozen process, so an open port proves nothing. If the app
 //! has responded to no request for a while, the node sends a probe. Any response will do, so a slow
-//! handler is listed only if it blocks the whole server.
+//! handler is reported only if it blocks the whole server.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -65,10 +65,13 @@ pub(super) async fn report_problems(inner: &AppChannelInner, probes: &AppTranspo
     }
 }
 
+/// Whether the app has stopped responding. Sends a probe once requests have had no response for
+/// `probe_after`.
 async fn is_frozen(inner: &AppChannelInner, probes: &AppTransport, probe_after: Duration) -> bool {
     if inner.unresponsive_for() < probe_after {
         return false;
     }
+
     if tokio::time::timeout(PROBE_TIMEOUT, responds_to_probe(inner, probes)).await == Ok(true) {
         inner.record_response();
     }
@@ -79,6 +82,7 @@ async fn responds_to_probe(inner: &AppChannelInner, probes: &AppTransport) -> bo
     if !inner.speaks_http() {
         return grpc::is_healthy(inner, probes).await.is_ok();
     }
+
     let mut probe = empty_request(Method::GET, PROBE_PATH);
     inner.set_host_and_token(probe.headers_mut());
     matches!(

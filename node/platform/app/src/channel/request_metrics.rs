@@ -1,5 +1,5 @@
-//! Counts the requests to the app. A request counts when its value here is dropped, so also if its
-//! caller gives it up.
+//! Guards that record the metrics of requests to the app. They record on drop, so cancelled
+//! requests count, too.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use super::response::AppResponse;
 use crate::Error;
 use crate::metrics::AppCalls;
 
-/// A request over HTTP. As in Dapr, it has the status 500 if there is no response.
+/// Records an HTTP request on drop. As in Dapr, it has the status 500 if there is no response.
 pub(super) struct SentRequest<'a> {
     calls: &'a AppCalls,
     method: Method,
     uri: Uri,
     request_bytes: u64,
     began: Instant,
-    /// `None`: it does not count.
+    /// The status to record, or `None` if the request does not count.
     status: Option<StatusCode>,
     response_bytes: u64,
 }
@@ -70,13 +70,13 @@ impl Drop for SentRequest<'_> {
     }
 }
 
-/// A call over gRPC, with its span.
+/// Records a gRPC call and ends its span on drop.
 pub(super) struct SentRpc {
     calls: Arc<AppCalls>,
     /// The path of the method.
     method: Cow<'static, str>,
     began: Instant,
-    /// `None` until the call has ended.
+    /// The call's status. `None` until the call has ended.
     pub status: Option<Code>,
     /// The lengths of the request and of the response. `None` if the call streams.
     pub lengths: Option<[u64; 2]>,
@@ -106,11 +106,12 @@ impl Drop for SentRpc {
     fn drop(&mut self) {
         let elapsed = clock::monotonic().saturating_since(self.began);
         if self.method == HEALTH_CHECK {
-            // Only its time limit ends it early.
+            // Only a timeout ends a health check early.
             return self
                 .calls
                 .record_grpc_probe(self.status.unwrap_or(Code::DeadlineExceeded), elapsed);
         }
+
         let status = self.status.unwrap_or(Code::Cancelled);
         self.calls
             .record_grpc(&self.method, status, self.lengths, elapsed);
@@ -126,6 +127,7 @@ impl AppChannelInner {
         if !matches!(error, Error::NotSent(_)) {
             return;
         }
+
         match self.speaks_http() {
             true => drop(SentRequest::new(&self.metrics, request)),
             false => self

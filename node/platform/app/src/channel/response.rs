@@ -1,6 +1,6 @@
 //! The body of an app's response, over HTTP/1 or HTTP/2.
 //!
-//! Data that has arrived together with the head is read at once, so that a small answer needs
+//! Data that has arrived together with the head is read at once, so that a small response needs
 //! neither a box nor an open connection. The rest streams.
 //!
 //! A body that ends before its declared length is an error, whatever the reason: a caller must
@@ -21,19 +21,19 @@ use http_body::{Frame, SizeHint};
 use super::{AppChannelInner, AppSlot};
 use crate::Error;
 
-/// How much is read at once, in bytes.
+/// The number of already received bytes above which a body is streamed instead of buffered.
 const MAX_EAGER_READ_BYTES: u64 = 64 * 1024;
 
 /// The body of a response that is still arriving.
 pub enum AppResponse {
-    /// It occupies its connection until it ends.
+    /// An exchange that occupies its connection until it ends.
     Http1(HttpExchange),
     /// One stream of a shared connection.
     Http2(H2Answer),
 }
 
 impl AppResponse {
-    /// The next chunk of the body, or `None` at its end. Ignores trailers.
+    /// Polls for the next chunk of the body. Yields `None` at its end. Ignores trailers.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
         match self {
             AppResponse::Http1(exchange) => exchange.poll_chunk(cx),
@@ -41,7 +41,7 @@ impl AppResponse {
         }
     }
 
-    /// The body with its trailers. Only HTTP/2 is supported.
+    /// Converts the response into a body with trailers. Only HTTP/2 is supported.
     ///
     /// # Errors
     ///
@@ -82,6 +82,7 @@ impl AppChannelInner {
             AppResponse::Http1(exchange) => exchange.collect(limit).await,
             AppResponse::Http2(response) => response.collect(limit).await,
         };
+
         match read {
             Ok(Some(bytes)) => Ok(HeldResponse::hold(bytes, memory)),
             Ok(None) => Err(Error::TooLarge { limit }),
@@ -174,6 +175,7 @@ struct StreamedBody {
     _slot: Option<AppSlot>,
 }
 
+/// The part of a body that follows the buffered data.
 enum BodyRest {
     Streaming(AppResponse),
     Failed(ReadError),
@@ -213,6 +215,7 @@ impl http_body::Body for StreamedBody {
             }
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
+
         let failure = match &mut self.rest {
             BodyRest::Streaming(response) => match std::task::ready!(response.poll_chunk(cx)) {
                 Some(Ok(chunk)) => {
@@ -230,6 +233,7 @@ impl http_body::Body for StreamedBody {
             BodyRest::Failed(error) => error.to_string(),
             BodyRest::Ended => return Poll::Ready(None),
         };
+
         if let Some(inner) = &self.inner {
             inner.on_connection_failed();
         }

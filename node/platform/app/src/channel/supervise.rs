@@ -34,23 +34,24 @@ const DIALS_BEFORE_LOG: u32 = 10;
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the port of a running app is checked.
 pub(super) const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a check that a failed call asked for.
+/// The delay after a port check that a failed call has triggered.
 const CHECK_DEBOUNCE: Duration = Duration::from_millis(20);
-/// The pause between two requests for `/dapr/config`.
+/// The delay between two requests for `/dapr/config`.
 const CONFIG_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many requests for the configuration may fail before the node counts as ready without it.
 const MAX_CONFIG_ATTEMPTS: u32 = 3;
-/// The pause between two later requests to an app that has never answered one.
+/// The interval between later requests to an app that has never responded to one.
 const CONFIG_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of later requests for `/dapr/config`. It is short, because the port is not checked
 /// meanwhile.
 const CONFIG_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to ask the app again after a call of a type that it has not named.
+/// How long a call to an undeclared type keeps triggering refreshes of the configuration.
 const MISSED_TYPE_WINDOW: Duration = Duration::from_secs(5);
 const MAX_CONFIG_BYTES: u64 = 4 << 20;
 const APP_ID_HEADER: HeaderName = HeaderName::from_static("dapr-app-id");
 
+/// Supervises the app until the node's tasks stop.
 pub(super) async fn run(
     inner: Arc<AppChannelInner>,
     tasks: Tasks,
@@ -66,6 +67,7 @@ pub(super) async fn run(
     if !plan.read_config && inner.speaks_http() {
         tracing::info!("the app's configuration endpoint is disabled: /dapr/config is not called");
     }
+
     let never = Instant::ZERO;
     let (refusals, reads_config) = (0, plan.read_config);
     let mut supervisor = AppSupervisor {
@@ -80,6 +82,7 @@ pub(super) async fn run(
         config_failures: 0,
         config_refreshed_at: never,
     };
+
     tokio::select! {
         biased;
         () = tasks.stopping() => {}
@@ -92,19 +95,19 @@ struct AppSupervisor<'a> {
     inner: &'a AppChannelInner,
     problems: &'a NodeProblems,
     transport: &'a AppTransport,
-    /// Only for health probes. Slow calls may use up the connections of `transport`: a probe would
-    /// then wait for them, and a busy app would count as unhealthy.
+    /// A separate transport for health probes. Slow calls may use up the connections of
+    /// `transport`: a probe would then wait for them, and a busy app would count as unhealthy.
     probes: &'a AppTransport,
     reads_config: bool,
     /// How many times in a row the port has not accepted a connection.
     refusals: u32,
     /// When the last health probe was sent.
     probed_at: Instant,
-    /// When the app was last asked for its configuration.
+    /// When the configuration was last requested.
     config_requested_at: Instant,
     /// How many requests for the configuration have failed since the port opened.
     config_failures: u32,
-    /// When the last repeated request for the configuration was sent that got a valid answer.
+    /// When the latest successful refresh of the configuration was requested.
     config_refreshed_at: Instant,
 }
 
@@ -133,6 +136,7 @@ impl AppSupervisor<'_> {
             Some(false) => self.inner.on_port_refused(),
             None => {}
         }
+
         self.refusals = self.refusals.saturating_add(1);
         if self.refusals == DIALS_BEFORE_LOG && !self.inner.draining.load(Ordering::Acquire) {
             tracing::info!(port, "waiting for the application to listen on port {port}");
@@ -140,7 +144,7 @@ impl AppSupervisor<'_> {
         tokio::time::sleep(DIAL_INTERVAL).await;
     }
 
-    /// Whether the port accepts a connection. `None` if the response is not clear, for example after
+    /// Whether the port accepts a connection. `None` if the result is unclear, for example after
     /// a timeout.
     async fn is_port_open(&self) -> Option<bool> {
         match tokio::time::timeout(DIAL_TIMEOUT, self.transport.address().connect()).await {
@@ -167,6 +171,7 @@ impl AppSupervisor<'_> {
         let Some(health) = &self.inner.health else {
             return;
         };
+
         self.probed_at = clock::monotonic();
         // As in Dapr, a check without a response counts as 500.
         let mut status = StatusCode::INTERNAL_SERVER_ERROR;
@@ -177,6 +182,7 @@ impl AppSupervisor<'_> {
                 .metrics
                 .record_probe(status, clock::monotonic().saturating_since(self.probed_at));
         }
+
         let healthy = match result {
             Ok(Ok(healthy)) => healthy,
             Ok(Err(error)) => {
@@ -212,8 +218,8 @@ impl AppSupervisor<'_> {
         }
     }
 
-    /// Whether to ask the app again: it has not answered yet, or a type was called that it had not
-    /// named. Some time must have passed since the last request.
+    /// Whether to fetch the configuration again, because the app has not returned it yet or an
+    /// undeclared type was called. Some time must have passed since the last request.
     fn needs_config_refresh(&self) -> bool {
         let (missed, now) = (
             Instant(self.inner.missed_type_at.load(Ordering::Acquire)),
@@ -222,6 +228,7 @@ impl AppSupervisor<'_> {
         if self.config_failures > 0 {
             return now.saturating_since(self.config_requested_at) >= CONFIG_REFRESH_INTERVAL;
         }
+
         self.reads_config
             && missed > self.config_refreshed_at
             && now.saturating_since(missed) < MISSED_TYPE_WINDOW
@@ -230,13 +237,14 @@ impl AppSupervisor<'_> {
 
     /// Asks the app again for its types. Another process may have taken the port between two
     /// checks, for example when a server reloads its code. A response that is not a valid
-    /// configuration changes no type: it may come from a proxy that answers while the app starts.
+    /// configuration changes no type: it may come from a proxy that responds while the app starts.
     async fn refresh_config(&mut self) {
         let Ok(Ok((status, body))) =
             tokio::time::timeout(CONFIG_REFRESH_TIMEOUT, self.fetch_config()).await
         else {
             return;
         };
+
         self.config_failures = 0;
         if status != StatusCode::OK {
             return;
@@ -261,6 +269,7 @@ impl AppSupervisor<'_> {
         request
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
         let response = self.inner.send(self.transport, request, OPEN).await?;
         let (head, body) = response.into_parts();
         if head.status != StatusCode::OK {
@@ -311,15 +320,18 @@ impl AppSupervisor<'_> {
         ));
     }
 
-    /// A proxy may listen on the port before the app starts, so this asks again. But the app may
-    /// also speak another protocol. So after some tries the node goes on, and the app hosts no
-    /// actors until it answers.
+    /// Handles a failed request for the configuration.
+    ///
+    /// A proxy may listen on the port before the app starts, so the request is retried. But the app
+    /// may also speak another protocol, so after a few attempts the node continues, and the app
+    /// hosts no actors until it responds.
     async fn on_config_failure(&mut self, why: &str) {
         self.config_failures += 1;
         if self.config_failures < MAX_CONFIG_ATTEMPTS {
             tracing::debug!(why, "reading the app's /dapr/config failed; asking again");
             return tokio::time::sleep(CONFIG_RETRY_DELAY).await;
         }
+
         tracing::warn!(
             why,
             "the app does not answer GET /dapr/config: it hosts no actors. If it speaks gRPC or \
@@ -329,6 +341,7 @@ impl AppSupervisor<'_> {
             .observe(AppEvent::Config(Some(HostedTypes::default())));
     }
 
+    /// Runs one round of checks on a running app: port, health and configuration.
     async fn watch(&mut self) {
         let until_probe = self.until_probe().unwrap_or(WATCH_INTERVAL);
         let was_woken = self
@@ -336,16 +349,19 @@ impl AppSupervisor<'_> {
             .await;
         self.transport.sweep();
         self.probes.sweep();
+
         if self.is_port_open().await == Some(false) {
             self.inner.on_port_refused();
             return;
         }
+
         if self.until_probe() == Some(Duration::ZERO) {
             self.probe().await;
         }
         if self.needs_config_refresh() {
             self.refresh_config().await;
         }
+
         if was_woken {
             // Many calls may fail at once. One check is enough for them all.
             tokio::time::sleep(CHECK_DEBOUNCE).await;

@@ -16,14 +16,14 @@ use super::transport::AppTransport;
 use super::{AppChannel, grpc, jobs};
 use crate::{Error, path};
 
-/// Whose share of the app's concurrency the deliveries of events use.
+/// The share of the app's concurrency that event deliveries use.
 pub const TOPICS_USER: &str = "topics";
 
 const LIST_SUBSCRIPTIONS_PATH: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
 /// The largest list of subscriptions, in bytes.
 const MAX_LIST_BYTES: u64 = 4 << 20;
 
-/// What an app answers when the node asks for its subscriptions.
+/// The app's response to a request for its subscriptions.
 #[derive(Debug)]
 pub enum ListedSubscriptions {
     /// The app does not have the endpoint.
@@ -32,9 +32,10 @@ pub enum ListedSubscriptions {
     Json(Bytes),
     /// The response of `ListTopicSubscriptions`.
     Grpc(ListTopicSubscriptionsResponse),
-    /// The app has answered with a redirect, or with a gRPC error that will not pass.
+    /// The app responded with a redirect, or with a permanent gRPC error.
     Refused(String),
-    /// The app has answered with an error that may pass: a status from 400, or `Unavailable`.
+    /// The app responded with an error that may be transient: a status of 400 or above, or
+    /// `Unavailable`.
     Failed(String),
 }
 
@@ -44,10 +45,11 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// The app has no port, is not healthy, or gave no complete answer.
+    /// The app has no port, is not healthy, or gave no complete response.
     pub async fn list_subscriptions(&self) -> Result<ListedSubscriptions, Error> {
         let inner = &self.inner;
         let transport = inner.transport_if_healthy()?;
+
         if let AppTransport::Grpc(_) = transport {
             return Ok(
                 match grpc::call(
@@ -80,6 +82,7 @@ impl AppChannel {
                 },
             );
         }
+
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = Uri::from_static("/dapr/subscribe");
         request
@@ -88,6 +91,7 @@ impl AppChannel {
         request
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
         let (head, body) = inner.send(transport, request, OPEN).await?.into_parts();
         Ok(match head.status {
             StatusCode::NOT_FOUND
@@ -108,7 +112,8 @@ impl AppChannel {
     ///
     /// # Errors
     ///
-    /// As [`AppChannel::call_if`]. [`Error::Invalid`] if the route is no URI.
+    /// The errors of [`AppChannel::call_if`], and [`Error::Invalid`] if the route is not a valid
+    /// URI.
     pub async fn post_event(
         &self,
         route: &str,
@@ -116,6 +121,7 @@ impl AppChannel {
         body: Bytes,
     ) -> Result<Response<Bytes>, Error> {
         let transport = self.inner.transport_if_healthy()?;
+
         let mut request = Request::new(body);
         (
             *request.method_mut(),
@@ -126,7 +132,7 @@ impl AppChannel {
     }
 }
 
-/// A JSON object as an app that speaks gRPC gets it.
+/// Converts a JSON object into the protobuf `Struct` that a gRPC app receives.
 pub fn json_to_struct(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
     Struct {
         fields: fields

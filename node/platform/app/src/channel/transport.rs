@@ -32,8 +32,8 @@ pub enum AppTransport {
 }
 
 impl AppTransport {
-    /// The transport for an app with this configuration. `None` if the app cannot be called; the
-    /// log then says why.
+    /// Creates the transport for an app. If the app cannot be called, logs the reason and returns
+    /// `None`.
     pub fn for_app(app: &AppConfig, tasks: &Tasks, limits: ChannelLimits) -> Option<Self> {
         let address = |tls| ServerAddress {
             host: app.address.clone(),
@@ -49,6 +49,7 @@ impl AppTransport {
             idle_timeout: IDLE_TIMEOUT,
             head: limits.head,
         };
+
         match app.protocol {
             AppProtocol::Http => Some(AppTransport::Http1(http1::Http1Pool::new(
                 address(None),

@@ -12,20 +12,20 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How often the node looks at a child that computes.
+/// How often the node checks a running child.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// A child gets only these variables. Others may hold tokens.
+/// The only environment variables that a child inherits. Others may hold tokens.
 const INHERITED_ENV: [&str; 3] = ["TZ", "TZDIR", "LD_LIBRARY_PATH"];
 
-/// The running program, even after an upgrade has replaced its file.
+/// Returns a path to the running program that works even after an upgrade has replaced its file.
 pub fn this_binary() -> PathBuf {
     PathBuf::from("/proc/self/exe")
 }
 
-/// The life of a child. `serve` gets the socket to the node.
+/// Runs the child process. `serve` gets the socket to the node.
 pub fn main(serve: impl FnOnce(UnixStream) -> io::Result<()>) -> ExitCode {
-    // If the machine has no memory left, the kernel should end a child and not the node. It also
-    // runs without this.
+    // If the machine has no memory left, the kernel should end a child and not the node. This is
+    // best effort.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let served = io::stdin()
         .as_fd()
@@ -47,11 +47,12 @@ impl ComputeChild {
     ///
     /// # Errors
     ///
-    /// The system has no room for another socket or process.
+    /// The system cannot create another socket or process.
     pub fn start(subcommand: &str) -> io::Result<Self> {
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_read_timeout(Some(CHECK_INTERVAL))?;
         socket.set_write_timeout(Some(CHECK_INTERVAL))?;
+
         let child = Command::new(this_binary())
             .arg0("callboard")
             .arg(subcommand)
@@ -66,14 +67,15 @@ impl ComputeChild {
             // After Ctrl-C, the node still finishes its requests.
             .process_group(0)
             .spawn()?;
+
         Ok(Self {
             child: RefCell::new(child),
             socket,
         })
     }
 
-    /// The socket to the child. It asks `should_abort` before each transfer and after [`CHECK_INTERVAL`],
-    /// and then fails.
+    /// Returns the socket to the child. It calls `should_abort` before each transfer and every
+    /// [`CHECK_INTERVAL`], and fails once that returns true.
     pub fn socket<'a>(&'a self, should_abort: impl FnMut() -> bool + 'a) -> impl Read + Write + 'a {
         SupervisedSocket {
             socket: &self.socket,
@@ -81,8 +83,8 @@ impl ComputeChild {
         }
     }
 
-    /// Its memory in bytes, without the pages of files if the kernel tells them apart. See
-    /// `proc_pid_status(5)`.
+    /// Returns the child's resident memory, without file-backed pages if the kernel reports them
+    /// separately. See `proc_pid_status(5)`.
     ///
     /// # Errors
     ///
@@ -98,13 +100,14 @@ impl ComputeChild {
                 .parse::<u64>()
                 .ok()
         };
+
         let kibibytes = field("RssAnon:")
             .or_else(|| field("VmRSS:"))
             .ok_or(io::ErrorKind::NotFound)?;
         Ok(kibibytes << 10)
     }
 
-    /// Its CPU time in ticks of 10 ms: `utime` and `stime` of `proc_pid_stat(5)`.
+    /// Returns the child's CPU time in ticks of 10 ms: `utime` and `stime` of `proc_pid_stat(5)`.
     pub(super) fn cpu_ticks(&self) -> io::Result<u64> {
         let stat = self.read_proc_file("stat")?;
         // The name in parentheses may have spaces.
@@ -128,7 +131,7 @@ impl ComputeChild {
         Ok(text)
     }
 
-    /// `false`: it has crashed, or was killed.
+    /// Whether the child is alive, and has neither crashed nor been killed.
     pub fn is_running(&self) -> bool {
         matches!(self.child.borrow_mut().try_wait(), Ok(None))
     }
@@ -143,7 +146,7 @@ impl ComputeChild {
         result
     }
 
-    /// Returns when the child has ended.
+    /// Kills the child and waits for it to exit.
     pub fn kill(&self) {
         let mut child = self.child.borrow_mut();
         // An error means that it has ended before.
@@ -157,6 +160,7 @@ impl Drop for ComputeChild {
     }
 }
 
+/// A socket that retries a timed-out transfer until `should_abort` returns true.
 struct SupervisedSocket<'a, F> {
     socket: &'a UnixStream,
     should_abort: F,

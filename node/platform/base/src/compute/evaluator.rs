@@ -6,8 +6,8 @@
 //! budget, and kills the child when the budget ends. A child that has stayed small serves the next
 //! request. A node without such work has no child.
 //!
-//! Request and answer are lists of texts. On the socket a list is its size in bytes, and then each
-//! text behind its own size. Sizes have four bytes, little-endian.
+//! Requests and responses are lists of strings. On the socket, a list is its size in bytes followed
+//! by each length-prefixed string. Sizes have four bytes, little-endian.
 
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -30,14 +30,17 @@ const FREE_BYTES: u64 = 16 << 20;
 /// Makes the response to a request.
 pub type Evaluate = fn(&[&str]) -> Vec<String>;
 
-/// There are never more than the pool has threads.
+/// Idle children for reuse. There are never more than the pool has threads.
 static IDLE: Mutex<Vec<ComputeChild>> = Mutex::new(Vec::new());
 
-/// The life of a child. It ends as soon as its parent closes the socket, also during an evaluation.
+/// Runs an evaluator process. It ends as soon as its parent closes the socket, also during an
+/// evaluation.
 pub fn main(evaluate: Evaluate) -> ExitCode {
     child::main(|socket| serve(socket, evaluate))
 }
 
+/// Reads requests, and evaluates them on a second thread so that a closed socket is noticed at
+/// once.
 fn serve(mut socket: UnixStream, evaluate: Evaluate) -> io::Result<()> {
     let responses = socket.try_clone()?;
     let (sender, requests) = std::sync::mpsc::sync_channel::<Vec<u8>>(1);
@@ -53,11 +56,12 @@ fn serve(mut socket: UnixStream, evaluate: Evaluate) -> io::Result<()> {
                 }
             }
         })?;
+
     while sender.send(read_list(&mut socket)?).is_ok() {}
     Ok(())
 }
 
-/// Blocks until a child has answered, or the budget has ended.
+/// Evaluates a request in a child. Blocks until the child responds or the budget is exhausted.
 pub(super) fn evaluate_in_child(
     request: &[&str],
     budget: &WorkBudget,
@@ -73,6 +77,7 @@ pub(super) fn evaluate_in_child(
 fn exchange(request: &[&str], budget: &WorkBudget) -> io::Result<Vec<String>> {
     let idle = IDLE.lock().pop().filter(ComputeChild::is_running);
     let child = idle.map_or_else(|| ComputeChild::start(SUBCOMMAND), Ok)?;
+
     let mut meter = ChildMeter {
         child: &child,
         budget,
@@ -88,9 +93,11 @@ fn exchange(request: &[&str], budget: &WorkBudget) -> io::Result<Vec<String>> {
         charged_at = now;
         meter.charge().is_err()
     });
+
     write_list(&mut socket, request)?;
     let response = read_list(&mut socket)?;
     drop(socket);
+
     if meter.charge()? == 0 {
         IDLE.lock().push(child);
     }
@@ -109,14 +116,16 @@ struct ChildMeter<'a> {
 }
 
 impl ChildMeter<'_> {
-    /// Returns the bytes of the child that count as body memory.
+    /// Charges the child's CPU time and memory. Returns the bytes of the child that count as body
+    /// memory.
     fn charge(&mut self) -> io::Result<u64> {
         let unpaid = self.child.cpu_ticks()?.saturating_sub(self.paid_ticks);
         self.paid_ticks += unpaid;
-        // Each look costs a little, so that the budget also ends for a child that does not run.
+        // Each check costs a little, so that the budget also ends for a child that does not run.
         self.budget
             .spend(unpaid * STEPS_PER_TICK + STEPS_PER_TICK / 64)
             .map_err(io::Error::other)?;
+
         let bytes = self.child.resident_bytes()?.saturating_sub(FREE_BYTES);
         self.memory = None;
         self.memory = Some(self.budget.hold(bytes).map_err(io::Error::other)?);
@@ -130,6 +139,7 @@ fn write_list(socket: impl Write, texts: &[impl AsRef<str>]) -> io::Result<()> {
             .map(u32::to_le_bytes)
             .map_err(io::Error::other)
     };
+
     let mut socket = BufWriter::new(socket);
     socket.write_all(&size(
         texts.iter().map(|text| 4 + text.as_ref().len()).sum(),

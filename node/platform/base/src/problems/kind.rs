@@ -2,7 +2,7 @@
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $name:literal, critical: $is_critical:literal;)*) => {
-        /// What sort of thing is wrong. The order is that of the status: the worst comes first.
+        /// The category of a problem. Ordered as in the status: the most severe comes first.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum ProblemKind {
             $($(#[$doc])* $kind,)*
@@ -12,7 +12,7 @@ macro_rules! kinds {
             /// All kinds, in their order.
             pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
 
-            /// Its name in the cluster API, in metrics and between nodes. A name never changes.
+            /// The name in the cluster API, in metrics and between nodes. A name never changes.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*
@@ -34,12 +34,12 @@ kinds! {
     NoMajority = "no-majority", critical: true;
     /// A partition has no owner.
     NoOwner = "no-owner", critical: true;
-    /// A node lacks acknowledged writes, has started without some, or is the only one that still
-    /// has some.
+    /// A node is missing acknowledged writes, has started without some, or is the only one that
+    /// still has some.
     WritesLost = "writes-lost", critical: true;
-    /// A node has found damage in its data.
+    /// A node has found corruption in its data.
     DamagedCopy = "damaged-copy", critical: true;
-    /// Writes are refused for lack of room.
+    /// Writes are refused for lack of disk space.
     DiskFull = "disk-full", critical: true;
     /// A sync of a node's log takes a second or longer.
     DiskSlow = "disk-slow", critical: true;
@@ -57,7 +57,7 @@ kinds! {
     NodeDown = "node-down", critical: false;
     /// A node is up, but has not sent its report.
     NodeSilent = "node-silent", critical: false;
-    /// An app does not answer its node.
+    /// An app does not respond to its node.
     AppDown = "app-down", critical: false;
     /// Reminders, jobs or events are due, and no app can take them.
     NoHost = "no-host", critical: false;
@@ -65,15 +65,15 @@ kinds! {
     TurnStuck = "turn-stuck", critical: false;
     /// A group has its majority, but no leader has reported.
     NoLeader = "no-leader", critical: false;
-    /// The cluster has several storage nodes, but fewer than three copies.
+    /// The cluster has several storage nodes, but fewer than three replicas.
     FewCopies = "few-copies", critical: false;
-    /// Copies on a running node are late, or may not vote.
+    /// Replicas on a running node lag, or may not vote.
     CopiesBehind = "copies-behind", critical: false;
-    /// A copy has needed another snapshot before it has caught up.
+    /// A replica has needed another snapshot before it has caught up.
     TransferRestarted = "transfer-restarted", critical: false;
     /// The disk of a storage node is nearly full.
     DiskShort = "disk-short", critical: false;
-    /// Topics have used up their room, so publishes are refused.
+    /// Topics have used up their storage budget, so publishes are refused.
     TopicBudgetFull = "topic-budget-full", critical: false;
     /// A bucket, a shard or an actor is larger than a partition should be, and no split divides it.
     PartitionOutgrown = "partition-outgrown", critical: false;
@@ -85,7 +85,7 @@ kinds! {
     LinkBlocked = "link-blocked", critical: false;
     /// An object that a backup needs is gone.
     BackupChainBroken = "backup-chain-broken", critical: false;
-    /// A continuous backup could not go on, so some moments cannot be restored.
+    /// A continuous backup was interrupted, so some points in time cannot be restored.
     BackupGap = "backup-gap", critical: false;
     /// Only some of the nodes that back up to one URL have a key.
     BackupKeysDiffer = "backup-keys-differ", critical: false;
@@ -104,7 +104,7 @@ kinds! {
     EnginePortClosed = "engine-port-closed", critical: false;
     /// A subscription of an app gets no events.
     SubscriptionRefused = "subscription-refused", critical: false;
-    /// An app does not name its subscriptions, so only the routes last known are closed to the
+    /// An app does not list its subscriptions, so only the routes last known are closed to the
     /// ingress.
     SubscriptionsUnknown = "subscriptions-unknown", critical: false;
     /// An app may not use an actor type, a consumer group or the name of a service.
@@ -123,13 +123,13 @@ kinds! {
     EventsParked = "events-parked", critical: false;
     /// Events wait for a consumer group, and it does not catch up.
     LagGrowing = "lag-growing", critical: false;
-    /// A worker of workflows has not read or answered its work.
+    /// A worker of workflows has not read or responded to its work.
     WorkerFailing = "worker-failing", critical: false;
     /// Reminders, jobs or their firings were given up.
     RemindersDropped = "reminders-dropped", critical: false;
     /// Due reminders wait for the turns of earlier ones.
     RemindersWaiting = "reminders-waiting", critical: false;
-    /// Workflow instances cannot go on with the code or the limits that their workers have.
+    /// Workflow instances cannot continue with the code or the limits that their workers have.
     WorkflowsStalled = "workflows-stalled", critical: false;
     /// The workflow instances of an app fill its share of a node's memory, so further ones wait.
     WorkflowsWithoutMemory = "workflows-without-memory", critical: false;
@@ -141,7 +141,7 @@ kinds! {
     WritesInDoubt = "writes-in-doubt", critical: false;
     /// A planned change has cut turns off, so their callers do not know the outcome.
     TurnsCut = "turns-cut", critical: false;
-    /// Actors stay away from an app process that may still run their handlers.
+    /// Actors are kept away from an app process that may still run their handlers.
     ActorsQuarantined = "actors-quarantined", critical: false;
     /// The hosts of an actor type disagree on `--commit-at-turn-end`.
     CommitModesDiffer = "commit-modes-differ", critical: false;
@@ -156,7 +156,7 @@ kinds! {
 }
 
 impl ProblemKind {
-    /// `critical` or `warning`, as the cluster API and the metrics name it.
+    /// Returns `critical` or `warning`, as the cluster API and the metrics name it.
     pub const fn severity(self) -> &'static str {
         if self.is_critical() {
             "critical"
@@ -165,7 +165,7 @@ impl ProblemKind {
         }
     }
 
-    /// The kind with this [name](Self::name), or [`Self::Other`].
+    /// Returns the kind with this [name](Self::name), or [`Self::Other`].
     pub fn from_name(name: &str) -> Self {
         Self::ALL
             .iter()

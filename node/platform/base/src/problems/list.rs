@@ -16,16 +16,17 @@ use crate::clock;
 const EVENT_RETENTION: Duration = Duration::from_secs(3_600);
 /// A past event that does not enter the list is logged only if none was logged within this time.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The most subjects of one kind. Further ones are left out while the kind has that many.
+/// The maximum number of subjects of one kind. Further ones are left out while the kind has that
+/// many.
 const MAX_SUBJECTS: usize = 32;
-/// Longer subjects and texts are cut.
+/// The length to which subjects and texts are truncated.
 const MAX_TEXT_BYTES: usize = 1_024;
 
-/// Where the parts of a node report their problems. Clones share the list. Each call takes one
-/// short lock.
+/// The list to which the parts of a node report their problems. Clones share the list. Each call
+/// takes one short lock.
 ///
 /// Kind and subject identify a problem. If it is reported again, it gets the latest texts and keeps
-/// its beginning.
+/// its start time.
 #[derive(Debug, Clone, Default)]
 pub struct NodeProblems(Arc<Mutex<ProblemTable>>);
 
@@ -43,8 +44,8 @@ impl NodeProblems {
         }
     }
 
-    /// Replaces all problems of `kind` by these conditions of that kind. For a part that checks
-    /// from time to time.
+    /// Replaces all problems of `kind` by these conditions of that kind. Use it for periodic
+    /// checks.
     pub fn set(&self, kind: ProblemKind, problems: impl IntoIterator<Item = Problem>) {
         let problems: Vec<Problem> = problems.into_iter().take(MAX_SUBJECTS).collect();
         self.0.lock().replace(kind, problems, clock::wall());
@@ -57,6 +58,7 @@ impl NodeProblems {
         let now = clock::monotonic();
         let mut table = self.0.lock();
         table.expire(now);
+
         let line = table.should_log(&problem, now).then(|| problem.to_string());
         let kind = problem.kind.name();
         table.insert(
@@ -65,16 +67,18 @@ impl NodeProblems {
             clock::wall(),
         );
         drop(table);
+
         if let Some(line) = line {
             tracing::warn!(kind, count, "{line}");
         }
     }
 
-    /// The past events, each with the time for which it is still listed.
+    /// Returns the past events, each with the time for which it is still listed.
     pub fn past_events(&self) -> Vec<(Problem, Duration)> {
         let now = clock::monotonic();
         let mut table = self.0.lock();
         table.expire(now);
+
         let events = table
             .kinds
             .values()
@@ -85,7 +89,7 @@ impl NodeProblems {
             .collect()
     }
 
-    /// Lists a past event of an earlier process for the time that is `remaining`, and for an hour at
+    /// Lists a past event of an earlier process for the `remaining` time, and for an hour at
     /// most.
     pub fn restore(&self, problem: Problem, remaining: Duration) {
         if !remaining.is_zero() {
@@ -94,7 +98,7 @@ impl NodeProblems {
         }
     }
 
-    /// The problems at this moment, by kind and subject. Each has its beginning.
+    /// Returns the current problems, ordered by kind and subject. Each has `since` set.
     pub fn list(&self) -> Vec<Problem> {
         let mut table = self.0.lock();
         table.expire(clock::monotonic());
@@ -104,14 +108,15 @@ impl NodeProblems {
 
 #[derive(Debug, Default)]
 struct ProblemTable {
-    /// By kind and subject: the problem, and when it expires.
+    /// Each problem and its expiry, by kind and subject.
     kinds: BTreeMap<ProblemKind, BTreeMap<String, (Problem, Instant)>>,
     /// When a past event was last logged.
     last_logged_at: Option<Instant>,
 }
 
 impl ProblemTable {
-    /// Whether the log gets this past event, which is about to be inserted.
+    /// Decides whether to log a past event that is about to be inserted, and records the time if
+    /// so.
     fn should_log(&mut self, problem: &Problem, now: Instant) -> bool {
         let subjects = self.kinds.entry(problem.kind).or_default();
         let is_new =
@@ -120,12 +125,15 @@ impl ProblemTable {
             || self
                 .last_logged_at
                 .is_none_or(|last| now.saturating_since(last) >= MIN_LOG_INTERVAL);
+
         if is_logged {
             self.last_logged_at = Some(now);
         }
         is_logged
     }
 
+    /// Inserts a problem, or merges it with the entry of the same subject. Drops it if its kind is
+    /// full.
     fn insert(&mut self, problem: Problem, expires: Instant, wall: Timestamp) {
         let subjects = self.kinds.entry(problem.kind).or_default();
         let subject = truncate(&problem.subject);
@@ -133,6 +141,7 @@ impl ProblemTable {
         if subjects.len() >= MAX_SUBJECTS {
             return;
         }
+
         let began = earlier
             .as_ref()
             .and_then(|earlier| earlier.since)
@@ -158,6 +167,7 @@ impl ProblemTable {
                     .any(|problem| truncate(&problem.subject) == subject.as_str())
             });
         }
+
         for problem in problems {
             debug_assert_eq!(
                 problem.kind, kind,

@@ -14,7 +14,7 @@ use http::Version;
 /// A user may have this many times as many permits as are free. So one user leaves a quarter of all
 /// permits, and several of them leave some, too.
 pub const SHARE: usize = 3;
-/// The same for all users of a group together: they leave an eighth.
+/// The factor that applies to all users of a group together. They leave an eighth of the permits.
 const GROUP_SHARE: usize = 7;
 /// How many counters each of the two rows has.
 const ROW_LEN: usize = 1_024;
@@ -38,7 +38,7 @@ pub struct FairPermit {
 }
 
 impl FairShares {
-    /// `capacity`: the number of permits.
+    /// Creates a limit of `capacity` permits.
     pub fn new(capacity: usize) -> Arc<Self> {
         let counters = (0..2 * ROW_LEN).map(|_| AtomicU32::new(0)).collect();
         Arc::new(Self {
@@ -49,13 +49,14 @@ impl FairShares {
         })
     }
 
-    /// A permit for `user`. `None`: it has its share, or all permits are taken.
+    /// Takes a permit for `user`. Returns `None` if it already has its share, or all permits are
+    /// taken.
     pub fn try_acquire(self: &Arc<Self>, user: impl Hash) -> Option<FairPermit> {
         self.try_acquire_hashed(self.hasher.hash_one(user), None)
     }
 
-    /// Like [`take`](Self::try_acquire), for one of the users of a group. The group as a whole leaves
-    /// permits, too.
+    /// Takes a permit like [`take`](Self::try_acquire), for one of the users of a group. The group
+    /// as a whole leaves permits, too.
     pub fn try_acquire_in_group(
         self: &Arc<Self>,
         group: impl Hash,
@@ -73,7 +74,7 @@ impl FairShares {
     }
 
     fn try_acquire_hashed(self: &Arc<Self>, user: u64, group: Option<u64>) -> Option<FairPermit> {
-        // The wanted permit is one of the free ones.
+        // `free` includes the requested permit.
         let free = self
             .capacity
             .saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
@@ -81,6 +82,7 @@ impl FairShares {
             self.increment(user),
             group.map_or(0, |group| self.increment(group)),
         );
+
         // If it is refused, dropping it lowers the counts again.
         let permit = FairPermit {
             shares: self.clone(),
@@ -134,7 +136,7 @@ pub struct RequestPermit {
 }
 
 impl RequestShares {
-    /// `requests` and `connections` are the limits of the port. An eighth of the connections stays
+    /// Creates the shares from the limits of a port. An eighth of the connections stays
     /// for other requests, and for refusals.
     pub fn new(requests: usize, connections: usize) -> Self {
         Self {
@@ -143,12 +145,12 @@ impl RequestShares {
         }
     }
 
-    /// See [`FairShares::try_acquire`]. `version` is that of the request.
+    /// Takes the permits for a request of this HTTP `version`. See [`FairShares::try_acquire`].
     pub fn try_acquire(&self, version: Version, user: impl Hash) -> Option<RequestPermit> {
         self.try_acquire_both(version, self.requests.hasher.hash_one(user), None)
     }
 
-    /// See [`FairShares::try_acquire_in_group`].
+    /// Takes the permits for a user of a group. See [`FairShares::try_acquire_in_group`].
     pub fn try_acquire_in_group(
         &self,
         version: Version,
@@ -163,7 +165,8 @@ impl RequestShares {
         )
     }
 
-    /// Both limits count under the same hashes.
+    /// Takes a request permit and, except for HTTP/2, a connection permit. Both count under the
+    /// same hashes.
     fn try_acquire_both(
         &self,
         version: Version,

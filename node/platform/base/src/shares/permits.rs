@@ -1,7 +1,7 @@
 //! A limit for work that waits: permits for all users, and a few that are reserved for each one.
 //!
-//! If the work of one user hangs, it can hold all common permits. The other users then go on with
-//! their reserved ones. While common permits are left, the user does not matter.
+//! If the work of one user hangs, it can hold all common permits. The other users then continue
+//! with their reserved ones. While common permits are left, the user does not matter.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// With more users, those that neither hold a reserved permit nor wait are removed.
+/// The number of users above which those that neither hold a reserved permit nor wait are removed.
 const MAX_USERS: usize = 1_024;
 /// How many permits [`PermitShares::new`] reserves for each user.
 const RESERVED: usize = 16;
@@ -23,12 +23,12 @@ pub struct PermitShares {
 }
 
 impl PermitShares {
-    /// `common` permits for all users, and 16 more for each one.
+    /// Creates `common` permits for all users, and 16 more for each one.
     pub fn new(common: usize) -> Self {
         Self::with_reserved(common, RESERVED)
     }
 
-    /// `common` permits for all users, and `reserved_per_user` more for each one.
+    /// Creates `common` permits for all users, and `reserved_per_user` more for each one.
     pub fn with_reserved(common: usize, reserved_per_user: usize) -> Self {
         Self {
             common: Arc::new(Semaphore::new(common)),
@@ -42,7 +42,7 @@ impl PermitShares {
         &self.common
     }
 
-    /// A common permit or a reserved one. `None`: the user would have to wait.
+    /// Takes a common permit or a reserved one. Returns `None` if the user would have to wait.
     pub fn try_permit(&self, user: &str) -> Option<OwnedSemaphorePermit> {
         self.common
             .clone()
@@ -51,7 +51,8 @@ impl PermitShares {
             .ok()
     }
 
-    /// Waits for a common permit or a reserved one. `None`: [`common`](Self::common) was closed.
+    /// Waits for a common permit or a reserved one. Returns `None` if [`common`](Self::common) was
+    /// closed.
     pub async fn permit(&self, user: &str) -> Option<OwnedSemaphorePermit> {
         if let Some(permit) = self.try_permit(user) {
             return Some(permit);
@@ -69,6 +70,7 @@ impl PermitShares {
         if let Some(existing) = users.get(user) {
             return existing.clone();
         }
+
         if users.len() >= MAX_USERS {
             users.retain(|_, permits| Arc::strong_count(permits) > 1);
         }

@@ -1,4 +1,4 @@
-//! Several names for one broker: which names of a namespace share their topics.
+//! Tracks which Component names of a namespace refer to one broker, and so share their topics.
 //!
 //! The topics of a name are kept under its *stored name*. A new name gets that of a known name with
 //! the same [`ServerIdentity`], and keeps it. The table also has the protected topics of each name,
@@ -26,12 +26,12 @@ pub struct AliasTable {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct AliasEntry {
     stored: String,
-    /// By app id. Apps may have different files for one name, and no app lifts the protection of
-    /// another.
+    /// The declarations by app id. Apps may have different files for one name, and no app lifts the
+    /// protection of another.
     apps: BTreeMap<String, BrokerDeclaration>,
 }
 
-/// What the file of one app says about a name.
+/// One app's declaration of a name, from its Component file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct BrokerDeclaration {
     server: Option<ServerIdentity>,
@@ -55,14 +55,14 @@ impl AliasEntry {
 }
 
 impl AliasTable {
-    /// The name under which the topics of this name are kept.
+    /// Returns the name under which the topics of this name are kept.
     pub fn stored_name<'a>(&'a self, name: &'a str) -> &'a str {
         self.names
             .get(name)
             .map_or(name, |entry| entry.stored.as_str())
     }
 
-    /// The other names that have the topics of this one, in order.
+    /// Returns the other names that share the topics of this one, in order.
     pub fn aliases(&self, name: &str) -> Vec<String> {
         let stored = self.stored_name(name);
         let others = self
@@ -72,7 +72,7 @@ impl AliasTable {
         others.map(|(other, _)| other.clone()).collect()
     }
 
-    /// The stored names that have the broker of this component, but not its topics.
+    /// Returns the stored names that have the broker of this component, but not its topics.
     pub fn unshared_names(&self, component: &PubsubComponent) -> BTreeSet<String> {
         let stored = self.stored_name(&component.name);
         let unshared = self
@@ -82,8 +82,8 @@ impl AliasTable {
         unshared.map(|entry| entry.stored.clone()).collect()
     }
 
-    /// The names whose use [`declare`](Self::declare) must know. There are none unless a component
-    /// is new.
+    /// Returns the names whose usage [`declare`](Self::declare) must know. There are none unless a
+    /// component is new.
     pub fn names_to_inspect(&self, components: &[Arc<PubsubComponent>]) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for new in components.iter().filter(|component| {
@@ -92,6 +92,7 @@ impl AliasTable {
             names.insert(new.name.clone());
             names.extend(self.unshared_names(new));
         }
+
         if !names.is_empty() {
             // A known name may get the address of a new one at the same time.
             names.extend(
@@ -110,6 +111,7 @@ impl AliasTable {
         components.sort_by_key(|component| {
             !self.names.contains_key(&component.name) && !used.contains_key(&component.name)
         });
+
         for component in &components {
             if component.server.is_some() && !self.names.contains_key(&component.name) {
                 let stored = self
@@ -123,6 +125,7 @@ impl AliasTable {
                     },
                 );
             }
+
             let Some(entry) = self.names.get_mut(&component.name) else {
                 continue;
             };
@@ -136,6 +139,7 @@ impl AliasTable {
                 entry.apps.insert(app_id.to_owned(), declared);
             }
         }
+
         debug_assert!(
             self.names
                 .values()
@@ -144,6 +148,8 @@ impl AliasTable {
         );
     }
 
+    /// Finds the stored name whose topics a new component may share. A name that is already in use
+    /// keeps its own topics.
     fn name_to_join(&self, new: &PubsubComponent, used: &UsedNames) -> Option<String> {
         if used.contains_key(&new.name) {
             return None;
@@ -165,7 +171,7 @@ impl AliasTable {
         })
     }
 
-    /// Gives each name that has events of its own its topics back. Only a restore brings such
+    /// Ends the aliasing of each name that has events of its own. Only a restore creates such
     /// events.
     pub fn separate(&mut self, used: &UsedNames) {
         for (name, entry) in &mut self.names {
@@ -175,8 +181,8 @@ impl AliasTable {
         }
     }
 
-    /// The rule "a second name never opens a protected topic": the component as this app may use
-    /// it.
+    /// Returns the component as this app may use it. This enforces that an alias never opens a
+    /// protected topic.
     pub fn resolve(&self, app_id: &str, component: &PubsubComponent) -> PubsubComponent {
         let stored = self.stored_name(&component.name);
         let stored_name = (stored != component.name).then(|| stored.to_owned());
@@ -184,6 +190,7 @@ impl AliasTable {
             stored_name,
             ..TopicSharing::default()
         };
+
         let others = self.aliases(&component.name);
         let declarations = others
             .iter()
@@ -197,6 +204,7 @@ impl AliasTable {
                 sharing.no_subscribing.insert(topic.clone());
             }
         }
+
         let mut resolved = component.clone();
         resolved.sharing = sharing;
         resolved

@@ -33,7 +33,7 @@ pub enum BrokerKind {
 }
 
 impl BrokerKind {
-    /// The broker that a `spec.type` names, such as `pubsub.redis`. Capital letters do not matter.
+    /// Returns the broker for a `spec.type`, such as `pubsub.redis`. Ignores case.
     pub fn from_component_type(component_type: &str) -> Self {
         match component_type
             .to_ascii_lowercase()

@@ -1,13 +1,13 @@
 //! Settings and metadata of other brokers that decide when, in which order or to whom an event
 //! goes.
 //!
-//! ```text
-//!   table             all names, and the effect of each; `deploy/docs/brokers.md` shows it
-//!   values            finds the names that are given, and reads their values
-//!   of_component      what the settings of a Component ask for
-//!   of_publish        what the metadata of a publish asks for
-//!   of_subscription   what the topic and the metadata of a subscription ask for
-//! ```
+//! | module | subject |
+//! |---|---|
+//! | `table` | all names and their effects, as shown in `deploy/docs/brokers.md` |
+//! | `values` | finds the names that are set, and parses their values |
+//! | `component_rules` | interprets the settings of a Component |
+//! | `publish_terms` | interprets the metadata of a publish |
+//! | `subscription_terms` | interprets the topic and the metadata of a subscription |
 
 mod component_rules;
 mod publish_terms;

@@ -14,8 +14,8 @@ use serde::{Deserialize, Deserializer};
 use crate::pubsub::envelope::{ContentKind, EventMetadata};
 use crate::pubsub::subscription::read_metadata;
 
-/// The most entries of one request. Each one becomes an envelope, which is much larger than a small
-/// entry.
+/// The maximum number of entries in one request. Each one becomes an envelope, which is much larger
+/// than a small entry.
 pub const MAX_ENTRIES: usize = 10_000;
 
 /// One event of a bulk publish. It borrows from its request what it can.
@@ -23,24 +23,24 @@ pub const MAX_ENTRIES: usize = 10_000;
 pub struct PublishEntry<'a> {
     /// Names the entry in the response. It is not the id of the event.
     pub id: Cow<'a, str>,
-    /// What a single publish has as its body.
+    /// The payload, equivalent to the body of a single publish.
     pub data: Cow<'a, [u8]>,
-    /// Of `data`.
+    /// The content type of `data`.
     pub content_type: Cow<'a, str>,
-    /// Wins over the metadata of the request.
+    /// The entry's metadata, which overrides that of the request.
     pub metadata: EventMetadata,
 }
 
-/// Why nothing of a request is published. The first two texts are Dapr's.
+/// Why a whole request is rejected. The first two texts are Dapr's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// An entry has no id of its own.
+    /// An entry's id is missing or not unique.
     #[error("entryId is duplicated or not present for entry")]
     EntryId,
     /// The content type of an entry is not supported, or its `event` does not fit it.
     #[error("error: mismatch between contentType and event")]
     Mismatch,
-    /// The body is no JSON array of entries.
+    /// The body is not a JSON array of entries.
     #[error(transparent)]
     Json(#[from] json::Error),
     /// The request has too many entries.
@@ -48,11 +48,11 @@ pub enum Error {
     TooMany,
 }
 
-/// Reads the body of a request over HTTP. [`check_entries`] follows.
+/// Reads the body of a request over HTTP. Call [`check_entries`] on the result.
 ///
 /// # Errors
 ///
-/// The body is no array of entries, it is too long, or the `event` of one does not fit its
+/// The body is not an array of entries, it is too long, or the `event` of one does not fit its
 /// `contentType`.
 pub fn read_entries(body: &[u8]) -> Result<Vec<PublishEntry<'_>>, Error> {
     let entries: Option<BulkEntries<'_>> =
@@ -100,6 +100,7 @@ pub fn check_entries(entries: &[PublishEntry<'_>]) -> Result<(), Error> {
     if entries.len() > MAX_ENTRIES {
         return Err(Error::TooMany);
     }
+
     let mut ids = HashSet::with_capacity(entries.len());
     if entries
         .iter()
@@ -125,6 +126,7 @@ fn read_entry<'a>(fields: &JsonFields<'a>) -> Result<PublishEntry<'a>, Error> {
         ContentKind::Other => None,
     };
     let data = data.ok_or(Error::Mismatch)?;
+
     let id = fields.text("entryId")?.unwrap_or_default();
     Ok(PublishEntry {
         id,

@@ -1,8 +1,9 @@
 //! A Component of the type `pubsub.*`: a name for the built-in broker, with its settings and
 //! scopes.
 //!
-//! Files were written for other brokers, so a setting has the names that those give it. A setting
-//! that has no effect is not an error. A known setting with a value that cannot be read is one.
+//! Existing files were written for other brokers, so a setting is accepted under the names that
+//! those brokers use. A setting without effect is not an error, but an invalid value of a known
+//! setting is.
 //!
 //! Sources: Dapr's pages "Scope Pub/sub topic access" and "Component spec" (for the placeholders),
 //! and its reference pages of Redis Streams, Kafka, RabbitMQ and Azure Service Bus.
@@ -82,17 +83,17 @@ pub struct PubsubComponent {
     pub name: String,
     /// `spec.type`, such as `pubsub.redis`.
     pub kind: String,
-    /// `spec.version`, such as `v1`. It is only shown.
+    /// `spec.version`, such as `v1`. It is only displayed.
     pub version: String,
-    /// The type is `pubsub.in-memory`: events stay on this node, and there is no history.
+    /// Whether the type is `pubsub.in-memory`: events stay on this node, and there is no history.
     pub is_local: bool,
     /// The consumer group of the app: `consumerID`, or else the app id.
     pub group: String,
-    /// The setting of `group` has `{uuid}`, so the group ends with this node.
+    /// Whether the setting of `group` has `{uuid}`, so the group ends with this node.
     pub is_group_ephemeral: bool,
     /// How the broker keeps and delivers the events.
     pub settings: BrokerSettings,
-    /// What the settings of the named broker ask for.
+    /// The rules from the settings that are specific to the named broker.
     pub rules: PubsubRules,
     /// The names of the settings that have no effect.
     pub ignored: Vec<String>,
@@ -103,20 +104,21 @@ pub struct PubsubComponent {
     pub(crate) protected: ProtectedTopics,
     /// The broker that the file names. The reader of the file sets it, because it may need secrets.
     pub server: Option<ServerIdentity>,
-    /// That broker is not Redis, and is on another host. The reader of the file sets this, too.
+    /// Whether that broker is not Redis, and is on another host. The reader of the file sets this,
+    /// too.
     pub is_remote: bool,
-    /// Set by `AliasTable::resolve`.
+    /// The topics shared with other names of the broker. Set by `AliasTable::resolve`.
     pub sharing: TopicSharing,
 }
 
-/// What a Component says about its topics and groups. `None`: the default of the broker.
+/// A Component's settings for its topics and groups. `None` means the broker's default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BrokerSettings {
-    /// `concurrency`: how many events are at work at once. At least 1.
+    /// `concurrency`: how many events may be in flight. At least 1.
     pub concurrency: Option<u32>,
     /// `maxDeliveryCount`: the number of attempts without a Resiliency policy. At least 1.
     pub max_attempts: Option<u32>,
-    /// `redeliverInterval`: the pause after the first failed attempt, without a Resiliency policy.
+    /// `redeliverInterval`: the delay after the first failed attempt, without a Resiliency policy.
     pub first_retry: Option<Duration>,
     /// `processingTimeout`: how long one attempt may take, without a Resiliency policy.
     pub processing_timeout: Option<Duration>,
@@ -150,8 +152,8 @@ pub struct ComponentUser<'a> {
     pub uuid: &'a str,
 }
 
-/// Why a Component cannot be used. The text has no value of a setting, because that may come from a
-/// secret.
+/// Why a Component cannot be used. The message omits the setting's value, because that may come
+/// from a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A setting has a value of the wrong form.
@@ -159,7 +161,7 @@ pub enum Error {
     Setting {
         /// The name of the setting.
         name: &'static str,
-        /// The right form, in words.
+        /// A description of the accepted values.
         expected: &'static str,
     },
     /// A setting of the named broker cannot be obeyed.
@@ -178,7 +180,7 @@ pub fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len()) && !name.chars().any(char::is_control)
 }
 
-/// Whether a setting with this name has an effect for some type. Capital letters do not matter.
+/// Whether a setting with this name has an effect for some type. Ignores case.
 pub fn is_known_setting(name: &str) -> bool {
     KNOWN_SETTINGS
         .into_iter()
@@ -195,7 +197,7 @@ fn is_ignored(kind: &str, name: &str) -> bool {
 }
 
 impl PubsubComponent {
-    /// The component of an app if no file defines one.
+    /// Returns the component of an app if no file defines one.
     pub fn default_for_app(app_id: &str) -> Self {
         Self {
             name: DEFAULT_PUBSUB.to_owned(),
@@ -235,6 +237,7 @@ impl PubsubComponent {
                 Some(values.find(&[name])?.1)
             })?;
         let group = rules.group.as_deref().unwrap_or(group);
+
         if rules
             .dead_letter_topic
             .as_deref()
@@ -247,6 +250,7 @@ impl PubsubComponent {
                 return Err(Error::Name(subject));
             }
         }
+
         let has_namespace = settings
             .iter()
             .any(|(_, value)| value.contains("{namespace}"));
@@ -282,8 +286,8 @@ impl PubsubComponent {
         })
     }
 
-    /// The pause after a failed attempt, counted from 1, if the settings of the named broker give
-    /// one.
+    /// Returns the delay after a failed attempt, counted from 1, if the settings of the named
+    /// broker give one.
     pub fn configured_retry_delay(&self, attempt: u32) -> Option<Duration> {
         let delays = &self.rules.retry_delays;
         let delay = delays
@@ -324,19 +328,20 @@ impl PubsubComponent {
             .iter()
             .map(String::as_str)
             .chain(closed.iter().copied());
+
         let allows = |topic: &str| {
             self.scopes.allows(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic)
         };
         allows(topic) && protected.filter(|name| covers(&pattern, name)).all(allows)
     }
 
-    /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name
-    /// without the namespace.
+    /// Returns the name under which the broker keeps a topic. Apps, scopes and envelopes have the
+    /// name without the namespace.
     pub fn stored_topic(&self, topic: &str) -> String {
         [self.topic_prefix.as_str(), topic].concat()
     }
 
-    /// The inverse of [`Self::stored_topic`]. `None`: the app cannot name this topic.
+    /// Reverses [`Self::stored_topic`]. Returns `None` if the app cannot name this topic.
     fn app_topic<'a>(&self, stored: &'a str) -> Option<&'a str> {
         stored.strip_prefix(self.topic_prefix.as_str())
     }
@@ -350,11 +355,11 @@ impl PubsubComponent {
 /// The topics that one app may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct TopicScopes {
-    /// Empty: all topics.
+    /// The allowed topics. Empty means all.
     allowed: BTreeSet<String>,
-    /// Only an app with such a topic in its own list may use it.
+    /// The topics that an app may use only if they are in its own list.
     protected: BTreeSet<String>,
-    /// `None`: the setting does not name the app.
+    /// The app's list for publishing, or `None` if the setting does not name the app.
     publishing: Option<BTreeSet<String>>,
     subscribing: Option<BTreeSet<String>>,
 }
@@ -369,7 +374,7 @@ impl TopicScopes {
     }
 }
 
-/// The known settings that have a value, without placeholders.
+/// The known settings that have a value, with their placeholders expanded.
 struct ExpandedSettings(Vec<(String, String)>);
 
 impl ExpandedSettings {
@@ -380,6 +385,7 @@ impl ExpandedSettings {
             if value.contains("{podName}") && user.pod_name.is_empty() {
                 return Err(Error::NoPodName);
             }
+
             // As in Dapr, `{namespace}` also has the app id. Otherwise all apps of a namespace
             // would be one group.
             let value = value
@@ -396,6 +402,7 @@ impl ExpandedSettings {
         Ok(Self(values))
     }
 
+    /// Parses the settings that apply to every type of Component.
     fn broker_settings(&self) -> Result<BrokerSettings, Error> {
         const NUMBER: &str = "a whole number";
         // For the other brokers, zero means "no limit" or "the default".
@@ -407,17 +414,19 @@ impl ExpandedSettings {
             self.parse(names, "a duration such as 30s", parse_duration)
                 .map(positive)
         };
+
         let is_redis_max_length = self
             .find(MAX_EVENTS)
             .is_some_and(|(name, _)| name == REDIS_MAX_LENGTH);
         let max_events = positive(self.parse(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
         let when_full = self.choice(WHEN_FULL, "refuse or dropOldest", ["refuse", "dropOldest"])?;
         let concurrency = self.parse(CONCURRENCY, NUMBER, |text| match text {
-            // The words of RabbitMQ's component.
+            // The keywords of RabbitMQ's component.
             "single" => Some(1),
             "parallel" => Some(0),
             _ => text.parse::<u32>().ok(),
         })?;
+
         Ok(BrokerSettings {
             concurrency: positive(concurrency),
             max_attempts: count(MAX_ATTEMPTS)?,
@@ -439,7 +448,7 @@ impl ExpandedSettings {
         })
     }
 
-    /// Fills what the file says only in the names of its broker.
+    /// Fills in the settings that the file gives only under broker-specific names.
     fn with_rules(&self, settings: BrokerSettings, rules: &PubsubRules) -> BrokerSettings {
         let has_max_length = rules.max_events.or(rules.max_bytes).is_some();
         BrokerSettings {
@@ -454,7 +463,8 @@ impl ExpandedSettings {
         }
     }
 
-    /// A topic has many shards, so it has neither one last event nor one sequence of numbers.
+    /// Parses where a new group begins. A topic has many shards, so it has neither one last event
+    /// nor one sequence of numbers.
     fn start(&self) -> Result<Option<GroupStart>, Error> {
         const EXPECTED: &str =
             "oldest or now, a broker's word for one of them, or time with a startTime";
@@ -466,6 +476,7 @@ impl ExpandedSettings {
             "1: events have other numbers here, so use startTime",
             |text| matches!(text, "0" | "1").then_some(GroupStart::Oldest),
         )?;
+
         let position = self.parse(POSITION, EXPECTED, |word| match word {
             "time" => time,
             "sequence" => sequence,
@@ -474,8 +485,8 @@ impl ExpandedSettings {
         Ok(position.or(time).or(sequence))
     }
 
-    /// The first of these names that is given, with its value. Of equal names the last one counts,
-    /// as in Dapr.
+    /// Returns the first of these names that is set, with its value. If a name is repeated, the
+    /// last value wins, as in Dapr.
     fn find(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
         names.iter().find_map(|name| {
             let (_, value) = self
@@ -520,9 +531,11 @@ impl ExpandedSettings {
             .unwrap_or_default()
     }
 
+    /// Maps the stored name of each protected topic to the apps that may publish and subscribe.
     fn protected_topics(&self, prefix: &str) -> Result<ProtectedTopics, Error> {
         let publishing = self.topics_by_app(PUBLISHING)?;
         let subscribing = self.topics_by_app(SUBSCRIBING)?;
+
         let protected = self.topics(PROTECTED).into_iter().map(|topic| {
             let [publishers, subscribers] = [&publishing, &subscribing].map(|lists| {
                 let granted = lists.iter().filter(|(_, list)| list.contains(&topic));
@@ -541,7 +554,7 @@ impl ExpandedSettings {
         Ok(protected.collect())
     }
 
-    /// The lists in `app1=a,b;app2=c`.
+    /// Parses per-app topic lists of the form `app1=a,b;app2=c`.
     fn topics_by_app(
         &self,
         name: &'static str,
@@ -578,7 +591,7 @@ fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
     value.filter(|value| *value != T::default())
 }
 
-/// A duration of Go, or a number of milliseconds, as the component for Redis reads it.
+/// Parses a Go duration or a number of milliseconds, as Dapr's Redis component does.
 fn parse_duration(text: &str) -> Option<Duration> {
     text.parse()
         .map(Duration::from_millis)

@@ -1,4 +1,4 @@
-//! Makes the event that the broker stores out of what an app publishes: a CloudEvent in JSON, or
+//! Converts what an app publishes into the event that the broker stores: a CloudEvent in JSON, or
 //! the raw bytes.
 //!
 //! JSON of the app stays text, so numbers keep their digits. The broker never reads an envelope:
@@ -34,11 +34,11 @@ pub const NO_TRACE: &str = "00-00000000000000000000000000000000-0000000000000000
 /// The `type` of an event, unless its publisher gives one.
 pub(crate) const DEFAULT_TYPE: &str = "com.dapr.event.sent";
 
-/// A longer time to live counts as this one, so that the year of `expiration` has four digits.
+/// The cap on a time to live, so that the year of `expiration` has four digits.
 const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(290 * 365 * 86_400);
 /// How many fields of a new envelope differ from event to event.
 const PER_EVENT_FIELDS: usize = 4;
-/// The most fields of an app's own envelope.
+/// The maximum number of fields in an app's own envelope.
 pub(crate) const MAX_FIELDS: u64 = 1_000;
 /// The small events of one request share allocations of up to this size.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -46,7 +46,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 /// The metadata of a publish. It travels with the event, and the subscriber gets it as headers.
 pub type EventMetadata = BTreeMap<String, String>;
 
-/// An event on its way to the broker.
+/// An event that is ready to be sent to the broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutgoingEvent {
     /// The envelope, or the app's own bytes with `rawPayload`.
@@ -56,20 +56,21 @@ pub struct OutgoingEvent {
     /// The order key, such as the metadata `partitionKey`. Events with the same key arrive in
     /// order.
     pub key: Option<String>,
-    /// From this time on, the event is not delivered.
+    /// The time from which the event is no longer delivered.
     pub expires_at: Option<Timestamp>,
-    /// Before this time, the event is not delivered.
+    /// The earliest time at which the event is delivered.
     pub due_at: Option<Timestamp>,
 }
 
-/// Who publishes, where and when. All events of one request have the same origin.
+/// The publisher, destination and time of a publish. All events of one request have the same
+/// origin.
 #[derive(Debug, Clone, Copy)]
 pub struct EventOrigin<'a> {
     /// The publisher, which is the `source` of its events.
     pub app_id: &'a str,
     /// The name of the Component.
     pub pubsub: &'a str,
-    /// What the Component makes of the metadata.
+    /// The Component's rules for interpreting the metadata.
     pub rules: &'a PubsubRules,
     /// The topic as the app names it.
     pub topic: &'a str,
@@ -81,7 +82,7 @@ pub struct EventOrigin<'a> {
     pub now: Timestamp,
 }
 
-/// Why there is no event.
+/// Why an event cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The metadata `rawPayload` has this value.
@@ -90,7 +91,7 @@ pub enum Error {
     /// The metadata asks for something that the broker cannot do.
     #[error(transparent)]
     Rule(#[from] RuleError),
-    /// The content type is [`CLOUD_EVENT`], but the data is no JSON object. The text is the
+    /// The content type is [`CLOUD_EVENT`], but the data is not a JSON object. The text is the
     /// parser's.
     #[error("{0}")]
     NoCloudEvent(String),
@@ -115,11 +116,12 @@ pub enum ContentKind {
 }
 
 impl ContentKind {
-    /// Parameters and capital letters do not matter.
+    /// Classifies a content type, ignoring parameters and case.
     pub fn from_content_type(content_type: &str) -> Self {
         if content_type == "application/json" {
             return Self::Json;
         }
+
         let mut essence = Cow::from(content_type.split(';').next().unwrap_or_default().trim());
         if essence.bytes().any(|byte| byte.is_ascii_uppercase()) {
             essence.to_mut().make_ascii_lowercase();
@@ -134,7 +136,7 @@ impl ContentKind {
     }
 }
 
-/// Makes the events of one request. Most fields of their envelopes are the same, and it writes
+/// Builds the events of one request. Most fields of their envelopes are the same, and it writes
 /// those only once.
 #[derive(Debug)]
 pub struct OutgoingEventBuilder<'a> {
@@ -156,8 +158,10 @@ struct PayloadChunk {
 }
 
 impl PayloadChunk {
-    /// Queues count only payloads. So the chunks grow with them, and a request holds at most three
-    /// times as much.
+    /// Copies a payload into the current chunk, or into a new one if it does not fit.
+    ///
+    /// Queues account only for payload bytes, so the chunks grow with the payloads. A request then
+    /// holds at most three times their size.
     fn copy(&mut self, payload: &[u8]) -> Bytes {
         let chunk = &mut self.spare;
         if chunk.capacity() < payload.len() {
@@ -171,11 +175,12 @@ impl PayloadChunk {
 }
 
 impl OutgoingEventBuilder<'_> {
-    /// The event for published data. `id` is a new random UUID. An empty `content_type` means text.
+    /// Builds the event for published data. `id` is a new random UUID. An empty `content_type`
+    /// means text.
     ///
     /// # Errors
     ///
-    /// The metadata cannot be obeyed, or the app's own envelope is no JSON object.
+    /// The metadata cannot be obeyed, or the app's own envelope is not a JSON object.
     pub fn build(
         &mut self,
         id: impl Display,
@@ -188,6 +193,7 @@ impl OutgoingEventBuilder<'_> {
             .rules
             .publish_terms(origin.now, |name| metadata_value(&metadata, name))?;
         let expiry = origin.expiry(&metadata, terms.due_at);
+
         if is_raw(&metadata)? {
             // Without an envelope, only the metadata can carry the trace.
             for (name, value) in [
@@ -207,6 +213,7 @@ impl OutgoingEventBuilder<'_> {
                 terms,
             ));
         }
+
         self.id.clear();
         write!(self.id, "{id}").expect("a string takes every write");
         let is_app_envelope =
@@ -217,12 +224,15 @@ impl OutgoingEventBuilder<'_> {
             EnvelopeFields::wrap(&self.id, data, content_type)
         };
         let expires_at = fields.set_expiration(expiry);
+
+        // The shared fields can be reused only if the app has overridden none of them.
         if is_app_envelope || fields.set_overrides(&metadata) {
             origin.fill_defaults(&mut fields);
             fields.write_json(b"{}", &mut self.json);
         } else {
             fields.write_json(&self.shared, &mut self.json);
         }
+
         Ok(outgoing_event(
             self.chunk.copy(&self.json),
             expires_at,
@@ -233,7 +243,7 @@ impl OutgoingEventBuilder<'_> {
 }
 
 impl<'a> EventOrigin<'a> {
-    /// Prepares the events of one request.
+    /// Returns the builder for the events of one request.
     pub fn event_builder(self) -> OutgoingEventBuilder<'a> {
         let mut shared = EnvelopeFields::default();
         self.fill_defaults(&mut shared);
@@ -246,9 +256,9 @@ impl<'a> EventOrigin<'a> {
         }
     }
 
-    /// The event for one upsert of a state transaction. `id` is a new random UUID, and `metadata`
-    /// is that of the operation: `contentType` describes the value, and each entry but `id` and the
-    /// data becomes a field.
+    /// Builds the event for one upsert of a state transaction. `id` is a new random UUID, and
+    /// `metadata` is that of the operation: `contentType` describes the value, and each entry but
+    /// `id` and the data becomes a field.
     ///
     /// # Errors
     ///
@@ -259,7 +269,7 @@ impl<'a> EventOrigin<'a> {
         value: &[u8],
         metadata: &EventMetadata,
     ) -> Result<OutgoingEvent, Error> {
-        // This key places the state, so any other name of the order key comes first.
+        // This key selects the state's partition, so any other name of the order key comes first.
         const STATE_PARTITION_KEY: &str = "partitionKey";
         let mut terms = self.rules.publish_terms(self.now, |name| {
             metadata_value(metadata, name).filter(|_| name != STATE_PARTITION_KEY)
@@ -267,6 +277,7 @@ impl<'a> EventOrigin<'a> {
         terms.key = terms
             .key
             .or_else(|| metadata_value(metadata, STATE_PARTITION_KEY).map(str::to_owned));
+
         let content_type = metadata_value(metadata, "contentType").unwrap_or_default();
         let id = format!("outbox-{id}");
         let mut fields = EnvelopeFields::wrap(&id, value, content_type);
@@ -278,6 +289,7 @@ impl<'a> EventOrigin<'a> {
                 .map(|(name, value)| (name.into(), value.as_str()))
                 .collect(),
         );
+
         // A time to live in this metadata is that of the state, not of the event.
         let expires_at = self.expiry(&EventMetadata::new(), terms.due_at);
         let routing = metadata_value(metadata, ROUTING_KEY)
@@ -294,6 +306,7 @@ impl<'a> EventOrigin<'a> {
     fn fill_defaults(&self, fields: &mut EnvelopeFields<'a>) {
         fields.set("topic", self.topic);
         fields.set("pubsubname", self.pubsub);
+
         if !fields.has("traceid") {
             // CloudEvents knows only `traceparent`. An app that sets it continues its own trace.
             let app_trace = fields.text("traceparent");
@@ -304,6 +317,7 @@ impl<'a> EventOrigin<'a> {
             };
             fields.set_trace(app_trace.map_or(Cow::from(request_trace), Cow::from));
         }
+
         let source = if self.app_id.is_empty() {
             "Dapr"
         } else {
@@ -322,7 +336,7 @@ impl<'a> EventOrigin<'a> {
         }
     }
 
-    /// The end of the time to live, which begins when the event is due.
+    /// Returns the end of the time to live, which begins when the event is due.
     fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
         let ttl = time_to_live(metadata).or(self.rules.default_ttl)?;
         Some(
@@ -338,7 +352,7 @@ impl<'a> EventOrigin<'a> {
 ///
 /// # Errors
 ///
-/// The value is none that Go reads as a boolean.
+/// The value is not one that Go reads as a boolean.
 pub fn is_raw(metadata: &EventMetadata) -> Result<bool, Error> {
     match metadata_value(metadata, "rawPayload") {
         Some("1" | "t" | "T" | "TRUE" | "true" | "True") => Ok(true),
@@ -347,7 +361,7 @@ pub fn is_raw(metadata: &EventMetadata) -> Result<bool, Error> {
     }
 }
 
-/// The value of an entry, unless it is empty. Capital letters in its name do not matter.
+/// Returns the value of an entry, unless it is empty. Ignores the case of its name.
 pub fn metadata_value<'a>(metadata: &'a EventMetadata, name: &str) -> Option<&'a str> {
     let found = metadata
         .iter()
@@ -355,7 +369,7 @@ pub fn metadata_value<'a>(metadata: &'a EventMetadata, name: &str) -> Option<&'a
     found.map(|(_, value)| value.as_str())
 }
 
-/// The value of the metadata `cloudevent.<field>`.
+/// Returns the value of the metadata `cloudevent.<field>`.
 fn find_override<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
     metadata.iter().find_map(|(key, value)| {
         let (prefix, name) = key.split_once('.')?;
@@ -365,7 +379,7 @@ fn find_override<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str
     })
 }
 
-/// Whole seconds, or a duration of Go. As in Dapr, other values are ignored.
+/// Parses the time to live as whole seconds or a Go duration. As in Dapr, other values are ignored.
 fn time_to_live(metadata: &EventMetadata) -> Option<Duration> {
     let text =
         metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
@@ -392,7 +406,7 @@ fn outgoing_event(
     }
 }
 
-/// RFC 3339 in UTC, in whole seconds.
+/// Formats a time as RFC 3339 in UTC, in whole seconds.
 fn format_time(at: Timestamp) -> String {
     DateTime::from_timestamp_micros(at.as_micros())
         .unwrap_or_default()
@@ -405,7 +419,7 @@ fn parse_time(text: &str) -> Option<Timestamp> {
         .map(|time| Timestamp::from_micros(time.timestamp_micros()))
 }
 
-/// The JSON text of each field of an envelope that may have `max_fields` of them.
+/// Splits an envelope into the JSON text of each field. Fails if it has more than `max_fields`.
 pub(crate) fn read_fields(
     envelope: &[u8],
     max_fields: u64,
@@ -419,7 +433,8 @@ pub(crate) fn read_fields(
     Ok(fields)
 }
 
-/// Keeps only one more than so many fields, because small ones grow much in memory.
+/// A visitor that keeps at most one field more than its limit, because small fields expand greatly
+/// in memory.
 struct LimitedFields(u64);
 
 impl<'de> Visitor<'de> for LimitedFields {
@@ -460,7 +475,7 @@ enum FieldValue<'a> {
 }
 
 impl<'a> EnvelopeFields<'a> {
-    /// The fields of a new envelope that differ from event to event.
+    /// Wraps `data` in the fields of a new envelope that differ from event to event.
     fn wrap(id: &'a str, data: &'a [u8], content_type: &'a str) -> Self {
         let mut fields = Self::default();
         fields.set("id", id);
@@ -472,6 +487,7 @@ impl<'a> EnvelopeFields<'a> {
                 content_type
             },
         );
+
         let kind = ContentKind::from_content_type(content_type);
         match std::str::from_utf8(data) {
             Ok(text)
@@ -486,7 +502,7 @@ impl<'a> EnvelopeFields<'a> {
         fields
     }
 
-    /// The fields of the app's own envelope.
+    /// Parses the fields of the app's own envelope.
     fn parse(data: &'a [u8]) -> Result<Self, Error> {
         let fields = read_fields(data, MAX_FIELDS)?;
         Ok(Self(
@@ -497,8 +513,8 @@ impl<'a> EnvelopeFields<'a> {
         ))
     }
 
-    /// When the event expires: at the end of its time to live, or else by the field of the app's
-    /// own envelope.
+    /// Sets the `expiration` field to `expiry`, and returns when the event expires. Without an
+    /// `expiry`, the field of the app's own envelope decides.
     fn set_expiration(&mut self, expiry: Option<Timestamp>) -> Option<Timestamp> {
         let Some(at) = expiry else {
             return parse_time(&self.text("expiration")?);
@@ -574,6 +590,7 @@ impl<'a> EnvelopeFields<'a> {
         };
         out.clear();
         out.reserve(self.0.iter().map(size).sum::<usize>() + other.len());
+
         out.push(b'{');
         for (name, value) in &self.0 {
             if out.len() > 1 {
@@ -586,6 +603,7 @@ impl<'a> EnvelopeFields<'a> {
                 FieldValue::Json(json) => out.extend_from_slice(json.as_bytes()),
             }
         }
+
         if out.len() > 1 && other != b"{}" {
             out.push(b',');
         }
@@ -610,7 +628,7 @@ impl<'a> EnvelopeFields<'a> {
             .is_some_and(|value| !matches!(value, FieldValue::Json(json) if json == "null"))
     }
 
-    /// A field, if it is a string and not empty.
+    /// Returns a field, if it is a string and not empty.
     fn text(&self, name: &str) -> Option<String> {
         let text = match self.get(name)? {
             FieldValue::Text(text) => text.to_string(),
@@ -621,12 +639,13 @@ impl<'a> EnvelopeFields<'a> {
 }
 
 fn write_string(text: &str, out: &mut Vec<u8>) {
-    // Few texts need an escape. Without an early end, the compiler checks many bytes at once.
+    // Few texts need an escape. Without an early exit, the compiler checks many bytes at once.
     if text.bytes().fold(false, |found, byte| {
         found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
     }) {
         return serde_json::to_writer(out, text).expect("a vector takes every write");
     }
+
     out.push(b'"');
     out.extend_from_slice(text.as_bytes());
     out.push(b'"');

@@ -2,8 +2,8 @@
 //! as a map.
 //!
 //! The app writes the expression, but any publisher chooses the event, and the library has no limit
-//! of its own. So the cost for an event is estimated from above before the expression runs, as
-//! cel-go's cost estimator does it. The [`WorkBudget`] of the event pays for it, and for parsing
+//! of its own. So an upper bound of the cost for an event is estimated before the expression runs,
+//! as cel-go's cost estimator does it. The [`WorkBudget`] of the event pays for it, and for parsing
 //! the event. All rules of a subscription share that budget.
 //!
 //! Only the fields of the envelope that the expression names are parsed. As in Dapr, a JSON number
@@ -34,18 +34,18 @@ pub const EVENT_STEPS: u64 = 1 << 27;
 const VARIABLE: &str = "event";
 /// The longest expression in bytes.
 const MAX_EXPRESSION_BYTES: usize = 4_096;
-/// The most levels of brackets or operators. Parsing and running need stack for each.
+/// The maximum nesting of brackets or operators. Parsing and running need stack for each.
 const MAX_DEPTH: u16 = 32;
 /// The steps to parse one byte of an expression.
 const PARSING_STEPS: u64 = 2 << 10;
 /// The work of one step of the interpreter, and the size of a number.
 const STEP: u64 = 32;
-/// A value of the interpreter needs at most so many times its size in memory.
+/// The maximum ratio of an interpreter value's memory to its estimated size.
 const MEMORY_OVERHEAD: u64 = 3;
-/// Replaces `matches`, for which the library compiles the pattern at each use. No expression can
-/// name it.
+/// The function that replaces `matches`, for which the library compiles the pattern at each use. No
+/// expression can name it.
 const MATCHES: &str = "@matches";
-/// A `double` holds whole numbers exactly up to here.
+/// The limit up to which a `double` holds every integer exactly.
 const MAX_EXACT_INTEGER: u64 = 1 << 53;
 
 const TYPES: [&str; 10] = [
@@ -92,7 +92,7 @@ pub struct EventExpression {
     tree: Arc<IdedExpr>,
     /// The fields of the envelope that it names. `None`: it uses the envelope as a whole.
     fields: Option<BTreeSet<String>>,
-    /// Those of [`MATCHES`], which gets an index.
+    /// The compiled patterns, which calls of [`MATCHES`] refer to by index.
     patterns: Arc<[CelPattern]>,
 }
 
@@ -103,13 +103,13 @@ pub struct EventScope<'a> {
     budget: &'a WorkBudget,
     /// An object with the fields that have been parsed.
     parsed: Value,
-    /// Has a copy of them as its variable.
+    /// The interpreter context, whose variable is a copy of `parsed`.
     context: Option<Context<'static, 'static>>,
     memory: Vec<WorkMemory>,
 }
 
-/// Why an expression does not compile, or has no result for an event. The text follows the
-/// expression in a sentence, and has no value of the event.
+/// Why an expression does not compile, or has no result for an event. The message completes a
+/// sentence that starts with the expression, and contains no value from the event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The text is not CEL, is too long or too deep, or has an unknown name.
@@ -118,7 +118,7 @@ pub enum Error {
     /// The event is too large for this expression, or the app has too many expressions.
     #[error("is over its budget: {0}")]
     OverBudget(#[from] OverBudget),
-    /// The event lacks a field that the expression reads.
+    /// The event is missing a field that the expression reads.
     #[error("reads a field that the event does not have; has() tests for a field")]
     NoSuchField,
     /// A field has another type, or a calculation fails.
@@ -149,6 +149,7 @@ impl EventExpression {
                 "it has more than {MAX_EXPRESSION_BYTES} bytes"
             )));
         }
+
         budget.spend(text.len() as u64 * PARSING_STEPS)?;
         let mut tree = Parser::new()
             .max_recursion_depth(MAX_DEPTH)
@@ -163,10 +164,12 @@ impl EventExpression {
                         .unwrap_or_default(),
                 )
             })?;
+
         let mut patterns = Vec::new();
         compile_patterns(&mut tree, &mut patterns, budget)?;
         let mut fields = Some(BTreeSet::new());
         check_names(&tree, &[], &mut fields).map_err(Error::Invalid)?;
+
         Ok(Self {
             text: text.to_owned(),
             tree: Arc::new(tree),
@@ -180,11 +183,11 @@ impl EventExpression {
         &self.text
     }
 
-    /// The result of a condition.
+    /// Evaluates the expression as a condition.
     ///
     /// # Errors
     ///
-    /// The expression fails for this event, or its result is no boolean.
+    /// The expression fails for this event, or its result is not a boolean.
     pub fn is_true(&self, event: &mut EventScope<'_>) -> Result<bool, Error> {
         let cel::Value::Bool(result) = self.evaluate(event)? else {
             return Err(Error::WrongType("a boolean"));
@@ -192,7 +195,8 @@ impl EventExpression {
         Ok(result)
     }
 
-    /// The result as text. A number has no decimal point if it is whole.
+    /// Evaluates the expression, and returns the result as text. A number has no decimal point if
+    /// it is whole.
     ///
     /// # Errors
     ///
@@ -218,9 +222,11 @@ impl EventExpression {
         .ok_or(Error::WrongType("a string or a number"))
     }
 
+    /// Charges the estimated work and memory to the budget, and then runs the interpreter.
     fn evaluate(&self, event: &mut EventScope<'_>) -> Result<cel::Value, Error> {
         let budget = event.budget;
         let (parsed, context) = event.load_fields(self.fields.as_ref())?;
+
         let mut estimate = CostEstimate {
             event: parsed,
             budget,
@@ -236,10 +242,11 @@ impl EventExpression {
                 .saturating_mul(MEMORY_OVERHEAD)
                 .saturating_add(result.size),
         )?;
+
         if !self.patterns.is_empty() {
             let patterns = self.patterns.clone();
             let budget = budget.clone();
-            // The budget keeps its error.
+            // A budget error can be ignored here: the budget keeps it, and is checked below.
             let matches = move |text: cel::Value, index: u64| {
                 let cel::Value::String(text) = text else {
                     return Err(ExecutionError::function_error(MATCHES, "no string"));
@@ -252,9 +259,10 @@ impl EventExpression {
                 .add_function(MATCHES, matches)
                 .map_err(|_| Error::Failed)?;
         }
+
         let result = context.resolve(&self.tree);
         budget.check()?;
-        // The library's texts quote values of the event.
+        // Discard the library's messages, because they quote values of the event.
         result.map_err(|error| {
             if matches!(error, ExecutionError::NoSuchKey(_)) {
                 Error::NoSuchField
@@ -266,7 +274,7 @@ impl EventExpression {
 }
 
 impl<'a> EventScope<'a> {
-    /// `budget` pays for all expressions that run in this scope.
+    /// Creates a scope. `budget` pays for all expressions that run in it.
     pub fn new(event: &'a ReceivedEvent, budget: &'a WorkBudget) -> Self {
         Self {
             event,
@@ -277,7 +285,8 @@ impl<'a> EventScope<'a> {
         }
     }
 
-    /// Parses these fields, or all.
+    /// Parses the named fields, or all for `None`. Returns the fields parsed so far and a context
+    /// that holds them.
     fn load_fields(
         &mut self,
         names: Option<&BTreeSet<String>>,
@@ -295,6 +304,7 @@ impl<'a> EventScope<'a> {
                 self.context = None;
             }
         }
+
         if self.context.is_none() {
             self.budget
                 .spend(ValueExtent::from_json(&self.parsed).size)?;
@@ -333,6 +343,7 @@ fn json_to_cel(value: &Value) -> Box<dyn Val> {
     }
 }
 
+/// Compiles the pattern of every `matches` call in the tree.
 fn compile_patterns(
     node: &mut IdedExpr,
     patterns: &mut Vec<CelPattern>,
@@ -378,7 +389,8 @@ fn compile_pattern(
     if let Some(text) = call.target.take() {
         call.args.insert(0, *text);
     }
-    // Otherwise a publisher could choose the pattern.
+
+    // The pattern must be a literal, or a publisher could choose it.
     let [
         _,
         IdedExpr {
@@ -391,9 +403,11 @@ fn compile_pattern(
             "the pattern of matches must be a string in quotes".to_owned(),
         ));
     };
+
     let max_size = MAX_PATTERN_BYTES - patterns.iter().map(|pattern| pattern.size).sum::<usize>();
     let pattern = CelPattern::compile(pattern.inner(), max_size, budget)
         .map_err(|error| Error::Invalid(error.to_string()))?;
+
     call.func_name = MATCHES.to_owned();
     call.args[1].expr = Expr::Literal(LiteralValue::UInt(CelUInt::from(patterns.len() as u64)));
     patterns.push(pattern);
@@ -441,6 +455,7 @@ fn check_names(
         Expr::Struct(_) | Expr::Unspecified => return Err("messages are not supported".to_owned()),
         Expr::Select(_) | Expr::List(_) | Expr::Map(_) | Expr::Literal(_) => {}
     }
+
     operands(node)
         .into_iter()
         .try_for_each(|operand| check_names(operand, variables, fields))
@@ -462,7 +477,7 @@ fn is_event(node: &IdedExpr) -> bool {
     matches!(&node.expr, Expr::Ident(name) if name == VARIABLE)
 }
 
-/// The nodes directly below one that is no loop.
+/// Returns the direct children of a node, or none for a loop.
 fn operands(node: &IdedExpr) -> Vec<&IdedExpr> {
     match &node.expr {
         Expr::Call(call) => call
@@ -488,10 +503,10 @@ fn operands(node: &IdedExpr) -> Vec<&IdedExpr> {
     }
 }
 
-/// Upper limits of a value.
+/// Upper bounds on the size of a value.
 #[derive(Debug, Clone, Copy, Default)]
 struct ValueExtent {
-    /// In bytes.
+    /// The size in bytes.
     size: u64,
     /// The length of the longest list or map in it.
     items: u64,
@@ -534,7 +549,7 @@ impl ValueExtent {
         })
     }
 
-    /// Two values, or their concatenation.
+    /// Returns the extent of two values together, or of their concatenation.
     fn combine(self, other: Self) -> Self {
         Self {
             size: self.size.saturating_add(other.size),
@@ -549,20 +564,21 @@ struct CostEstimate<'a> {
     event: &'a Value,
     /// Pays for the estimate itself.
     budget: &'a WorkBudget,
-    /// Of the loops around the current node, the innermost last.
+    /// The variables of the loops around the current node, the innermost last.
     variables: Vec<(&'a str, ValueExtent)>,
     work: u64,
-    /// The size of all values that the interpreter makes.
+    /// The size of all values that the interpreter creates.
     allocated: u64,
 }
 
 impl<'a> CostEstimate<'a> {
-    /// Returns the limits of the node's result.
+    /// Adds the cost of a node, and returns the bounds of its result.
     fn visit(&mut self, node: &'a IdedExpr) -> ValueExtent {
         self.spend(STEP);
         if let Some(value) = self.resolve_path(node) {
             return self.measure(value);
         }
+
         match &node.expr {
             Expr::Select(select) if select.test && self.resolve_path(&select.operand).is_some() => {
                 ValueExtent::SMALL
@@ -598,9 +614,8 @@ impl<'a> CostEstimate<'a> {
         }
     }
 
-    /// The part of the event that a node such as `event.data.items[0]` names, or `null` if the
-    /// event lacks it. It also adds the work for the names on the way, which the interpreter
-    /// copies.
+    /// Resolves a path such as `event.data.items[0]` in the event, to `null` if it is missing. Also
+    /// adds the work for the names along the path, which the interpreter copies.
     fn resolve_path(&mut self, node: &IdedExpr) -> Option<&'a Value> {
         match &node.expr {
             Expr::Ident(name) => {
@@ -624,6 +639,7 @@ impl<'a> CostEstimate<'a> {
                 else {
                     return None;
                 };
+
                 let parent = self.resolve_path(parent)?;
                 self.spend(STEP);
                 if let LiteralValue::String(name) = index {
@@ -645,7 +661,8 @@ impl<'a> CostEstimate<'a> {
         }
     }
 
-    /// The result has no meaning once the budget has ended. The budget keeps that error.
+    /// Measures a value at the budget's expense. The result is meaningless once the budget is
+    /// exhausted, and the budget keeps that error.
     fn measure(&self, value: &Value) -> ValueExtent {
         let extent = if self.budget.check().is_ok() {
             ValueExtent::from_json(value)
@@ -656,11 +673,12 @@ impl<'a> CostEstimate<'a> {
         extent
     }
 
-    /// The work of a round grows in proportion to the size of its item. So all rounds together cost
-    /// no more than as many rounds with an item of the mean size.
+    /// Adds the cost of a loop. The work of a round grows in proportion to the size of its item. So
+    /// all rounds together cost no more than as many rounds with an item of the mean size.
     fn visit_loop(&mut self, comprehension: &'a ComprehensionExpr) -> ValueExtent {
         let range = self.visit(&comprehension.iter_range);
         let rounds = range.items.max(1);
+
         let work_before = std::mem::take(&mut self.work);
         let allocated_before = std::mem::take(&mut self.allocated);
         self.variables.push((
@@ -672,6 +690,7 @@ impl<'a> CostEstimate<'a> {
         ));
         let step = self.visit(&comprehension.loop_step);
         self.variables.pop();
+
         self.work = self
             .work
             .saturating_mul(rounds)
@@ -682,6 +701,7 @@ impl<'a> CostEstimate<'a> {
             .saturating_mul(rounds)
             .saturating_add(allocated_before)
             .saturating_add(range.size);
+
         ValueExtent {
             size: step.size.saturating_mul(rounds),
             items: step.items.max(rounds),

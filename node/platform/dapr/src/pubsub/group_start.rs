@@ -1,8 +1,8 @@
 //! Where a new consumer group begins, and whether it ends with its node.
 //!
-//! The user's offset counts first. Without one, an ephemeral group begins now, the first durable
-//! group of a topic gets everything, and a later one begins where the named broker would let it.
-//! The log orders the registrations, so all shards agree on the first group, also for a
+//! The user's offset takes precedence. Without one, an ephemeral group begins now, the first
+//! durable group of a topic gets everything, and a later one begins where the named broker would
+//! let it. The log orders the registrations, so all shards agree on the first group, also for a
 //! subscription with a wildcard.
 //!
 //! Source: Dapr's components. That of Redis creates a group at the id 0, and that of `JetStream`
@@ -16,13 +16,13 @@ use super::broker_kind::BrokerKind;
 /// A group whose name has this placeholder is ephemeral.
 pub const UUID_PLACEHOLDER: &str = "{uuid}";
 
-/// Which of the kept events a new group gets.
+/// Which of the retained events a new group gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum GroupStart {
-    /// All.
+    /// All retained events.
     #[default]
     Oldest,
-    /// None.
+    /// Only future events.
     Now,
     /// All if it is the first durable group of the topic, and otherwise none.
     NowUnlessFirst,
@@ -31,7 +31,7 @@ pub enum GroupStart {
 }
 
 impl GroupStart {
-    /// The start of a group for which the user has set no offset.
+    /// Returns the start of a group for which the user has set no offset.
     pub fn default_for(broker: BrokerKind, is_ephemeral: bool) -> Self {
         if is_ephemeral {
             Self::Now
@@ -45,7 +45,7 @@ impl GroupStart {
         }
     }
 
-    /// Reads an offset in the words of Callboard, Kafka, `JetStream`, Pulsar or `RocketMQ`.
+    /// Parses an offset keyword of Callboard, Kafka, `JetStream`, Pulsar or `RocketMQ`.
     pub(crate) fn from_name(word: &str) -> Option<Self> {
         match word.to_ascii_lowercase().replace('_', "").as_str() {
             "oldest" | "all" | "earliest" | "consumefromfirstoffset" => Some(Self::Oldest),

@@ -6,10 +6,10 @@
 use callboard_util::work::{OverBudget, WorkBudget};
 use regex::{Regex, RegexBuilder};
 
-/// The library does not tell the size of an automaton. So its limit begins here, in bytes, and
-/// doubles until it fits.
+/// The first size limit to try, in bytes. The library does not report the size of an automaton, so
+/// the limit doubles until it fits.
 const INITIAL_SIZE_LIMIT: usize = 512;
-/// The most bytes for the automata of one expression.
+/// The maximum total size of the automata of one expression.
 pub const MAX_PATTERN_BYTES: usize = 512 << 10;
 const STATE_BYTES: usize = 32;
 /// What the cache of a search may need beyond the size of its automaton, in bytes.
@@ -19,13 +19,15 @@ const PATTERN_STEPS: u64 = 1 << 19;
 /// The steps of an attempt to compile: for a byte of the automaton, and for a byte of the pattern.
 const SIZE_STEPS: usize = 32;
 const TEXT_STEPS: usize = 1 << 10;
-/// The same for a class with the flag `i`: the library visits each of up to a million characters.
+/// The steps to compile a class with the flag `i`: the library visits each of up to a million
+/// characters.
 const FOLDING_STEPS: usize = 1 << 21;
 
+/// A compiled regular expression with a bound on its size.
 #[derive(Debug)]
 pub struct CelPattern {
     regex: Regex,
-    /// The automaton has at most so many bytes.
+    /// An upper bound on the automaton's size in bytes.
     pub size: usize,
 }
 
@@ -44,11 +46,12 @@ pub enum Error {
 }
 
 impl CelPattern {
-    /// The automaton may have `max_size` bytes.
+    /// Compiles a pattern into an automaton of at most `max_size` bytes.
     pub fn compile(pattern: &str, max_size: usize, budget: &WorkBudget) -> Result<Self, Error> {
         budget.spend(PATTERN_STEPS)?;
         let parsing_steps = pattern.len() * TEXT_STEPS + folded_classes(pattern) * FOLDING_STEPS;
         let mut builder = RegexBuilder::new(&with_ascii_classes(pattern));
+
         let mut size = INITIAL_SIZE_LIMIT;
         while size <= max_size {
             budget.spend((parsing_steps + size * SIZE_STEPS) as u64)?;
@@ -62,6 +65,7 @@ impl CelPattern {
                 Err(_syntax) => return Err(Error::Syntax),
             }
         }
+
         Err(Error::TooLarge)
     }
 
@@ -72,8 +76,8 @@ impl CelPattern {
     }
 }
 
-/// At most so many classes of the pattern are under the flag `i`. With the flag `x`, white space
-/// can hide it.
+/// Returns an upper bound on the number of character classes under the flag `i`. The flag `x`
+/// counts too, since white space can then hide an `i`.
 fn folded_classes(pattern: &str) -> usize {
     let mut flags = pattern
         .split("(?")
@@ -82,12 +86,13 @@ fn folded_classes(pattern: &str) -> usize {
     if !flags.any(|flag| matches!(flag, 'i' | 'x')) {
         return 0;
     }
+
     let signs = ["[", "&&", "--", "~~", r"\p", r"\P", r"\D", r"\S", r"\W"];
     signs.iter().map(|sign| pattern.matches(sign).count()).sum()
 }
 
-/// In RE2, `\d`, `\s`, `\w` and `\b` know only ASCII. The library's `\w` has all scripts, and a
-/// thousand states.
+/// Restricts `\d`, `\s`, `\w` and `\b` to ASCII, as in RE2. The library's `\w` covers all scripts,
+/// and has a thousand states.
 fn with_ascii_classes(pattern: &str) -> String {
     let mut ascii = String::new();
     let mut letters = pattern.chars();

@@ -14,7 +14,7 @@ use crate::pubsub::envelope::{
     metadata_value, read_fields,
 };
 
-/// The fields that a gRPC app gets by themselves, and not as extensions.
+/// The fields that a gRPC app gets as message fields, and not as extensions.
 const CORE_FIELDS: [&str; 7] = [
     "id",
     "source",
@@ -24,8 +24,8 @@ const CORE_FIELDS: [&str; 7] = [
     "data",
     "data_base64",
 ];
-/// The most fields of a stored envelope, and the most JSON values in its extensions. The node adds
-/// some fields to those of the app.
+/// The maximum number of fields in a stored envelope, and of JSON values in its extensions. The
+/// node adds some fields to those of the app.
 const MAX_STORED_FIELDS: u64 = MAX_FIELDS + 24;
 /// The steps to read or wrap one byte of an event.
 const READING_STEPS: u64 = 2;
@@ -38,13 +38,13 @@ pub struct ReceivedEvent {
     fields: BTreeMap<String, Bytes>,
 }
 
-/// Why an event cannot be given to an app. No text has a part of the event.
+/// Why an event cannot be given to an app. No message contains any part of the event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The event was published with `rawPayload`, and the subscription does not have that setting.
     #[error("the event is no CloudEvent in JSON: subscribe with the metadata rawPayload to get it")]
     NoCloudEvent,
-    /// `data_base64` is not what its name says.
+    /// `data_base64` is not valid base64.
     #[error("data_base64 of the event is no text in base64")]
     NoBase64,
     /// The envelope has too many fields, or its extensions too many values.
@@ -53,7 +53,7 @@ pub enum Error {
 }
 
 impl ReceivedEvent {
-    /// The steps to read or wrap an event with this metadata.
+    /// Returns the budget steps to read or wrap an event with this metadata.
     pub fn steps<'a>(
         payload: &[u8],
         metadata: impl Iterator<Item = (&'a String, &'a String)>,
@@ -66,7 +66,7 @@ impl ReceivedEvent {
     ///
     /// # Errors
     ///
-    /// It is no JSON object, or has too many fields.
+    /// It is not a JSON object, or has too many fields.
     pub fn read(payload: Bytes) -> Result<Self, Error> {
         Self::read_with_limit(payload, MAX_STORED_FIELDS)
     }
@@ -78,6 +78,7 @@ impl ReceivedEvent {
             | envelope::Error::RawPayload(_)
             | envelope::Error::Rule(_) => Error::NoCloudEvent,
         })?;
+
         let fields = fields
             .into_iter()
             .map(|(name, json)| (name, payload.slice_ref(json.get().as_bytes())))
@@ -110,6 +111,7 @@ impl ReceivedEvent {
             envelope.set(name, value);
         }
         envelope.set_bytes(payload);
+
         if let Some(trace) =
             metadata_value(metadata, "traceparent").or_else(|| metadata_value(metadata, "traceid"))
         {
@@ -119,6 +121,7 @@ impl ReceivedEvent {
                 metadata_value(metadata, "tracestate").unwrap_or_default(),
             );
         }
+
         Self::from_fields(&envelope)
     }
 
@@ -132,6 +135,7 @@ impl ReceivedEvent {
         {
             return None;
         }
+
         let mut envelope = EnvelopeFields::default();
         let fields = metadata.iter().filter_map(|(name, value)| {
             let field = name.to_ascii_lowercase().strip_prefix("ce_")?.to_owned();
@@ -140,6 +144,7 @@ impl ReceivedEvent {
         envelope.set_all(fields.collect());
         envelope.set("datacontenttype", content_type);
         envelope.set_bytes(payload);
+
         Some(Self::from_fields(&envelope))
     }
 
@@ -153,18 +158,18 @@ impl ReceivedEvent {
         &self.json
     }
 
-    /// A field, if it is a string.
+    /// Returns a field, if it is a string.
     pub fn text(&self, name: &str) -> Option<String> {
         serde_json::from_slice(self.fields.get(name)?).ok()
     }
 
-    /// `traceparent`, or else `traceid`. The publisher may have written any text there.
+    /// Returns `traceparent`, or else `traceid`. The publisher may have written any text there.
     pub fn traceparent(&self) -> Option<String> {
         self.text("traceparent").or_else(|| self.text("traceid"))
     }
 
-    /// The data as a gRPC app gets it. `None`: the content type is neither JSON nor text, and Dapr
-    /// then sends no data.
+    /// Returns the data as a gRPC app gets it, or `None` if the content type is neither JSON nor
+    /// text, and Dapr then sends no data.
     ///
     /// # Errors
     ///
@@ -179,6 +184,7 @@ impl ReceivedEvent {
                 .map(|bytes| Some(Bytes::from(bytes)))
                 .ok_or(Error::NoBase64);
         }
+
         let Some(json) = non_null_field("data") else {
             return Ok(Some(Bytes::new()));
         };
@@ -198,7 +204,7 @@ impl ReceivedEvent {
         )
     }
 
-    /// The fields that a gRPC app gets as `extensions`.
+    /// Returns the fields that a gRPC app gets as `extensions`.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Which server a Component names: its type, addresses, database or virtual host, and account.
+//! Identifies the server that a Component names, by its type, addresses, database or virtual host,
+//! and account.
 //!
 //! Only listed settings count, and only listed parts of a connection string. So no password enters
 //! the digest. The digest is stored, so it is part of the disk format.
@@ -62,7 +63,7 @@ const ACCOUNTS: &[&str] = &[
     "oidcClientID",
     "clientEmail",
 ];
-/// For other servers than those of AWS, `accessKey` may be a password.
+/// The account settings of AWS. For other servers, `accessKey` may be a password.
 const AWS_ACCOUNTS: &[&str] = &["accessKey", "assumeRoleArn"];
 
 /// The digest of what a Component says about its server. Two Components with the same one name the
@@ -71,8 +72,9 @@ const AWS_ACCOUNTS: &[&str] = &["accessKey", "assumeRoleArn"];
 pub struct ServerIdentity(String);
 
 impl ServerIdentity {
-    /// `kind` is `spec.type`, and `setting` gives a value of `spec.metadata`. `None`: the Component
-    /// names no server.
+    /// Computes the identity of a Component's server, or returns `None` if it names none.
+    ///
+    /// `kind` is `spec.type`, and `setting` returns a value of `spec.metadata`.
     pub fn from_settings(kind: &str, setting: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let kind = kind.to_ascii_lowercase();
         let (block, product) = kind.split_once('.')?;
@@ -90,6 +92,7 @@ impl ServerIdentity {
                 (product, "")
             }
         };
+
         let non_empty_setting = |name: &str| {
             setting(name)
                 .map(|text| text.trim().to_owned())
@@ -105,6 +108,7 @@ impl ServerIdentity {
         if parts.addresses.is_empty() {
             return None;
         }
+
         for name in DATABASES.iter().chain(&["port"]) {
             let value =
                 non_empty_setting(name).filter(|value| value != "0" && value != default_port);
@@ -112,6 +116,7 @@ impl ServerIdentity {
                 .databases
                 .extend(value.map(|value| format!("{name}={value}")));
         }
+
         let accounts = if broker == BrokerKind::SnsSqs {
             AWS_ACCOUNTS
         } else {
@@ -124,6 +129,7 @@ impl ServerIdentity {
             // The account of a URL that names none.
             parts.accounts.remove("guest");
         }
+
         let sets = [parts.addresses, parts.databases, parts.accounts];
         let digests = sets.map(|set| fingerprint(set.iter().map(String::as_bytes)));
         let all = [block, product]
@@ -144,6 +150,7 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
     ) {
         return false;
     }
+
     // These are in their cloud, unless `endpoint` names an emulator.
     let is_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
     let names: &[&str] = if is_cloud { &["endpoint"] } else { ADDRESSES };
@@ -151,6 +158,7 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
     for text in names.iter().filter_map(|name| setting(name)) {
         parts.add_connection(text.trim());
     }
+
     let is_local = |host: &str| {
         host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback())
     };
@@ -161,7 +169,7 @@ pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) ->
     addresses.any(|(host, _port)| !is_local(host)) || is_cloud && parts.addresses.is_empty()
 }
 
-/// The parts of an identity, each in one spelling.
+/// The parts of an identity, in normalised form.
 #[derive(Default)]
 struct ServerParts {
     default_port: &'static str,
@@ -171,7 +179,7 @@ struct ServerParts {
 }
 
 impl ServerParts {
-    /// Takes `name=value` pairs, or a list of addresses or URLs.
+    /// Parses `name=value` pairs, or a list of addresses or URLs.
     fn add_connection(&mut self, text: &str) {
         let has_pairs = text
             .split_once('=')
@@ -179,6 +187,7 @@ impl ServerParts {
         if has_pairs {
             return self.add_pairs(text);
         }
+
         // A password may have a comma, so only its scheme begins the next URL.
         match text.split_once("://") {
             Some((scheme, _)) => text
@@ -210,7 +219,7 @@ impl ServerParts {
         }
     }
 
-    /// Takes `account:password@host:port,host:port/database?options`. Only a host is needed.
+    /// Parses `account:password@host:port,host:port/database?options`. Only a host is needed.
     fn add_url(&mut self, url: &str) {
         let (credentials, rest) = url.rsplit_once('@').unwrap_or(("", url));
         // Credentials without a colon may be a token.
@@ -219,6 +228,7 @@ impl ServerParts {
             .map(|(account, _)| account.to_owned());
         self.accounts
             .extend(account.filter(|account| !account.is_empty()));
+
         let rest = rest
             .split_once('?')
             .map_or(rest, |(rest, _)| rest)
@@ -227,6 +237,7 @@ impl ServerParts {
         if !matches!(database, "" | "/" | "%2f" | "%2F") {
             self.databases.insert(database.to_owned());
         }
+
         // Some clients of Redis write `host:port,password=...`.
         for address in hosts
             .split(',')
@@ -241,6 +252,7 @@ impl ServerParts {
         if address.is_empty() {
             return;
         }
+
         let with_port = address
             .rsplit_once(':')
             .filter(|(_, port)| !port.ends_with(']'));

@@ -1,4 +1,4 @@
-//! What a component tells the other names of its broker, and what it learns from them.
+//! The topic protections that components share when they name the same broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +14,13 @@ pub(crate) struct TopicGrants {
     pub subscribers: BTreeSet<String>,
 }
 
-/// What the other names of its broker mean for a component of one app. The default: there are none.
+/// How the other names of a broker affect one app's component. By default there are no other names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicSharing {
-    /// `None`: the component's own name.
+    /// The name under which the topics are stored, or `None` for the component's own name.
     pub(crate) stored_name: Option<String>,
     /// The stored names of the topics to which another name does not let the app publish.
     pub(crate) no_publishing: BTreeSet<String>,
-    /// The same for subscriptions.
+    /// The stored names of the topics to which another name does not let the app subscribe.
     pub(crate) no_subscribing: BTreeSet<String>,
 }

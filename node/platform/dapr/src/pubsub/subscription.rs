@@ -1,6 +1,6 @@
-//! Subscriptions of all three kinds, which of them count, and where an event goes.
+//! Parses subscriptions of all three kinds, resolves their precedence, and routes events.
 //!
-//! A subscription with an error is refused by itself. Dapr refuses the whole list of the app.
+//! An invalid subscription is refused on its own, whereas Dapr refuses the app's whole list.
 //!
 //! Sources: Dapr's pages "Subscription spec", "Declarative, streaming, and programmatic
 //! subscription types" and "How-To: Route messages to different event handlers".
@@ -23,7 +23,7 @@ use crate::pubsub::envelope::{self, EventMetadata, metadata_value};
 use crate::pubsub::expression::{self, EventExpression, EventScope};
 use crate::pubsub::received::ReceivedEvent;
 
-/// The most routing rules of one subscription.
+/// The maximum number of routing rules of one subscription.
 const MAX_RULES: usize = 256;
 
 /// Where a subscription comes from.
@@ -59,12 +59,12 @@ pub struct SubscriptionSpec {
     pub rules: Vec<(String, String)>,
     /// The path if no rule matches. A gRPC app may have an empty one, and a stream has `/`.
     pub default_path: Option<String>,
-    /// Known names: `rawPayload`, `consumerID`, `actorType`, `actorMethod`, `actorId`,
-    /// `transactional`.
+    /// The subscription's metadata. Known names: `rawPayload`, `consumerID`, `actorType`,
+    /// `actorMethod`, `actorId`, `transactional`.
     pub metadata: EventMetadata,
-    /// Empty: none.
+    /// The dead letter topic, or empty for none.
     pub dead_letter_topic: String,
-    /// `None`: the app gets single events.
+    /// The batching window, or `None` if the app gets single events.
     pub bulk: Option<BulkWindow>,
 }
 
@@ -78,7 +78,7 @@ pub struct BulkWindow {
 }
 
 impl BulkWindow {
-    /// A number below 1 means Dapr's default: 100 events, or a second.
+    /// Creates a window. A number below 1 means Dapr's default: 100 events, or a second.
     pub fn new(max_events: i64, max_wait_ms: i64) -> Self {
         let max_events = usize::try_from(max_events)
             .ok()
@@ -104,29 +104,29 @@ pub struct TopicSubscription {
     pub topic: String,
     /// Where the subscription comes from.
     pub kind: SubscriptionKind,
-    /// The first rule that matches decides. The default path is the last rule. Empty only with an
-    /// `actor`.
+    /// The routing rules. The first one that matches decides. The default path is the last rule.
+    /// Empty only with an `actor`.
     pub rules: Vec<RoutingRule>,
-    /// As written.
+    /// The metadata as written.
     pub metadata: EventMetadata,
-    /// A topic of the same Component.
+    /// The dead letter topic, in the same Component.
     pub dead_letter_topic: Option<String>,
-    /// `None`: the app gets single events.
+    /// The batching window, or `None` if the app gets single events.
     pub bulk: Option<BulkWindow>,
     /// `rawPayload`: the app gets the stored bytes in a new envelope.
     pub is_raw: bool,
     /// `consumerID`. `None`: the group of the Component.
     pub group: Option<String>,
-    /// The events go to actors, not to a path.
+    /// The target, if the events go to actors instead of a path.
     pub actor: Option<ActorTarget>,
 }
 
 /// One path of the app, and the events that go there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutingRule {
-    /// `None`: all events.
+    /// The condition, or `None` to match all events.
     pub condition: Option<EventExpression>,
-    /// As written, with or without a `/` at the start.
+    /// The path as written, with or without a `/` at the start.
     pub path: String,
 }
 
@@ -137,8 +137,8 @@ pub struct ActorTarget {
     pub actor_type: String,
     /// `actorMethod`.
     pub method: String,
-    /// The writes of the turn commit together with the acknowledgement, unless `transactional` is
-    /// `false`.
+    /// Whether the writes of the turn commit together with the acknowledgement. True unless
+    /// `transactional` is `false`.
     pub is_transactional: bool,
     /// `actorId`.
     pub id: EventExpression,
@@ -159,7 +159,7 @@ pub enum Error {
     /// The subscription has too many rules.
     #[error("it has more than {MAX_RULES} routing rules")]
     TooManyRules,
-    /// `rawPayload` is no boolean.
+    /// `rawPayload` is not a boolean.
     #[error(transparent)]
     Metadata(#[from] envelope::Error),
     /// An expression does not compile, or fails for this event.
@@ -182,23 +182,23 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the subscription to topic {topic:?} of {pubsub:?} is refused: {why}")]
 pub struct RefusedSubscription {
-    /// Empty if it cannot be read.
+    /// The Component's name, or empty if it cannot be read.
     pub pubsub: String,
-    /// Empty if it cannot be read.
+    /// The topic, or empty if it cannot be read.
     pub topic: String,
-    /// Its routes, as far as they can be read. The app has handlers there, although they get no
-    /// events.
+    /// The entry's routes, as far as they can be read. The app has handlers there, although they
+    /// get no events.
     pub paths: Vec<String>,
-    /// The mistake.
+    /// The reason for the refusal.
     pub why: Error,
 }
 
-/// Reads the response to `GET /dapr/subscribe`. An empty body and `null` have no entries. The caller
-/// pays for the tree of the body, and `budget` for the expressions.
+/// Reads the response to `GET /dapr/subscribe`. An empty body and `null` have no entries. The
+/// caller pays for the tree of the body, and `budget` for the expressions.
 ///
 /// # Errors
 ///
-/// The body is no JSON array.
+/// The body is not a JSON array.
 pub fn read_list(
     body: &[u8],
     budget: &WorkBudget,
@@ -206,6 +206,7 @@ pub fn read_list(
     if body.trim_ascii().is_empty() {
         return Ok(Vec::new());
     }
+
     let entries: Option<Vec<Value>> =
         serde_json::from_slice(body).map_err(|error| json::Error::Syntax(error.to_string()))?;
     let read = |entry: Value| {
@@ -221,10 +222,11 @@ pub fn read_list(
                 }
             })
     };
+
     Ok(entries.into_iter().flatten().map(read).collect())
 }
 
-/// The routes in an entry of an app's list, whatever errors the entry has.
+/// Returns the routes in an entry of an app's list, whatever errors the entry has.
 fn entry_paths(entry: &Value) -> Vec<String> {
     let rules = entry["routes"]["rules"]
         .as_array()
@@ -232,10 +234,12 @@ fn entry_paths(entry: &Value) -> Vec<String> {
         .flatten()
         .map(|rule| &rule["path"]);
     let paths = rules.chain([&entry["routes"]["default"], &entry["route"]]);
+
     let method = entry["metadata"]["actorType"]
         .as_str()
         .zip(entry["metadata"]["actorMethod"].as_str());
     let actor_route = method.map(|(actor_type, method)| actor_method_route(actor_type, method));
+
     paths
         .filter_map(Value::as_str)
         .filter(|path| !path.is_empty())
@@ -244,13 +248,13 @@ fn entry_paths(entry: &Value) -> Vec<String> {
         .collect()
 }
 
-/// The route of a method for all actors of a type: the path of a call without the id.
+/// Returns the route of a method for all actors of a type: the path of a call without the id.
 pub fn actor_method_route(actor_type: &str, method: &str) -> String {
     format!("/actors/{actor_type}/method/{method}")
 }
 
-/// One subscription for each component, topic and group: the last one of the app, or else the first
-/// one of the files. Those of the files come first in the result. Streams do not compete.
+/// Selects one subscription for each component, topic and group: the last programmatic one, or else
+/// the first declarative one. Declarative ones come first in the result. Streams do not compete.
 pub fn effective_subscriptions(
     programmatic: &[Arc<TopicSubscription>],
     declarative: &[Arc<TopicSubscription>],
@@ -273,12 +277,12 @@ pub fn effective_subscriptions(
 }
 
 impl SubscriptionSpec {
-    /// Reads an entry of an app's list, or the `spec` of a Subscription file. Capital letters in
-    /// names do not matter.
+    /// Reads an entry of an app's list, or the `spec` of a Subscription file. Ignores the case of
+    /// names.
     ///
     /// # Errors
     ///
-    /// It is no JSON object, or a field has the wrong type.
+    /// It is not a JSON object, or a field has the wrong type.
     pub fn from_json(text: &[u8]) -> Result<Self, Error> {
         let fields = JsonFields::parse(text)?;
         let routes = fields.object("routes")?.unwrap_or_default();
@@ -290,11 +294,13 @@ impl SubscriptionSpec {
             ));
         }
         let paths = [routes.string("default")?, fields.string("route")?];
+
         let bulk = fields.object("bulkSubscribe")?.unwrap_or_default();
         let window = BulkWindow::new(
             bulk.integer("maxMessagesCount")?.unwrap_or_default(),
             bulk.integer("maxAwaitDurationMs")?.unwrap_or_default(),
         );
+
         Ok(Self {
             pubsub: fields.string("pubsubname")?.unwrap_or_default(),
             topic: fields.string("topic")?.unwrap_or_default(),
@@ -310,7 +316,7 @@ impl SubscriptionSpec {
     ///
     /// # Errors
     ///
-    /// A name, an expression or the metadata is not valid, or the events have no place to go to.
+    /// A name, an expression or the metadata is not valid, or the events have no destination.
     pub fn compile(
         self,
         kind: SubscriptionKind,
@@ -325,6 +331,7 @@ impl SubscriptionSpec {
             dead_letter_topic,
             bulk,
         } = self;
+
         let dead_letter_topic = Some(dead_letter_topic).filter(|topic| !topic.is_empty());
         let group = metadata_value(&metadata, "consumerID").map(str::to_owned);
         for (field, name) in [
@@ -337,6 +344,7 @@ impl SubscriptionSpec {
                 return Err(Error::Name(field));
             }
         }
+
         if rules.len() > MAX_RULES {
             return Err(Error::TooManyRules);
         }
@@ -346,6 +354,7 @@ impl SubscriptionSpec {
         let rules = all
             .map(|(text, path)| RoutingRule::new(&text, path, budget))
             .collect::<Result<Vec<_>, _>>()?;
+
         let actor = ActorTarget::from_metadata(&metadata, budget)?;
         if actor.is_none() && rules.is_empty() {
             return Err(Error::NoRoute);
@@ -356,6 +365,7 @@ impl SubscriptionSpec {
                 "can have neither routing rules nor bulkSubscribe",
             ));
         }
+
         let is_raw = envelope::is_raw(&metadata)?;
         Ok(TopicSubscription {
             pubsub,
@@ -373,7 +383,7 @@ impl SubscriptionSpec {
 }
 
 impl TopicSubscription {
-    /// What the topic and the metadata mean to the broker that the Component names.
+    /// Interprets the topic and the metadata by the rules of the broker that the Component names.
     ///
     /// # Errors
     ///
@@ -395,7 +405,7 @@ impl TopicSubscription {
         Ok(terms)
     }
 
-    /// The subscription with the dead letter topic of its Component, unless it has its own.
+    /// Returns the subscription with the dead letter topic of its Component, unless it has its own.
     pub fn with_component_defaults(self: Arc<Self>, component: &PubsubComponent) -> Arc<Self> {
         match &component.rules.dead_letter_topic {
             Some(topic) if self.dead_letter_topic.is_none() && *topic != self.topic => {
@@ -408,7 +418,8 @@ impl TopicSubscription {
         }
     }
 
-    /// The path of the first rule that matches. `None`: no rule matches, and there is no default.
+    /// Returns the path of the first rule that matches, or `None` if none does and there is no
+    /// default.
     ///
     /// # Errors
     ///
@@ -442,11 +453,11 @@ impl RoutingRule {
 }
 
 impl ActorTarget {
-    /// The id of the actor that gets this event.
+    /// Computes the id of the actor that gets this event.
     ///
     /// # Errors
     ///
-    /// The expression fails for this event, or its result is no valid id.
+    /// The expression fails for this event, or its result is not a valid id.
     pub fn id(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<String, Error> {
         let id = self
             .id
@@ -461,14 +472,16 @@ impl ActorTarget {
         xxh3_64(format!("{}\0{}\0{}", self.actor_type, self.method, self.id.as_str()).as_bytes())
     }
 
-    /// The name under which actors keep the marks of this group. It is part of the disk format.
+    /// Returns the name under which actors keep the marks of this group. It is part of the disk
+    /// format.
     ///
     /// Each expression has its own marks. A new one may lead a waiting event to an actor that has
-    /// had later events under the old one, and that actor must not take it for seen.
+    /// had later events under the old one, and that actor must not treat it as a duplicate.
     pub fn marks_name(&self, group: &str) -> String {
         format!("{group}\0{:016x}", xxh3_64(self.id.as_str().as_bytes()))
     }
 
+    /// Reads the target from a subscription's metadata. Returns `None` if it names no actors.
     fn from_metadata(metadata: &EventMetadata, budget: &WorkBudget) -> Result<Option<Self>, Error> {
         let values =
             ["actorType", "actorMethod", "actorId"].map(|name| metadata_value(metadata, name));
@@ -481,6 +494,7 @@ impl ActorTarget {
                 ));
             }
         };
+
         names::check_hosted_type(actor_type)?;
         // The method becomes a part of a path. It must not lead to another actor, or to a reminder.
         if !is_valid_name(method)
@@ -511,8 +525,8 @@ impl ActorTarget {
     }
 }
 
-/// The member `metadata`. Users write `rawPayload: true` without quotes, so every value becomes
-/// text.
+/// Reads the member `metadata`. Users write `rawPayload: true` without quotes, so every value
+/// becomes text.
 pub(crate) fn read_metadata(fields: &JsonFields<'_>) -> Result<EventMetadata, json::Error> {
     let Some(text) = fields.non_null("metadata") else {
         return Ok(EventMetadata::new());
@@ -522,6 +536,7 @@ pub(crate) fn read_metadata(fields: &JsonFields<'_>) -> Result<EventMetadata, js
             field: "metadata",
             expected: "an object",
         })?;
+
     let as_text = |value: &RawValue| {
         serde_json::from_str(value.get())
             .unwrap_or_else(|_| json::compact(value.get()).into_owned())

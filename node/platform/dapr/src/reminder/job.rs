@@ -1,4 +1,4 @@
-//! Jobs: what an app asks for, and when a job runs.
+//! Job requests and their schedules.
 //!
 //! A job belongs to an app, and any instance of the app may run it. It is stored as a reminder
 //! under its own key, with the texts of the request. Its schedule is a length of time
@@ -25,28 +25,28 @@ use croner::parser::{CronParser, Year};
 use super::schedule::{last_on_grid, steps_up_to};
 use super::{ReminderPlan, data_member, policy_member};
 
-/// How the names of the jobs of cron bindings begin. Apps cannot use such names.
+/// The name prefix of the jobs of cron bindings. Apps cannot use such names.
 const CRON_JOB_PREFIX: &str = "dapr.internal.cron.";
 /// How many missed runs of a cron expression are counted. That takes one search for each.
 const MAX_COUNTED_RUNS: u64 = 10_000;
 
-/// The actor type of the keys of an app's jobs.
+/// Returns the actor type of the keys of an app's jobs.
 pub fn actor_type_for(app_id: &str) -> String {
     format!("{JOB_TYPE_PREFIX}{app_id}")
 }
 
-/// The key of a job. Its reminder has the name of the job, too.
+/// Returns the key of a job. Its reminder has the name of the job, too.
 pub fn key_for(namespace: &str, app_id: &str, name: &str) -> ActorKey {
     ActorKey::new(namespace, actor_type_for(app_id), name)
 }
 
-/// The app whose jobs have keys of this type. `None`: it is a type of actors.
+/// Returns the app whose jobs have keys of this type, or `None` for an ordinary actor type.
 pub fn parse_app_id(actor_type: &str) -> Option<&str> {
     actor_type.strip_prefix(JOB_TYPE_PREFIX)
 }
 
-/// The name of the job that makes the ticks of a cron binding. `schedule` is a checksum of the
-/// schedule's text. The end of the name says that missed ticks are left out.
+/// Returns the name of the job that makes the ticks of a cron binding. `schedule` is a checksum of
+/// the schedule's text. The end of the name says that missed ticks are left out.
 pub fn cron_binding_job_name(binding: &str, schedule: u32) -> String {
     format!("{CRON_JOB_PREFIX}{binding}.{schedule:08x}.missed-none")
 }
@@ -61,13 +61,13 @@ pub fn is_cron_binding_job(name: &str) -> bool {
 pub struct JobBody {
     /// Everything but the name and the data.
     pub request: JobRequest,
-    /// A name in the body is an error: it belongs in the URL.
+    /// The name in the body, if any. That is an error: it belongs in the URL.
     pub name: Option<String>,
     /// Compact JSON text.
     pub data: Option<Bytes>,
 }
 
-/// What an app asks for, without the data.
+/// The scheduling options of a job, without its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobRequest {
     /// `@every <duration>`, a name such as `@daily`, or a cron expression. `None`: the job runs
@@ -80,16 +80,18 @@ pub struct JobRequest {
     /// The end: an instant, or a duration from the due time if there is one, else from the
     /// registration.
     pub ttl: Option<String>,
-    /// `false`: an existing job of the name is an error.
+    /// Whether to replace an existing job of the same name. If not, such a job is an error.
     pub overwrite: bool,
-    /// From `failurePolicy`; Dapr's default if the body has none.
+    /// The policy from `failurePolicy`; Dapr's default if the body has none.
     pub policy: FailurePolicy,
 }
 
 impl JobBody {
+    /// Parses the JSON body of a job request.
+    ///
     /// # Errors
     ///
-    /// Not a JSON object, or a known member of the wrong type.
+    /// The body is not a JSON object, or a known member has the wrong type.
     pub fn from_json(body: &[u8]) -> Result<Self, json::Error> {
         let fields = JsonFields::parse(body)?;
         let repeats = fields.integer("repeats")?.map(u32::try_from).transpose();
@@ -105,6 +107,7 @@ impl JobBody {
             overwrite: fields.bool("overwrite")?.unwrap_or(false),
             policy: policy_member(&fields)?,
         };
+
         let name = fields.string("name")?.filter(|name| !name.is_empty());
         Ok(Self {
             request,
@@ -114,7 +117,7 @@ impl JobBody {
     }
 }
 
-/// Why a job has no schedule.
+/// Why a job's schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JobScheduleError {
     /// The beginning of the schedule's text, and why it was refused.
@@ -137,7 +140,7 @@ pub enum JobScheduleError {
     NoRuns,
 }
 
-/// What follows a run.
+/// How a job repeats.
 #[derive(Debug, Clone)]
 enum JobRepetition {
     Once,
@@ -156,7 +159,7 @@ pub struct JobSchedule {
 }
 
 impl JobSchedule {
-    /// The schedule of a job registered at `registered`. Empty texts are not given.
+    /// Builds the schedule of a job registered at `registered`. An empty text counts as absent.
     ///
     /// # Errors
     ///
@@ -171,6 +174,7 @@ impl JobSchedule {
         if repeats == Some(0) {
             return Err(JobScheduleError::NoRuns);
         }
+
         let repetition = JobRepetition::parse(schedule)?;
         let instant =
             |text: &str, base: Timestamp, error: JobScheduleError| match parse_due_time(text) {
@@ -180,12 +184,14 @@ impl JobSchedule {
             };
         let due = instant(due_time, registered, JobScheduleError::DueTime)?;
         let expires_at = instant(ttl, due.unwrap_or(registered), JobScheduleError::Ttl)?;
+
         let first = due
             .or_else(|| repetition.after(registered))
             .ok_or(JobScheduleError::NothingScheduled)?;
         if expires_at.is_some_and(|end| first > end) {
             return Err(JobScheduleError::TtlBeforeDue);
         }
+
         let total = match repetition {
             JobRepetition::Once => Some(1),
             JobRepetition::Every(_) | JobRepetition::Cron(..) => repeats,
@@ -208,12 +214,13 @@ impl JobSchedule {
         }
     }
 
-    /// When the run after number `occurrence` (from 1), which was due at `due`, is due; `None`:
-    /// there is none.
+    /// Returns the due time of the next run, if there is one. The current run has the number
+    /// `occurrence` (from 1) and was due at `due`.
     pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
         if self.total.is_some_and(|total| occurrence >= total) {
             return None;
         }
+
         // The due time may be long past. The next run is then the first one of its series after the
         // registration.
         let next = match self.repetition {
@@ -227,8 +234,10 @@ impl JobSchedule {
         next.filter(|next| self.expires_at.is_none_or(|end| *next <= end))
     }
 
-    /// The last run up to `end` that is at most `max_runs` runs after the one at `from`, and how many
-    /// runs. For a cron expression, more than [`MAX_COUNTED_RUNS`] count as one more.
+    /// Advances from the run at `from` by at most `max_runs` runs, not beyond `end`. Returns the
+    /// last run and the number of steps.
+    ///
+    /// For a cron expression, all runs beyond [`MAX_COUNTED_RUNS`] count as one.
     pub(super) fn last_up_to(
         &self,
         from: Timestamp,
@@ -256,13 +265,14 @@ impl JobSchedule {
 }
 
 impl JobRepetition {
-    /// The last run of a cron expression after `from` and up to `end`, by a binary search over
-    /// whole seconds.
+    /// Finds the last run of a cron expression after `from` and up to `end`, by a binary search
+    /// over whole seconds.
     fn last_between(&self, from: Timestamp, end: Timestamp) -> Option<Timestamp> {
         let run_after = |seconds: u64| {
             self.after(from.saturating_add(Duration::from_secs(seconds)))
                 .filter(|run| *run <= end)
         };
+
         let (mut low, mut high) = (0, end.saturating_since(from).as_secs() + 1);
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -283,6 +293,7 @@ impl JobRepetition {
         if text.len() > MAX_TIME_TEXT {
             return Err(invalid("it is too long".to_owned()));
         }
+
         if let Some(length) = text.strip_prefix("@every ") {
             let interval =
                 parse_interval(length.trim()).map_err(|error| invalid(error.to_string()))?;
@@ -291,6 +302,7 @@ impl JobRepetition {
                 false => Ok(JobRepetition::Every(interval.round_up())),
             };
         }
+
         let zoned = text
             .strip_prefix("CRON_TZ=")
             .or_else(|| text.strip_prefix("TZ="));
@@ -302,6 +314,7 @@ impl JobRepetition {
             ),
             None => (Tz::UTC, text),
         };
+
         let parser = CronParser::builder()
             .year(Year::Disallowed)
             .sloppy_ranges(true)
@@ -312,7 +325,7 @@ impl JobRepetition {
         Ok(JobRepetition::Cron(Box::new(cron), zone))
     }
 
-    /// The next run after `instant`.
+    /// Returns the next run after `instant`.
     fn after(&self, instant: Timestamp) -> Option<Timestamp> {
         match self {
             JobRepetition::Once => None,

@@ -1,8 +1,8 @@
-//! When a reminder or timer fires: the first due instant, each next one, and the end.
+//! Computes when a reminder or timer fires: the first due instant, each next one, and the end.
 //!
 //! A [`Schedule`] is a pure function of the three texts of the request (due time, period, ttl) and
 //! of the instant at which it was registered, so the owner of a reminder rebuilds it after any
-//! restart from what is stored and gets the same responses. Reminders and timers differ in four
+//! restart from what is stored and gets the same results. Reminders and timers differ in four
 //! points, all decided here:
 //!
 //! | | reminder | timer |
@@ -80,15 +80,15 @@ pub enum Error {
     TimerExpired {
         /// Type, id and name of the timer, as Dapr joins them.
         key: String,
-        /// The beginning of the text as given.
+        /// The beginning of the due time as given.
         due_time: String,
-        /// The beginning of the text as given.
+        /// The beginning of the ttl as given.
         ttl: String,
     },
 }
 
 impl Error {
-    /// The same request never gives a schedule later.
+    /// Returns `Rejected`: repeating the request cannot succeed.
     pub fn class(&self) -> ErrorClass {
         ErrorClass::Rejected
     }
@@ -111,6 +111,7 @@ enum ScheduleRepetition {
     },
 }
 
+/// Whether a firing that is due exactly at the expiry still happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FiringBoundary {
     Inclusive,
@@ -127,7 +128,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// The schedule of a reminder registered at `registered`.
+    /// Builds the schedule of a reminder registered at `registered`.
     ///
     /// # Errors
     ///
@@ -148,12 +149,14 @@ impl Schedule {
         let unsupported = || Error::ReminderPeriod(excerpt(period));
         let repeated = parse_period(period).map_err(|_| unsupported())?;
         let lifetime = parse_due_time(ttl).map_err(|_| Error::ReminderTtl)?;
+
         if repeated.is_none() && due.is_none() {
             return Err(Error::NothingScheduled);
         }
         if repeated.is_none() && lifetime.is_some() {
             return Err(Error::TtlWithoutPeriod);
         }
+
         let due = resolve_time(due, registered, Error::ReminderDueTime)?;
         let expires_at = resolve_time(lifetime, due.unwrap_or(registered), Error::ReminderTtl)?;
         let repetition = ScheduleRepetition::from_period(repeated, due, registered, |total| {
@@ -169,6 +172,7 @@ impl Schedule {
         if expires_at.is_some_and(|end| first > end) {
             return Err(Error::TtlBeforeDue);
         }
+
         Ok(Self {
             first,
             repetition,
@@ -177,7 +181,8 @@ impl Schedule {
         })
     }
 
-    /// The schedule of the timer `key` (`type||id||name`, for the error text), created at `now`.
+    /// Builds the schedule of the timer `key` (`type||id||name`, for the error text), created at
+    /// `now`.
     ///
     /// # Errors
     ///
@@ -197,6 +202,7 @@ impl Schedule {
             | duration::Error::Repetitions => Error::TimerPeriod(error),
         })?;
         let lifetime = parse_due_time(ttl).map_err(Error::TimerTtl)?;
+
         let due = resolve_time(
             due,
             now,
@@ -215,6 +221,7 @@ impl Schedule {
                 ttl: excerpt(ttl),
             });
         }
+
         let repetition = ScheduleRepetition::from_period(repeated, Some(first), now, |_| {
             ScheduleRepetition::Once
         });
@@ -226,12 +233,13 @@ impl Schedule {
         })
     }
 
-    /// The same schedule by another clock, which shows `to` when the clock of the schedule shows
+    /// Translates the schedule to another clock, which reads `to` when the schedule's clock reads
     /// `from`.
     pub fn shifted(mut self, from: Timestamp, to: Timestamp) -> Self {
         let offset_micros = to.as_micros().saturating_sub(from.as_micros());
         let shift =
             |at: Timestamp| Timestamp::from_micros(at.as_micros().saturating_add(offset_micros));
+
         self.first = shift(self.first);
         self.expires_at = self.expires_at.map(shift);
         if let ScheduleRepetition::Every { anchor, .. } = &mut self.repetition {
@@ -273,8 +281,8 @@ impl Schedule {
         matches!(self.repetition, ScheduleRepetition::BackToBack { .. })
     }
 
-    /// The last firing up to `end` that is at most `max_steps` periods after the one at `from`, and how
-    /// many periods.
+    /// Advances from the firing at `from` by at most `max_steps` periods, not beyond `end`. Returns
+    /// the last firing and the number of periods.
     pub(super) fn last_up_to(
         &self,
         from: Timestamp,
@@ -289,12 +297,13 @@ impl Schedule {
         }
     }
 
-    /// When the firing after number `occurrence` (from 1), which was due at `due`, is due; `None`:
-    /// there is none.
+    /// Returns the due time of the next firing, if there is one. The current firing has the number
+    /// `occurrence` (from 1) and was due at `due`.
     pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
         if self.repeats().is_some_and(|total| occurrence >= total) {
             return None;
         }
+
         let next = match self.repetition {
             ScheduleRepetition::Once => return None,
             ScheduleRepetition::BackToBack { total: _ } => due,
@@ -316,6 +325,7 @@ impl Schedule {
                 }
             }
         };
+
         match (self.expires_at, self.boundary) {
             (Some(end), FiringBoundary::Inclusive) if next > end => None,
             (Some(end), FiringBoundary::Exclusive) if next >= end => None,
@@ -325,8 +335,8 @@ impl Schedule {
 }
 
 impl ScheduleRepetition {
-    /// `due`: the first firing, if the request names it. `without_interval`: the meaning of `Rn` without an
-    /// interval.
+    /// Derives the repetition from a period. `due` is the first firing, if the request names it.
+    /// `without_interval` gives the meaning of a bare `Rn`.
     fn from_period(
         period: Option<RepeatPeriod>,
         due: Option<Timestamp>,
@@ -339,6 +349,7 @@ impl ScheduleRepetition {
         if interval.is_zero() || interval.is_negative() {
             return repeats.map_or(ScheduleRepetition::Once, without_interval);
         }
+
         let interval = interval.round_up();
         let (anchor, offset) = match due {
             Some(due) => (due, steps_up_to(interval, due, registered)),
@@ -353,8 +364,8 @@ impl ScheduleRepetition {
     }
 }
 
-/// How many whole `interval`s fit after `start` up to and including `end`; 0 when `end` is not
-/// later.
+/// Counts how many whole `interval`s fit after `start` up to and including `end`; 0 when `end` is
+/// not later.
 pub(super) fn steps_up_to(interval: CalendarInterval, start: Timestamp, end: Timestamp) -> u64 {
     let is_past_end = |steps: u64| {
         interval
@@ -362,6 +373,7 @@ pub(super) fn steps_up_to(interval: CalendarInterval, start: Timestamp, end: Tim
             .and_then(|span| span.after(start))
             .is_none_or(|at| at > end)
     };
+
     // No interval is shorter than a microsecond, and two instants are less than 2^64 of them apart.
     let (mut low, mut high) = (0, u64::MAX);
     if end <= start {
@@ -391,6 +403,7 @@ pub(super) fn last_on_grid(
     let steps = steps_up_to(interval, anchor, end)
         .saturating_sub(start_step)
         .min(max_steps);
+
     let last = interval
         .checked_mul(start_step + steps)
         .and_then(|span| span.after(anchor));

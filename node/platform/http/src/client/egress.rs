@@ -1,9 +1,8 @@
-//! The rule for every call that leaves a node: it never reaches an API of a node, or the
-//! credentials of a cloud.
+//! Keeps outbound calls from reaching the API of a node or the credentials endpoint of a cloud.
 //!
-//! A stranger may have chosen the URL of an invocation, the endpoint of an instance, or the host of
-//! a callout. The APIs trust their callers more than that stranger (server-side request forgery,
-//! CWE-918). Two checks keep him out:
+//! An untrusted client may have chosen the URL of an invocation, the endpoint of an instance, or
+//! the host of a callout. The APIs trust their callers more than that client (server-side request
+//! forgery, CWE-918). Two checks prevent this:
 //!
 //! - The client resolves the name, checks every address ([`check`]), and connects only to these
 //!   addresses.
@@ -20,7 +19,7 @@ use http::header::{HeaderName, HeaderValue};
 
 const MARK: HeaderName = HeaderName::from_static("callboard-egress");
 
-/// Where clouds give machines and containers their credentials.
+/// The addresses at which clouds give machines and containers their credentials.
 const METADATA_ADDRESSES: [IpAddr; 14] = [
     IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)),
     // AWS: tasks of ECS, and pods of EKS.
@@ -42,10 +41,10 @@ const METADATA_ADDRESSES: [IpAddr; 14] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xc1, 0, 0, 0, 0, 0xa9fe, 0xa9fe)),
 ];
 
-/// Where this process serves APIs.
+/// The addresses at which this process serves APIs.
 static OWN_APIS: OnceLock<Vec<SocketAddr>> = OnceLock::new();
 
-/// Names the addresses at which this process serves APIs. Only the first call counts.
+/// Registers the addresses at which this process serves APIs. Only the first call counts.
 pub fn set_own_apis(addresses: Vec<SocketAddr>) {
     OWN_APIS.get_or_init(|| addresses);
 }
@@ -70,6 +69,7 @@ pub fn check(addresses: &[SocketAddr]) -> io::Result<()> {
     let is_forbidden = |to: &SocketAddr| {
         is_metadata(to.ip()) || own_apis.iter().any(|listener| leads_to(*to, *listener))
     };
+
     match addresses.iter().any(is_forbidden) {
         true => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
@@ -92,11 +92,12 @@ pub fn is_metadata(address: IpAddr) -> bool {
     METADATA_ADDRESSES.contains(&canonical_ip(address))
 }
 
-/// The IPv4 address that an IPv6 address leads to, or else the address itself.
+/// Returns the IPv4 address that an IPv6 address leads to, or else the address itself.
 pub fn canonical_ip(address: IpAddr) -> IpAddr {
     let IpAddr::V6(v6) = address else {
         return address;
     };
+
     let [.., high, low] = v6.segments();
     let embedded = Ipv4Addr::from((u32::from(high) << 16) | u32::from(low));
     match v6.segments() {

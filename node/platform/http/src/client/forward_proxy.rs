@@ -53,15 +53,15 @@ pub struct ForwardProxies {
 enum NoProxyEntry {
     All,
     Network(IpNet, Option<u16>),
-    /// This name and all names below it. With a dot in front: only those below it.
+    /// This name and its subdomains, or only the subdomains if it has a leading dot.
     Domain(String, Option<u16>),
 }
 
 /// A server, and the proxy that leads to it, if there is one.
 pub struct ServerRoute {
-    /// The server that answers the requests.
+    /// The server that handles the requests.
     pub address: ServerAddress,
-    /// `None`: the node connects to the server directly.
+    /// The proxy, or `None` for a direct connection.
     pub proxy: Option<Arc<ForwardProxy>>,
 }
 
@@ -75,7 +75,7 @@ impl From<ServerAddress> for ServerRoute {
 }
 
 impl ServerRoute {
-    /// The proxy that must be told the whole URL of each request.
+    /// Returns the proxy if it needs the whole URL in each request, which is the case without TLS.
     pub fn absolute_form_proxy(&self) -> Option<&ForwardProxy> {
         self.proxy.as_deref().filter(|_| self.address.tls.is_none())
     }
@@ -97,7 +97,7 @@ impl ServerRoute {
     ///
     /// # Errors
     ///
-    /// As [`ServerRoute::dial`].
+    /// The same as for [`ServerRoute::dial`].
     pub async fn dial_server(&self) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
         match &self.proxy {
             Some(proxy) => {
@@ -122,6 +122,7 @@ impl ForwardProxy {
         let authority = url
             .authority()
             .filter(|_| url.scheme_str() == Some("http"))?;
+
         let credentials = authority.as_str().rsplit_once('@').map(|(user, _)| {
             let colon = if user.contains(':') { "" } else { ":" };
             let user = format!("{}{colon}", percent_decode_str(user).decode_utf8_lossy());
@@ -131,6 +132,7 @@ impl ForwardProxy {
         if let Some(value) = &mut credentials {
             value.set_sensitive(true);
         }
+
         let host = Some(authority.host())
             .filter(|host| !host.is_empty())?
             .to_owned();
@@ -147,6 +149,7 @@ impl ForwardProxy {
         if let Ok(Ok(addresses)) = tokio::time::timeout(RESOLVE_TIMEOUT, server.resolve()).await {
             egress::check(&addresses).map_err(|error| DialError::Io(server.authority(), error))?;
         }
+
         let timeout = server.timeout;
         let address = ServerAddress {
             host: self.host.clone(),
@@ -169,6 +172,7 @@ impl ForwardProxy {
         }
     }
 
+    /// Sends `CONNECT` to the proxy, and checks its response.
     async fn request_tunnel(&self, tcp: &mut TcpStream, server: &str) -> io::Result<()> {
         let credentials = self
             .credentials
@@ -179,14 +183,16 @@ impl ForwardProxy {
         });
         let request = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{credentials}\r\n");
         tcp.write_all(request.as_bytes()).await?;
-        // Behind the head of a good answer comes nothing: the server waits for the client's first
-        // bytes.
+
+        // This cannot read past the head of a successful response, because the server waits for the
+        // client's first bytes.
         let mut response = Vec::new();
         while !response.windows(4).any(|end| end == b"\r\n\r\n") {
             if response.len() > MAX_HEAD || tcp.read_buf(&mut response).await? == 0 {
                 return Err(io::Error::other("the proxy's answer is not complete"));
             }
         }
+
         let response = String::from_utf8_lossy(&response);
         let status = response.lines().next().unwrap_or_default();
         if status.split(' ').nth(1) == Some("200") {
@@ -214,6 +220,7 @@ impl ForwardProxies {
             }
             proxy.map(Arc::new)
         };
+
         let direct = text("NO_PROXY").unwrap_or_default();
         let direct = direct
             .split(',')
@@ -226,7 +233,7 @@ impl ForwardProxies {
         }
     }
 
-    /// The way to a server.
+    /// Selects the route to a server: direct, or through a proxy.
     pub fn route(&self, address: ServerAddress) -> ServerRoute {
         let host = address
             .host
@@ -240,6 +247,7 @@ impl ForwardProxies {
                 .direct
                 .iter()
                 .any(|servers| servers.matches(&host, address.port));
+
         let proxy = if address.tls.is_some() {
             &self.https
         } else {
@@ -260,6 +268,7 @@ impl NoProxyEntry {
         if let Ok(network) = entry.parse() {
             return Some(Self::Network(network, None));
         }
+
         // An IPv6 address has colons of its own.
         let with_port = entry
             .rsplit_once(':')
@@ -268,6 +277,7 @@ impl NoProxyEntry {
             Some((host, port)) => (host, Some(port.parse().ok()?)),
             None => (entry, None),
         };
+
         let host = host.trim_start_matches('[').trim_end_matches(']');
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Some(Self::Network(ip.into(), port));
@@ -293,6 +303,7 @@ impl NoProxyEntry {
                 )
             }
         };
+
         is_host && entry_port.is_none_or(|entry_port| entry_port == port)
     }
 }

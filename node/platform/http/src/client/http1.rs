@@ -4,7 +4,7 @@
 //! call needs no spawn, no channel and no wake-up of another thread. Idle connections are not
 //! polled. When one is used again, the first poll shows whether the server has closed it, before
 //! any byte of the request is written. Dropping an exchange closes its connection, so the app can
-//! notice that the caller has left.
+//! notice that the caller has cancelled.
 //!
 //! The connection that was used last is reused first. Idle connections are closed before the server
 //! does it (after 5 s in the servers of the SDKs). A request is sent again only if no byte of it
@@ -12,7 +12,7 @@
 //! ([`Http1Pool::with_queue`]). A new connection is opened only if none is idle.
 //!
 //! An app that shuts down closes its port, and all connections on which it has not read a request.
-//! A request may just have arrived on one of them. It counts as not sent if that can be told
+//! A request may just have arrived on one of them. It counts as not sent if that can be established
 //! ([`ExchangeStart::looks_unread`]).
 //!
 //! Sources: RFC 9112, section 9.3, on persistent connections and on requests that may be sent
@@ -110,10 +110,10 @@ pub struct Http1Pool {
     limits: PoolLimits,
     idle: Mutex<Vec<IdleConnection>>,
     permits: Arc<Semaphore>,
-    /// Requests that wait for a free connection, and how long they do.
+    /// Counts the requests that wait for a free connection.
     waiting: Arc<OpenCounter>,
     max_wait: Duration,
-    /// See [`Http1Pool::with_shared_limit`].
+    /// The limit shared with other pools. See [`Http1Pool::with_shared_limit`].
     shared_limit: OnceLock<Arc<FairShares>>,
 }
 
@@ -127,10 +127,10 @@ struct Http1Connection {
     sender: http1::SendRequest<Body>,
     driver: ConnectionDriver,
     meter: Arc<ByteMeter>,
-    /// How many answers it has carried, up to [`KEEP_ALIVE_THRESHOLD`].
+    /// How many responses it has carried, up to [`KEEP_ALIVE_THRESHOLD`].
     responses: u8,
-    /// It is kept alive, and its last response came a moment ago: the kernel is not asked whether it
-    /// is still open.
+    /// Whether the server keeps the connection alive and has just responded on it. If so, the
+    /// kernel is not asked whether it is still open.
     is_warm: bool,
     _shared_permit: Option<FairPermit>,
 }
@@ -157,13 +157,14 @@ impl ConnectionDriver {
 }
 
 impl Http1Pool {
-    /// A pool in which any number of requests may wait for a free connection, each for 30 s. Opens
-    /// no connection yet.
+    /// Creates a pool in which any number of requests may wait for a free connection, each for 30
+    /// s. Opens no connection yet.
     pub fn new(route: impl Into<ServerRoute>, limits: PoolLimits) -> Arc<Self> {
         Self::with_queue(route, limits, usize::MAX, CONNECTION_WAIT_TIMEOUT)
     }
 
-    /// `max_waiting`: how many requests may wait for a free connection. Further ones fail at once.
+    /// Creates a pool in which up to `max_waiting` requests may wait for a free connection, each
+    /// for `max_wait`. Further ones fail at once.
     pub fn with_queue(
         route: impl Into<ServerRoute>,
         limits: PoolLimits,
@@ -214,8 +215,9 @@ impl Http1Pool {
         self.is_unused() && self.idle.lock().is_empty()
     }
 
-    /// Sends a request, and returns the head of the response. The request must have a `Host`. Its URI
-    /// must be in origin form, unless a proxy must be told all of it ([`ServerRoute::absolute_form_proxy`]).
+    /// Sends a request, and returns the head of the response. The request must have a `Host`. Its
+    /// URI must be in origin form, unless a proxy needs the absolute form
+    /// ([`ServerRoute::absolute_form_proxy`]).
     ///
     /// # Errors
     ///
@@ -236,6 +238,7 @@ impl Http1Pool {
                 .headers_mut()
                 .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
+
         let permit = self.acquire_permit().await?;
         loop {
             let idle = self.take_idle();
@@ -245,9 +248,11 @@ impl Http1Pool {
                 // Boxed, because dialling is rare and would make the future of each call larger.
                 None => Box::pin(self.connect()).await?,
             };
+
             let start = ExchangeStart::new(&request, &connection.meter);
             match exchange(&mut connection, request, gate).await {
                 Ok(response) => return Ok(self.attach_connection(response, connection, permit)),
+                // The server had closed the idle connection, so try another one.
                 Err(ExchangeFailure {
                     error: SendError::NotSent(_),
                     unsent: Some(unsent),
@@ -265,9 +270,9 @@ impl Http1Pool {
         }
     }
 
-    /// The refusal of a new connection, if the server has closed its port. An external server does
-    /// not count, because a load balancer in front of it may reset a connection whose request it
-    /// has passed on.
+    /// Dials the server again, and returns the refusal if the server has closed its port. An
+    /// external server does not count, because a load balancer in front of it may reset a
+    /// connection whose request it has passed on.
     async fn shutdown_error(&self) -> Option<SendError> {
         if self.address().is_external {
             return None;
@@ -281,6 +286,7 @@ impl Http1Pool {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return Ok(permit);
         }
+
         let _queue_slot = self
             .waiting
             .try_acquire()
@@ -318,6 +324,7 @@ impl Http1Pool {
                 }
             })
         });
+
         let connection = match open.await {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await?,
@@ -343,6 +350,7 @@ impl Http1Pool {
         drop(stale);
     }
 
+    /// Takes the most recently used connection, unless it has been idle for too long.
     fn take_idle(&self) -> Option<Box<Http1Connection>> {
         let now = clock::monotonic();
         let mut idle = self.idle.lock();
@@ -353,6 +361,7 @@ impl Http1Pool {
                 last.connection.responses >= KEEP_ALIVE_THRESHOLD && idle_for < WARM_WINDOW;
             return Some(last.connection);
         }
+
         // The newest connection is too old, so all are.
         let stale = std::mem::take(&mut *idle);
         drop(idle);
@@ -361,7 +370,7 @@ impl Http1Pool {
     }
 
     fn return_idle(&self, connection: Box<Http1Connection>) {
-        // Idle connections must not take the last places from other servers.
+        // Idle connections must not take the last shared permits from other servers.
         if self
             .shared_limit
             .get()
@@ -369,6 +378,7 @@ impl Http1Pool {
         {
             return;
         }
+
         let since = clock::monotonic();
         let mut idle = self.idle.lock();
         if idle.len() < self.limits.idle {
@@ -387,6 +397,7 @@ impl Http1Pool {
                     .ok_or_else(|| self.busy_error())
             })
             .transpose()?;
+
         let (stream, meter) = self.route.dial().await?;
         let (sender, future) = http1::Builder::new()
             .max_headers(MAX_HEADERS)
@@ -395,6 +406,7 @@ impl Http1Pool {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| SendError::NotSent(error.to_string()))?;
+
         let driver = ConnectionDriver {
             future: Some(future),
         };
@@ -423,10 +435,10 @@ impl Http1Pool {
     }
 }
 
-/// After this many answers on one connection, the server is known to keep connections alive.
+/// After this many responses on one connection, the server is known to keep connections alive.
 const KEEP_ALIVE_THRESHOLD: u8 = 8;
-/// Such a server closes a connection within this time after a response only if it ends. That may
-/// also happen a moment after any check.
+/// How long a kept-alive connection counts as warm after a response. Within this time a server
+/// closes it only if it shuts down, which may also happen just after any check.
 const WARM_WINDOW: Duration = Duration::from_millis(1);
 
 /// How many bytes a connection reads ahead.
@@ -497,6 +509,7 @@ fn exchange(
     meter.set_eof_check(!*is_warm);
     let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
     meter.set_eof_check(false);
+
     let written_before = meter.written();
     let response = if closed || !sender.is_ready() {
         let error = SendError::NotSent("the connection was closed".to_owned());
@@ -512,6 +525,7 @@ fn exchange(
             unsent: None,
         })
     };
+
     async move {
         // Without a waker, it must not wait because the task has used up its budget.
         let mut response = std::pin::pin!(tokio::task::unconstrained(response?));
@@ -528,6 +542,7 @@ fn exchange(
             }
         });
         let (sent, written) = (sent.await, meter.written() > written_before);
+
         match sent {
             Some(Ok(response)) => {
                 *responses = KEEP_ALIVE_THRESHOLD.min(*responses + 1);
@@ -564,6 +579,7 @@ fn classify(error: &hyper::Error, written: bool) -> SendError {
         }
         source = inner.source();
     }
+
     let text = describe(error);
     if written && error.is_parse() {
         return SendError::Malformed(text);
@@ -578,7 +594,7 @@ fn classify(error: &hyper::Error, written: bool) -> SendError {
 /// The body of a response, and the connection it arrives on.
 pub struct HttpExchange {
     incoming: Incoming,
-    /// `None` after the connection has been returned to the pool.
+    /// The connection, or `None` once it has been returned to the pool or has failed.
     connection: Option<Box<Http1Connection>>,
     pool: Arc<Http1Pool>,
     _permit: OwnedSemaphorePermit,
@@ -606,8 +622,8 @@ impl HttpExchange {
         self.incoming.is_end_stream()
     }
 
-    /// The next chunk of the body. At the end, the connection returns to the pool if it can be used
-    /// again.
+    /// Polls for the next chunk of the body. At the end, the connection returns to the pool if it
+    /// can be used again.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
         let mut no_waker = Context::from_waker(Waker::noop());
         loop {
@@ -625,6 +641,7 @@ impl HttpExchange {
                     ))));
                 }
             }
+
             let frame = std::task::ready!(frame);
             match frame {
                 None => {
@@ -665,6 +682,7 @@ impl HttpExchange {
         if self.is_end() {
             return Ok(Some(first));
         }
+
         let mut buffer = BytesMut::from(&*first);
         while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx))
             .await

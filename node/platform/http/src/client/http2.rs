@@ -39,13 +39,13 @@ use crate::{CONNECTION_WINDOW, body, tunnel_mark};
 
 /// How many calls share a connection before another one is opened.
 const CALLS_PER_CONNECTION: usize = 2_048;
-/// The most connections of a pool.
+/// The maximum number of connections in a pool.
 const MAX_CONNECTIONS: usize = 8;
-/// The same for another node. A node accepts 4,096 connections of all others together, also those
-/// of its groups. More would not help: 1,024 unread uploads use up these windows, and an app takes
-/// no more calls at a time.
+/// The maximum number of connections to another node. A node accepts 4,096 connections of all
+/// others together, also those of its groups. More would not help: 1,024 unread uploads use up
+/// these windows, and an app takes no more calls at a time.
 const MAX_CONNECTIONS_TO_NODE: usize = 16;
-/// As how many calls one counts that goes to another node: 128 of them, or 32 with a large body,
+/// The weight of a call to another node: 128 such calls, or 32 with a large body,
 /// share a connection. Even if none of their data is read, half of the window is left.
 const NODE_CALL_WEIGHT: usize = CALLS_PER_CONNECTION / 128;
 const NODE_UPLOAD_WEIGHT: usize = CALLS_PER_CONNECTION / 32;
@@ -53,7 +53,7 @@ const NODE_UPLOAD_WEIGHT: usize = CALLS_PER_CONNECTION / 32;
 const SMALL_BODY: u64 = 64 * 1024;
 /// The flow-control window of a call, in bytes.
 const STREAM_WINDOW: u32 = 256 * 1024;
-/// How often a silent node is pinged, and how long it may take to answer.
+/// How often a node that sends nothing is pinged, and how long it may take to respond.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -93,7 +93,7 @@ impl Http2Connection {
     }
 }
 
-/// Counts a call on a connection until it is dropped. The second field says as how many.
+/// Counts a call on a connection until it is dropped. The second field is the call's weight.
 struct ConnectionUse(Arc<Http2Connection>, usize);
 
 impl ConnectionUse {
@@ -111,8 +111,8 @@ impl Drop for ConnectionUse {
 }
 
 impl Http2Pool {
-    /// Opens no connection yet. `head` is the largest header list of a response in bytes. A
-    /// connection without calls is closed after `idle_timeout`.
+    /// Creates a pool without connecting. `head` is the largest header list of a response in bytes.
+    /// A connection without calls is closed after `idle_timeout`.
     ///
     /// # Errors
     ///
@@ -126,12 +126,12 @@ impl Http2Pool {
         Self::open(address, head, (idle_timeout, false), tasks)
     }
 
-    /// For another node of the cluster. Its connections stay open until pings show that the node is
-    /// gone.
+    /// Creates a pool for another node of the cluster. Its connections stay open until pings show
+    /// that the node is gone.
     ///
     /// # Errors
     ///
-    /// As [`Http2Pool::new`].
+    /// The same as for [`Http2Pool::new`].
     pub fn to_node(
         address: ServerAddress,
         head: usize,
@@ -178,8 +178,8 @@ impl Http2Pool {
     ///
     /// [`SendError::Dial`] or [`SendError::NotSent`] if no connection can be opened.
     pub async fn ensure_connected(&self) -> Result<(), SendError> {
-        // With room for any call: one whose body can be sent only once must not fail because it
-        // needs a new connection.
+        // Require capacity for the heaviest call. A call whose body can be sent only once must not
+        // fail because it needs a new connection.
         let weight = if self.to_node { NODE_UPLOAD_WEIGHT } else { 1 };
         self.acquire_connection(weight).await.map(drop)
     }
@@ -205,6 +205,7 @@ impl Http2Pool {
         {
             request = without_length(request);
         }
+
         // A connection may have ended since it was last used. Nothing was sent then, and the second
         // try opens another one.
         for _ in 0..2 {
@@ -220,6 +221,7 @@ impl Http2Pool {
                 tracing::trace!(%error, "an HTTP/2 connection to the app has ended");
                 continue;
             }
+
             if !gate() {
                 return Err(SendError::Forbidden);
             }
@@ -249,6 +251,7 @@ impl Http2Pool {
         Err(SendError::NotSent("the connection was closed".to_owned()))
     }
 
+    /// Converts a request to HTTP/2, with the scheme and the authority in its URI.
     fn with_absolute_uri(&self, mut request: Request<Body>) -> Request<Body> {
         request.headers_mut().remove(http::header::HOST);
         let mut parts = std::mem::take(request.uri_mut()).into_parts();
@@ -261,13 +264,14 @@ impl Http2Pool {
         if parts.path_and_query.is_none() {
             parts.path_and_query = Some(uri::PathAndQuery::from_static("/"));
         }
+
         // This cannot fail, because scheme, authority and path are all set.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         *request.version_mut() = http::Version::HTTP_2;
         request
     }
 
-    /// As how many calls this one counts.
+    /// Returns how many calls this request counts as on its connection.
     fn call_weight(&self, request: &Request<Body>) -> usize {
         let is_small = request
             .body()
@@ -280,11 +284,12 @@ impl Http2Pool {
         }
     }
 
-    /// A connection for one more call, which counts as `weight`. Opens one if necessary.
+    /// Reserves capacity for a call of this `weight` on a connection. Opens one if necessary.
     async fn acquire_connection(&self, weight: usize) -> Result<ConnectionUse, SendError> {
         if let Some(connection_use) = self.try_acquire_connection(weight) {
             return Ok(connection_use);
         }
+
         let requested_at = clock::monotonic();
         let mut last_failure = self.dialling.lock().await;
         if let Some(connection_use) = self.try_acquire_connection(weight) {
@@ -297,6 +302,7 @@ impl Http2Pool {
         {
             return Err(SendError::NotSent(reason.clone()));
         }
+
         let connection = self
             .connect()
             .await
@@ -306,7 +312,8 @@ impl Http2Pool {
         Ok(connection_use)
     }
 
-    /// The least used connection. `None` if all are full and another one may be opened.
+    /// Reserves capacity on the least used connection. Returns `None` if all are full and another
+    /// one may be opened.
     fn try_acquire_connection(&self, weight: usize) -> Option<ConnectionUse> {
         let connections = self.prune_connections();
         let least_used = connections
@@ -351,6 +358,7 @@ impl Http2Pool {
             }
             None => self.address.dial().await?,
         };
+
         let mut builder = http2::Builder::new(TaskSpawner(self.tasks.clone()));
         builder
             .timer(TokioTimer::new())
@@ -362,6 +370,7 @@ impl Http2Pool {
                 .keep_alive_interval(PING_INTERVAL)
                 .keep_alive_timeout(PING_TIMEOUT);
         }
+
         let handshake = tokio::time::timeout(
             self.address.timeout,
             builder.handshake(TokioIo::new(stream)),
@@ -372,6 +381,7 @@ impl Http2Pool {
             Ok(Err(error)) => return Err(SendError::NotSent(describe(&error))),
             Err(_) => return Err(SendError::NotSent("HTTP/2 handshake timeout".to_owned())),
         };
+
         let tasks = self.tasks.clone();
         self.tasks.spawn(TaskKind::Work, "app-http2", async move {
             tokio::select! {
@@ -382,6 +392,7 @@ impl Http2Pool {
                 },
             }
         });
+
         let idle_since = Mutex::new(clock::monotonic());
         Ok(Arc::new(Http2Connection {
             sender,
@@ -397,6 +408,7 @@ fn capture_body_error(request: Request<Body>) -> (Request<Body>, Option<Arc<Once
     if request.body().as_full().is_some() {
         return (request, None);
     }
+
     let failure = Arc::<OnceLock<String>>::default();
     let noticed = failure.clone();
     (
@@ -410,6 +422,7 @@ fn capture_body_error(request: Request<Body>) -> (Request<Body>, Option<Arc<Once
     )
 }
 
+/// A body that records its first error in `failure`.
 struct ErrorCapturingBody {
     body: Body,
     failure: Arc<OnceLock<String>>,
@@ -527,7 +540,7 @@ impl<H: Unpin> http_body::Body for HeldBody<H> {
 }
 
 impl Http2Response {
-    /// The body with its trailers. `held` is dropped when the body ends.
+    /// Converts the response into a body with its trailers. `held` is dropped when the body ends.
     pub fn into_body(self, held: impl Send + Unpin + 'static) -> Body {
         Body::stream(HeldBody {
             response: self,
@@ -545,7 +558,7 @@ impl Http2Response {
         self.incoming.is_end_stream()
     }
 
-    /// The next chunk of the body, or `None` at its end. Ignores trailers.
+    /// Polls for the next chunk of the body. Yields `None` at its end. Ignores trailers.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
         loop {
             match std::task::ready!(body::poll_incoming(

@@ -21,8 +21,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::egress;
 
-/// Detects a server whose machine is gone. HTTP/2 pings are no option: gRPC servers refuse them at
-/// this rate.
+/// Detects a server whose machine is gone. HTTP/2 pings are not an option: gRPC servers refuse them
+/// at this rate.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(10))
     .with_interval(Duration::from_secs(5))
@@ -38,11 +38,12 @@ pub struct ServerAddress {
     pub host: String,
     /// The TCP port.
     pub port: u16,
-    /// `None`: plain TCP.
+    /// The TLS settings, or `None` for plain TCP.
     pub tls: Option<TlsTarget>,
     /// The time limit for connecting, and again for the TLS handshake.
     pub timeout: Duration,
-    /// The server is no part of the node or its cluster, so the rules of [`egress`] apply.
+    /// Whether the server is outside the node and its cluster, so that the rules of [`egress`]
+    /// apply.
     pub is_external: bool,
 }
 
@@ -62,7 +63,7 @@ pub enum DialError {
     /// No process listens at this `host:port`.
     #[error("dial tcp {0}: connect: connection refused")]
     Refused(String),
-    /// This `host:port` has not answered within [`ServerAddress::timeout`].
+    /// This `host:port` has not responded within [`ServerAddress::timeout`].
     #[error("dial tcp {0}: i/o timeout")]
     Timeout(String),
     /// Any other failure at this `host:port`, for example a name that does not resolve or a
@@ -75,7 +76,7 @@ pub enum DialError {
 }
 
 impl ServerAddress {
-    /// `host:port`, with an IPv6 address in brackets.
+    /// Returns `host:port`, with an IPv6 address in brackets.
     pub fn authority(&self) -> String {
         if self.host.contains(':') && !self.host.starts_with('[') {
             format!("[{}]:{}", self.host, self.port)
@@ -89,7 +90,7 @@ impl ServerAddress {
     ///
     /// # Errors
     ///
-    /// As [`ServerAddress::connect`], and [`DialError::Tls`] if the handshake fails.
+    /// The errors of [`ServerAddress::connect`], and [`DialError::Tls`] if the handshake fails.
     pub async fn dial(&self) -> Result<(ClientStream, Arc<ByteMeter>), DialError> {
         self.secure(self.connect().await?).await
     }
@@ -106,6 +107,7 @@ impl ServerAddress {
         let Some(tls) = &self.tls else {
             return Ok(ClientStream::plain(tcp));
         };
+
         let handshake = TlsConnector::from(tls.config.clone()).connect(tls.name.clone(), tcp);
         match tokio::time::timeout(self.timeout, handshake).await {
             Ok(Ok(stream)) => Ok(ClientStream::metered(ClientIo::Tls(Box::new(stream)))),
@@ -150,6 +152,7 @@ impl ServerAddress {
                 connected => connected,
             }
         };
+
         match tokio::time::timeout(self.timeout, connect).await {
             Ok(Ok(tcp)) => {
                 tcp.keep_alive(&KEEPALIVE);
@@ -164,11 +167,12 @@ impl ServerAddress {
     }
 }
 
-/// The text of a hyper error with its causes. Uses Dapr's text if there is one.
+/// Formats a hyper error with its causes. Uses Dapr's text if there is one.
 pub fn describe(error: &hyper::Error) -> String {
     if error.is_incomplete_message() {
         return "EOF".to_owned();
     }
+
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(inner) = source {
@@ -179,6 +183,7 @@ pub fn describe(error: &hyper::Error) -> String {
         if inner.downcast_ref().is_some_and(is_truncation) {
             return "unexpected EOF".to_owned();
         }
+
         let inner_text = match inner.downcast_ref::<std::io::Error>() {
             Some(io) => tls_text(io),
             None => inner.to_string(),
@@ -192,7 +197,8 @@ pub fn describe(error: &hyper::Error) -> String {
     text
 }
 
-/// The text for a failed handshake. For a certificate that is not trusted, it is Dapr's text.
+/// Formats the error of a failed handshake. For a certificate that is not trusted, it is Dapr's
+/// text.
 fn tls_text(error: &io::Error) -> String {
     use tokio_rustls::rustls::Error as Rustls;
     let inner = error
@@ -207,7 +213,7 @@ fn tls_text(error: &io::Error) -> String {
     }
 }
 
-/// Counts the bytes of a connection, and notes a reset.
+/// Counts the bytes of a connection, and records a reset.
 #[derive(Debug, Default)]
 pub struct ByteMeter {
     written: AtomicU64,

@@ -39,8 +39,8 @@ pub enum Error {
     Rustls(#[from] RustlsError),
 }
 
-/// Accepts any certificate. For apps, which run on the same machine. Dapr does not verify them
-/// either.
+/// Returns a configuration that accepts any certificate. It is for apps, which run on the same
+/// machine. Dapr does not verify them either.
 pub fn unverified() -> Arc<ClientConfig> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
     CONFIG
@@ -48,15 +48,15 @@ pub fn unverified() -> Arc<ClientConfig> {
         .clone()
 }
 
-/// Like [`unverified`], for apps that speak HTTP/2. gRPC servers expect the protocol in the
-/// handshake.
+/// Returns a configuration like [`unverified`], for apps that speak HTTP/2. gRPC servers expect the
+/// protocol in the handshake.
 pub fn unverified_http2() -> Arc<ClientConfig> {
     let mut config = (*unverified()).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Arc::new(config)
 }
 
-/// The same settings, with the client certificate, but it accepts any certificate of the server.
+/// Returns a copy of `config` that accepts any server certificate. It keeps the client certificate.
 pub fn without_verification(config: &ClientConfig) -> Arc<ClientConfig> {
     let mut config = config.clone();
     config
@@ -67,21 +67,22 @@ pub fn without_verification(config: &ClientConfig) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-/// Verifies with the machine's trust store, or with built-in root certificates if it has none.
+/// Returns a configuration that verifies with the machine's trust store, or with built-in root
+/// certificates if it has none.
 pub fn public() -> Arc<ClientConfig> {
     static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
     CONFIG.get_or_init(|| anonymous(machine_verifier())).clone()
 }
 
-/// Like [`public`], for servers that speak HTTP/2.
+/// Returns a configuration like [`public`], for servers that speak HTTP/2.
 pub fn public_http2() -> Arc<ClientConfig> {
     let mut config = (*public()).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Arc::new(config)
 }
 
-/// Verifies with the endpoint's own root certificate if it has one, and uses its client certificate
-/// if it has one.
+/// Builds the configuration for an endpoint, with its own root certificate and client certificate
+/// if it has them.
 ///
 /// # Errors
 ///
@@ -90,12 +91,12 @@ pub fn endpoint(tls: &ClientTls) -> Result<Arc<ClientConfig>, Error> {
     endpoint_without_suites(tls, &[])
 }
 
-/// Like [`endpoint`], but it does not offer the cipher suites with these numbers, nor a version
-/// that has no other suite.
+/// Builds a configuration like [`endpoint`] that does not offer the cipher suites with these
+/// numbers, nor a version that has no other suite.
 ///
 /// # Errors
 ///
-/// As [`endpoint`], or no suite is left.
+/// The errors of [`endpoint`], or no suite is left.
 pub fn endpoint_without_suites(
     tls: &ClientTls,
     excluded: &[u16],
@@ -103,12 +104,14 @@ pub fn endpoint_without_suites(
     if *tls == ClientTls::default() && excluded.is_empty() {
         return Ok(public());
     }
+
     let verifier = match &tls.root_ca {
         Some(pem) => Arc::new(ServerVerifier::Trusting(TrustedCertificates::new(
             parse_certificates(pem, "rootCA")?,
         )?)),
         None => machine_verifier(),
     };
+
     let builder = builder(verifier, excluded)?;
     let config = match (&tls.certificate, &tls.private_key) {
         (Some(certificate), Some(key)) => {
@@ -122,14 +125,15 @@ pub fn endpoint_without_suites(
     Ok(Arc::new(config))
 }
 
-/// Why a handshake has failed. The text has no name or address, so a client from outside may see
-/// it.
+/// Describes why a handshake has failed. The text has no name or address, so a client from outside
+/// may see it.
 pub fn failure_reason(error: &io::Error) -> &'static str {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     use CertificateError::{
         BadSignature, ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer,
     };
     use RustlsError::{AlertReceived, InvalidCertificate, InvalidMessage, PeerIncompatible};
+
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(InvalidCertificate(UnknownIssuer | BadSignature)) => {
             "the server's certificate is not trusted"
@@ -174,7 +178,7 @@ fn machine_verifier() -> Arc<ServerVerifier> {
         .clone()
 }
 
-/// With all cipher suites, and without a client certificate.
+/// Builds a configuration with all cipher suites, and without a client certificate.
 fn anonymous(verifier: Arc<ServerVerifier>) -> Arc<ClientConfig> {
     Arc::new(
         builder(verifier, &[])
@@ -191,6 +195,7 @@ fn builder(
     provider
         .cipher_suites
         .retain(|suite| !excluded.contains(&suite.suite().into()));
+
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()?;
     Ok(builder

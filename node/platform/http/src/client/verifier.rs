@@ -1,7 +1,7 @@
 //! Decides whether the certificate of a server is trusted.
 //!
 //! A trust store may have authorities, and certificates of servers. The library knows only the
-//! first kind, and refuses what `openssl req -x509` makes: such a certificate calls itself an
+//! first kind, and refuses the output of `openssl req -x509`: such a certificate calls itself an
 //! authority, and often has only a common name.
 
 use tokio_rustls::rustls::client::danger::{
@@ -26,11 +26,12 @@ const BASIC_CONSTRAINTS: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x13];
 #[derive(Debug)]
 pub(super) struct TrustedCertificates {
     authorities: RootCertStore,
-    /// A server may show one of these as its own.
+    /// The certificates that a server may present directly as its own.
     listed: Vec<CertificateDer<'static>>,
 }
 
-/// In both cases the server must prove that it has the key of its certificate.
+/// How a server's certificate is verified. In both cases the server must prove that it has the
+/// certificate's key.
 #[derive(Debug)]
 pub(super) enum ServerVerifier {
     AcceptAny,
@@ -50,7 +51,7 @@ impl TrustedCertificates {
         })
     }
 
-    /// The machine's trust store, or built-in root certificates if it has none.
+    /// Loads the machine's trust store, or built-in root certificates if it has none.
     pub fn from_system() -> Self {
         let listed = rustls_native_certs::load_native_certs().certs;
         let mut authorities = RootCertStore::empty();
@@ -58,12 +59,15 @@ impl TrustedCertificates {
         if listed.is_empty() {
             authorities.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         }
+
         Self {
             authorities,
             listed,
         }
     }
 
+    /// Verifies the chain and the name. A listed certificate needs no issuer, and may match by its
+    /// common name.
     fn verify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -89,6 +93,7 @@ impl TrustedCertificates {
             }
             result => result?,
         }
+
         match verify_server_name(&parsed, name) {
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                 presented,
@@ -104,8 +109,8 @@ impl TrustedCertificates {
     }
 }
 
-/// False if the certificate says `CA:FALSE`. The library does not check that for a certificate in
-/// the trust store.
+/// Whether the certificate may act as an authority, which it may unless it says `CA:FALSE`. The
+/// library does not check that for a certificate in the trust store.
 fn may_sign(certificate: &&CertificateDer<'_>) -> bool {
     let mut extensions = (0..certificate.len())
         .filter_map(|offset| certificate[offset..].strip_prefix(&BASIC_CONSTRAINTS));
@@ -134,12 +139,13 @@ fn is_issuer_missing(error: &CertificateError) -> bool {
     )
 }
 
-/// Searches the bytes of the subject. That is exact enough only for a certificate that the operator
-/// has chosen.
+/// Whether the subject has this common name. This searches the subject's bytes, which is exact
+/// enough only for a certificate that the operator has chosen.
 fn has_common_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else {
         return false;
     };
+
     parsed
         .subject()
         .windows(COMMON_NAME.len() + 2 + name.len())

@@ -1,4 +1,4 @@
-//! Error details for programs, as gRPC messages and as JSON.
+//! Machine-readable error details, as gRPC messages and as JSON.
 //!
 //! Source: the messages `ErrorInfo`, `ResourceInfo` and `BadRequest` of Google's
 //! `google/rpc/error_details.proto`.
@@ -23,7 +23,7 @@ pub enum ErrorDetail {
 }
 
 impl ErrorDetail {
-    /// The message for the details of a gRPC status.
+    /// Encodes this detail for a gRPC status.
     pub fn to_any(&self) -> Any {
         match self {
             ErrorDetail::Reason(reason, entries) => {
@@ -64,7 +64,7 @@ impl ErrorDetail {
         }
     }
 
-    /// The JSON object in `details`, as in Dapr.
+    /// Returns the JSON object for the `details` array, in Dapr's format.
     pub fn to_json(&self) -> Value {
         match self {
             ErrorDetail::Reason(reason, entries) => {

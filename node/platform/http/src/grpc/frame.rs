@@ -1,5 +1,5 @@
-//! Messages on a gRPC stream. Before each message there is one byte that says whether it is
-//! compressed, and four with its length.
+//! Framing of messages on a gRPC stream. Each message has a prefix: a one-byte compression flag and
+//! a four-byte length.
 //!
 //! Source: "gRPC over HTTP2", the rule `Length-Prefixed-Message`.
 
@@ -16,12 +16,13 @@ use super::{Code, GrpcStatus};
 use crate::body;
 use crate::body::{Body, CollectPace};
 
-/// The number of bytes before a message.
+/// The length of a message's prefix, in bytes.
 const PREFIX_LEN: usize = 5;
-/// How many bytes of a message that is too large are kept, and how long they may take.
+/// How many leading bytes of an oversized message are kept for the error.
 const MAX_BEGINNING_BYTES: usize = 4_096;
+/// How long to wait for the leading bytes of an oversized message.
 const BEGINNING_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most fields of a message, at all levels.
+/// The maximum number of fields in a message, including nested ones.
 const MAX_FIELDS: u64 = 400_000;
 /// The memory of a decoded field, in bytes.
 const FIELD_BYTES: u64 = 256;
@@ -97,8 +98,8 @@ pub fn encode(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
-/// Decodes a message of a client or an app. Its fields count as body memory while the second value
-/// lives.
+/// Decodes a message from a client or an app. Its fields count as body memory until the returned
+/// `HeldMemory` is dropped.
 ///
 /// # Errors
 ///
@@ -110,7 +111,8 @@ pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory
     Ok((M::decode(message)?, memory))
 }
 
-/// As [`decode`], but a large message is decoded in `pool`, in the share of `user`.
+/// Decodes a message like [`decode`], but offloads a large one to `pool`, where it counts against
+/// the share of `user`.
 ///
 /// # Errors
 ///
@@ -127,7 +129,8 @@ pub async fn decode_in<M: Name + Default + 'static>(
     }
 }
 
-/// Counts the memory that a message needs when it is decoded. `name` is the full name of its type.
+/// Reserves the memory that a message needs when it is decoded. `name` is the full name of its
+/// type.
 ///
 /// # Errors
 ///
@@ -138,19 +141,21 @@ pub fn hold_fields(name: &str, message: &[u8]) -> Result<HeldMemory, OverBudget>
     HeldMemory::for_tree(fields * FIELD_BYTES)
 }
 
-/// The messages of a body, one after the other.
+/// Reads the messages of a streaming body one at a time.
 pub struct GrpcMessages {
     body: Body,
     /// Data that has been read but not returned.
     buffer: BytesMut,
-    /// The largest message in bytes.
+    /// The maximum size of a message, in bytes.
     limit: u64,
-    /// Counts a large message while it arrives. `None`: see [`uncounted`](Self::uncounted).
+    /// The memory reserved for a large message while it arrives. `None` after
+    /// [`uncounted`](Self::uncounted).
     memory: Option<HeldMemory>,
 }
 
 impl GrpcMessages {
-    /// `limit` is the largest message in bytes. The stream as a whole has no limit.
+    /// Creates a reader for messages of up to `limit` bytes each. The stream as a whole has no
+    /// limit.
     pub fn new(body: Body, limit: u64) -> Self {
         Self {
             body,
@@ -160,7 +165,9 @@ impl GrpcMessages {
         }
     }
 
-    /// For the stream with the responses of an app. It must not end because the requests have filled
+    /// Exempts this stream from the body memory limit.
+    ///
+    /// The stream of an app's responses needs this: it must not fail because requests have filled
     /// the body memory.
     #[must_use]
     pub fn uncounted(self) -> Self {
@@ -170,8 +177,9 @@ impl GrpcMessages {
         }
     }
 
-    /// The next message, without a time limit. `None` at the end of the stream. A large one is
-    /// decoded in `pool`, in the share of `user`.
+    /// Reads the next message, without a time limit. Returns `None` at the end of the stream.
+    ///
+    /// A large message is decoded in `pool`, where it counts against the share of `user`.
     ///
     /// # Errors
     ///
@@ -188,13 +196,16 @@ impl GrpcMessages {
                     .resize(self.buffer.len().saturating_sub(LARGE_BODY) as u64)
                     .map_err(body::Error::from)?;
             }
+
             if let Some(message) = take_message(&mut self.buffer, self.limit)? {
                 if message.len() > LARGE_BODY {
-                    // The rest would keep the large buffer for as long as the stream lasts.
+                    // Without a copy, the remaining bytes would keep the large buffer alive for as
+                    // long as the stream lasts.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
                 return Ok(Some(decode_in(pool, user, message).await?.0));
             }
+
             match self.body.next_chunk().await? {
                 Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None if self.buffer.is_empty() => return Ok(None),
@@ -208,14 +219,15 @@ impl GrpcMessages {
 ///
 /// # Errors
 ///
-/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::TrailingData`] if there
-/// are several.
+/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::TrailingData`] if
+/// there are several.
 pub async fn read_unary(mut body: Body, limit: u64) -> Result<Bytes, Error> {
     let mut result = read_single_message(&mut body, limit).await;
     if let Err(Error::TooLarge { beginning, .. }) = &mut result {
         let _elapsed =
             tokio::time::timeout(BEGINNING_TIMEOUT, read_beginning(&mut body, beginning)).await;
     }
+
     if let Err(
         Error::TooLarge { .. }
         | Error::Compressed
@@ -226,9 +238,11 @@ pub async fn read_unary(mut body: Body, limit: u64) -> Result<Bytes, Error> {
         // The client may still be sending, and reads the error only after that.
         body.discard().await;
     }
+
     result
 }
 
+/// Reads the leading bytes of an oversized message into `beginning`.
 async fn read_beginning(body: &mut Body, beginning: &mut Vec<u8>) {
     while beginning.len() < MAX_BEGINNING_BYTES
         && let Ok(Some(chunk)) = body.next_chunk().await
@@ -237,12 +251,14 @@ async fn read_beginning(body: &mut Body, beginning: &mut Vec<u8>) {
     }
 }
 
+/// Reads one message and checks that the body ends after it.
 async fn read_single_message(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
     let mut pace = CollectPace::default();
     let first = body
         .next_chunk_paced(&mut pace)
         .await?
         .ok_or(Error::Truncated)?;
+
     // Usually the message is in one chunk and need not be copied.
     let message = match parse_prefix(&first, limit)? {
         Some(length) if first.len() == PREFIX_LEN + length => first.slice(PREFIX_LEN..),
@@ -263,6 +279,7 @@ async fn read_single_message(body: &mut Body, limit: u64) -> Result<Bytes, Error
             }
         }
     };
+
     // Wait for the end of the body.
     while let Some(chunk) = body.next_chunk_paced(&mut pace).await? {
         if !chunk.is_empty() {
@@ -272,7 +289,7 @@ async fn read_single_message(body: &mut Body, limit: u64) -> Result<Bytes, Error
     Ok(message)
 }
 
-/// Takes the first message out of the data, if it is complete.
+/// Takes the first message out of the buffer, if it is complete.
 fn take_message(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Error> {
     let Some(length) = parse_prefix(buffer, limit)? else {
         return Ok(None);
@@ -280,11 +297,12 @@ fn take_message(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Erro
     if buffer.len() < PREFIX_LEN + length {
         return Ok(None);
     }
+
     buffer.advance(PREFIX_LEN);
     Ok(Some(buffer.split_to(length).freeze()))
 }
 
-/// The message in a body that has been read completely.
+/// Extracts the message from a fully buffered body.
 ///
 /// # Errors
 ///
@@ -299,11 +317,13 @@ pub fn extract_message(mut frame: Bytes, limit: u64) -> Result<Bytes, Error> {
     }
 }
 
-/// The length of the message that begins here. `None` if its prefix is not complete.
+/// Parses the prefix at the start of `buffer` and returns the message length, or `None` if the
+/// prefix is incomplete.
 fn parse_prefix(buffer: &[u8], limit: u64) -> Result<Option<usize>, Error> {
     let Some([compressed, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>() else {
         return Ok(None);
     };
+
     let length = u32::from_be_bytes(*length);
     if u64::from(length) > limit {
         let beginning =
@@ -314,6 +334,7 @@ fn parse_prefix(buffer: &[u8], limit: u64) -> Result<Option<usize>, Error> {
             beginning,
         });
     }
+
     if *compressed != 0 {
         return Err(Error::Compressed);
     }

@@ -16,19 +16,20 @@ use crate::trace_context::TRACEPARENT;
 pub(crate) const TRACE_BIN: HeaderName = HeaderName::from_static("grpc-trace-bin");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// Whether the content type is `application/grpc`, with or without a format behind it.
+/// Whether the content type is `application/grpc`, with or without a suffix for the format.
 pub fn is_grpc(content_type: &HeaderValue) -> bool {
     let rest = content_type.as_bytes().strip_prefix(b"application/grpc");
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// How long the caller waits, if it has sent `grpc-timeout`: at most eight digits and a unit.
+/// Parses the caller's `grpc-timeout` header, which consists of at most eight digits and a unit.
 pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
     let text = metadata.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let is_number =
         (1..=8).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
     let number: u64 = digits.parse().ok().filter(|_| is_number)?;
+
     match unit {
         "H" => Some(Duration::from_secs(number * 3_600)),
         "M" => Some(Duration::from_secs(number * 60)),
@@ -40,7 +41,7 @@ pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// Converts the headers of an HTTP request or answer into metadata.
+/// Converts the headers of an HTTP request or response into metadata.
 pub fn into_metadata(headers: HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::with_capacity(headers.len() + 1);
     let mut previous_name = None;
@@ -52,10 +53,12 @@ pub fn into_metadata(headers: HeaderMap) -> HeaderMap {
         }
         previous_name = name;
     }
+
     write_trace(&mut metadata);
     metadata
 }
 
+/// Adds the prefix `dapr-` to a name that has a meaning in HTTP or gRPC itself.
 fn to_metadata_name(name: HeaderName) -> HeaderName {
     let is_reserved = is_permanent_header(name.as_str()) || name.as_str().starts_with("grpc-");
     if !is_reserved {
@@ -103,11 +106,12 @@ fn is_permanent_header(name: &str) -> bool {
 ///
 /// # Errors
 ///
-/// The map has no room for one more.
+/// The header map is full.
 pub fn read_trace(headers: &mut HeaderMap) -> Result<(), MaxSizeReached> {
     if headers.contains_key(TRACEPARENT) {
         return Ok(());
     }
+
     let binary_trace = headers
         .get(TRACE_BIN)
         .and_then(|binary| BINARY.decode(binary.as_bytes()).ok());

@@ -16,7 +16,7 @@ use super::detail::ErrorDetail;
 use crate::body::Body;
 use crate::observed::ReadFrame;
 
-/// The `content-type` of gRPC requests and answers.
+/// The `content-type` of gRPC requests and responses.
 pub const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -41,14 +41,14 @@ const MAX_DETAIL_BODY_BYTES: usize = 1_024;
 pub struct GrpcStatus {
     /// Sent as `grpc-status`.
     pub code: Code,
-    /// The text for people, not escaped. Sent as `grpc-message`, unless it is empty.
+    /// The human-readable text, not escaped. Sent as `grpc-message`, unless it is empty.
     pub message: String,
     /// An encoded `google.rpc.Status`. Empty if there are no details.
     pub details: Bytes,
 }
 
 impl GrpcStatus {
-    /// A status without details.
+    /// Creates a status without details.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self {
             code,
@@ -57,7 +57,7 @@ impl GrpcStatus {
         }
     }
 
-    /// A status whose `details` are sent in `grpc-status-details-bin`.
+    /// Creates a status whose `details` are sent in `grpc-status-details-bin`.
     pub fn with_details(code: Code, message: impl Into<String>, details: Vec<Any>) -> Self {
         let message = message.into();
         let status = rpc::Status {
@@ -72,8 +72,8 @@ impl GrpcStatus {
         }
     }
 
-    /// The gRPC error for an HTTP answer, as in Dapr: the message is the text of the status, and
-    /// the details contain the body.
+    /// Converts an HTTP response into a gRPC error, as in Dapr: the message is the text of the
+    /// status, and the details contain the body.
     pub fn from_http(status: StatusCode, body: &str) -> Self {
         let text = status.canonical_reason().unwrap_or_default();
         let excerpt = &body[..body.floor_char_boundary(MAX_DETAIL_BODY_BYTES)];
@@ -81,6 +81,7 @@ impl GrpcStatus {
             ("http.code", status.as_str().to_owned()),
             ("http.error_message", excerpt.to_owned()),
         ];
+
         Self::with_details(
             to_grpc_code(status),
             text,
@@ -91,6 +92,7 @@ impl GrpcStatus {
     /// Writes the status into trailers, or into the headers of a response without a message.
     pub fn write(&self, headers: &mut HeaderMap) {
         headers.insert(STATUS, HeaderValue::from(self.code as i32));
+
         if !self.message.is_empty() {
             let message = utf8_percent_encode(&self.message, ESCAPED).to_string();
             headers.insert(
@@ -98,6 +100,7 @@ impl GrpcStatus {
                 HeaderValue::try_from(message).unwrap_or_else(|_| HeaderValue::from_static("")),
             );
         }
+
         if !self.details.is_empty()
             && let Ok(details) = HeaderValue::try_from(BINARY.encode(&self.details))
         {
@@ -117,6 +120,7 @@ impl GrpcStatus {
         let details = headers
             .remove(DETAILS)
             .and_then(|details| BINARY.decode(details.as_bytes()).ok());
+
         Some(Self {
             code,
             message: message.unwrap_or_default(),
@@ -124,7 +128,7 @@ impl GrpcStatus {
         })
     }
 
-    /// A response that consists only of this status.
+    /// Builds a response that consists only of this status.
     pub fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::empty());
         response.headers_mut().insert(CONTENT_TYPE, GRPC);
@@ -132,7 +136,7 @@ impl GrpcStatus {
         response
     }
 
-    /// The JSON for callers over HTTP: `{"code":…,"message":…,"details":[…]}`.
+    /// Returns the JSON for HTTP callers: `{"code":…,"message":…,"details":[…]}`.
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = serde_json::json!({ "code": self.code as i32, "message": self.message });
         let details = rpc::Status::decode(self.details.clone())
@@ -166,6 +170,7 @@ impl GrpcStatus {
         } else {
             status.encode_to_vec().into()
         };
+
         Some(Self {
             code,
             message: status.message,
@@ -174,6 +179,7 @@ impl GrpcStatus {
     }
 }
 
+/// Converts a detail to JSON. An `ErrorInfo` is decoded, and any other message is given in base64.
 fn detail_to_json(any: &Any) -> serde_json::Value {
     let info = any
         .type_url
@@ -196,14 +202,14 @@ fn detail_to_json(any: &Any) -> serde_json::Value {
     }
 }
 
-/// The code in trailers or headers. `None` if there is none.
+/// Returns the status code in trailers or headers, if there is one.
 pub fn code_from_headers(headers: &HeaderMap) -> Option<Code> {
     headers
         .get(STATUS)
         .map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// The code with which a response ends here. `None` if the response goes on.
+/// Returns the final status code if `frame` ends the response, or `None` if the response continues.
 pub fn code_at_end(frame: ReadFrame<'_>) -> Option<Code> {
     match frame {
         Some(Ok(frame)) => frame.trailers_ref().and_then(code_from_headers),
@@ -211,7 +217,7 @@ pub fn code_at_end(frame: ReadFrame<'_>) -> Option<Code> {
     }
 }
 
-/// The HTTP status for a gRPC code, as in Dapr.
+/// Returns the HTTP status for a gRPC code, as in Dapr.
 pub fn to_http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -231,7 +237,8 @@ pub fn to_http_status(code: Code) -> StatusCode {
     }
 }
 
-/// The gRPC code for the HTTP status of an app, as in Dapr. This is not the reverse of [`to_http_status`].
+/// Returns the gRPC code for the HTTP status of an app, as in Dapr. This is not the reverse of
+/// [`to_http_status`].
 pub fn to_grpc_code(status: StatusCode) -> Code {
     match status {
         status if status.is_success() => Code::Ok,

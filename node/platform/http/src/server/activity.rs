@@ -10,7 +10,7 @@ use futures_util::task::AtomicWaker;
 
 use super::ServerLimits;
 
-/// What a connection is doing: its requests in flight, and since when it has been waiting.
+/// Tracks a connection's requests in flight and how long it has been waiting.
 #[derive(Debug)]
 pub struct ConnectionActivity {
     in_flight: AtomicU32,
@@ -18,17 +18,17 @@ pub struct ConnectionActivity {
     head_since: AtomicU64,
     /// When the last request ended.
     idle_since: AtomicU64,
-    /// Since when the client takes no more bytes. 0 if it does.
+    /// When the client stopped reading, or 0 if it is reading.
     unread_since: AtomicU64,
-    /// The client would take the end of the connection for the end of a response that is not
-    /// complete.
+    /// Whether the client would mistake a normal close for the end of a response that is still
+    /// incomplete.
     is_inside_response: AtomicBool,
     /// When the connection was accepted.
     pub opened: Instant,
     eviction: ConnectionEviction,
 }
 
-/// Whether a connection must make room for another one.
+/// The flags through which a full port evicts a connection.
 #[derive(Debug, Default)]
 struct ConnectionEviction {
     exempt: AtomicBool,
@@ -38,15 +38,16 @@ struct ConnectionEviction {
     task: AtomicWaker,
 }
 
-/// What closing a connection would cost.
+/// The state of a connection, which determines the cost of evicting it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionState {
-    /// It has had no complete head of a request since then.
+    /// No complete request head has arrived since this instant.
     Idle(Instant),
-    /// A response waits for the client since then.
+    /// A response has been waiting for the client since this instant.
     Unread(Instant),
+    /// A request is in flight.
     Busy,
-    /// It cannot be closed to make room.
+    /// The connection is exempt from eviction.
     Exempt,
 }
 
@@ -54,11 +55,11 @@ pub enum ConnectionState {
 #[derive(Debug)]
 pub struct RequestInFlight(Arc<ConnectionActivity>);
 
-/// What to do with a connection.
+/// The result of checking a connection's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionVerdict {
     Keep,
-    /// The connection has had no request for too long. Close it properly.
+    /// The connection has had no request for too long. Close it gracefully.
     Idle,
     /// The head of a request takes too long, or the client does not read its response. Cut the
     /// connection.
@@ -66,8 +67,8 @@ pub enum ConnectionVerdict {
 }
 
 impl ConnectionActivity {
-    /// A new connection. It counts as one whose first head has begun, so that a client that sends
-    /// nothing is cut, too.
+    /// Starts tracking a new connection. Its first head counts as begun, so that a client that
+    /// sends nothing also times out.
     pub fn new(now: Instant) -> Arc<Self> {
         let (head_since, idle_since) = (AtomicU64::new(now.0.max(1)), AtomicU64::new(now.0));
         let (in_flight, unread_since, is_inside_response) = Default::default();
@@ -96,24 +97,24 @@ impl ConnectionActivity {
         }
     }
 
-    /// From now on, the connection never has to make room.
+    /// Exempts the connection from eviction for the rest of its life.
     pub fn exempt_from_eviction(&self) {
         self.eviction.exempt.store(true, Ordering::Relaxed);
     }
 
-    /// Tells the connection's task to close it, unless the task finds a request first.
+    /// Signals the connection's task to close it, unless the task finds a request first.
     pub fn close_if_idle(&self) {
         self.eviction.if_idle.store(true, Ordering::Release);
         self.eviction.task.wake();
     }
 
-    /// Tells the connection's task to close it in any case.
+    /// Signals the connection's task to close it unconditionally.
     pub fn cut(&self) {
         self.eviction.forced.store(true, Ordering::Release);
         self.eviction.task.wake();
     }
 
-    /// Resolves when the connection must make room. Poll it after the connection, so that a request
+    /// Resolves when the connection is evicted. Poll it after the connection, so that a request
     /// that has just arrived is read first.
     pub async fn evicted(&self) {
         let ConnectionEviction {
@@ -122,6 +123,7 @@ impl ConnectionActivity {
             task,
             exempt: _,
         } = &self.eviction;
+
         std::future::poll_fn(|cx| {
             task.register(cx.waker());
             let close_requested =
@@ -171,8 +173,8 @@ impl ConnectionActivity {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Decides what to do with the connection. `heads` says whether an incomplete head can be told
-    /// from other traffic.
+    /// Checks the connection's timeouts. `heads` says whether an incomplete head can be
+    /// distinguished from other traffic.
     pub fn verdict(
         &self,
         now: Instant,
@@ -180,6 +182,7 @@ impl ConnectionActivity {
         heads: HeadProgress,
     ) -> ConnectionVerdict {
         let has_elapsed = |since: u64, span: Duration| now.saturating_since(Instant(since)) >= span;
+
         let unread_since = self.unread_since.load(Ordering::Relaxed);
         if unread_since != 0 && has_elapsed(unread_since, limits.unread_timeout) {
             return ConnectionVerdict::Stuck;
@@ -187,6 +190,7 @@ impl ConnectionActivity {
         if self.in_flight.load(Ordering::Relaxed) > 0 {
             return ConnectionVerdict::Keep;
         }
+
         let head_since = self.head_since.load(Ordering::Relaxed);
         if heads == HeadProgress::Visible && head_since != 0 {
             return if has_elapsed(head_since, limits.head_timeout) {
@@ -195,6 +199,7 @@ impl ConnectionActivity {
                 ConnectionVerdict::Keep
             };
         }
+
         if has_elapsed(self.idle_since.load(Ordering::Relaxed), limits.idle_timeout) {
             ConnectionVerdict::Idle
         } else {
@@ -217,7 +222,8 @@ impl RequestInFlight {
         &self.0
     }
 
-    /// Records whether more is to come of a response that ends with its connection.
+    /// Records whether a response that is delimited by the end of the connection is still
+    /// incomplete.
     pub fn set_inside_response(&self, is_inside: bool) {
         self.0
             .is_inside_response

@@ -37,14 +37,15 @@ use crate::error::text;
 use crate::limits::MAX_HEADERS;
 use crate::{CONNECTION_WINDOW, body};
 
-/// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one
-/// connection, and one call may wait until another is answered. So this is more than the requests
-/// that the node handles at a time. All connections of a server share this number: a request costs
-/// its client only a few bytes.
+/// The maximum number of concurrent requests on an HTTP/2 connection.
+///
+/// An SDK sends all calls of its app over one connection, and one call may wait for another to
+/// complete, so this exceeds the number of requests that the node handles at a time. All
+/// connections of a server share this limit, because a request costs its client only a few bytes.
 pub(super) const MAX_STREAMS: u32 = 20_000;
-/// Each connection can have so many requests besides the shared ones.
+/// The number of requests that each connection may have in addition to the shared limit.
 const RESERVED_STREAMS: usize = 8;
-/// The most concurrent requests of a connection to a port for strangers.
+/// The maximum number of concurrent requests per connection on a port for untrusted clients.
 const MAX_PUBLISHED_STREAMS: u32 = 256;
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// How many bytes of a response an HTTP/2 connection buffers for a slow client.
@@ -56,9 +57,10 @@ const HEAD_SLACK: usize = 64 * 1024;
 /// How often an HTTP/2 client that sends nothing is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest pause between two checks whether a connection is stuck or idle.
+/// The maximum interval between two checks whether a connection is stuck or idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Serves an accepted connection until it ends, is evicted, or is cut by the server.
 pub(super) async fn run<S: ServerStream, H: RequestHandler>(
     shared: Arc<ServerShared>,
     stream: S,
@@ -68,6 +70,7 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
 ) {
     let activity = slot.activity.clone();
     let mut stream = WatchedStream::new(stream, activity.clone(), Some(slot));
+
     let served = async {
         let opened = async {
             let transport = poll_fn(|cx| stream.inner.poll_transport(cx)).await;
@@ -83,6 +86,7 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
                 Err(_) => return Ok(()),
             },
         };
+
         let handler = handler.with_transport(transport);
         if is_http2 {
             serve_http2(&shared, stream, handler).await
@@ -90,6 +94,7 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
             serve_http1(&shared, stream, handler).await
         }
     };
+
     let result: Result<(), BoxError> = tokio::select! {
         biased;
         () = poll_when_woken(shared.cut.cancelled()) => Ok(()),
@@ -111,11 +116,11 @@ async fn poll_when_woken<T>(event: impl Future<Output = T>) -> T {
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Reads until it is clear which protocol the client speaks. The returned stream begins with the
-/// data that was read.
+/// Reads until it is clear which protocol the client speaks. Returns whether it is HTTP/2, and a
+/// stream that replays the bytes that were read.
 ///
 /// The preface of HTTP/2 is always read here, within the caller's time limit: hyper would wait for
-/// it for ever, and a connection without it could not be closed in order.
+/// it for ever, and a connection without it could not be closed gracefully.
 pub(super) async fn detect_protocol<S: ServerStream>(
     shared: &ServerShared,
     mut stream: WatchedStream<S>,
@@ -124,11 +129,13 @@ pub(super) async fn detect_protocol<S: ServerStream>(
         ServerProtocols::Http1 => return Ok((false, stream)),
         ServerProtocols::Http1AndH2c | ServerProtocols::H2c => {}
     }
+
     let mut prefix = BytesMut::with_capacity(2 << 10);
     loop {
         if stream.inner.read_buf(&mut prefix).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let compared = prefix.len().min(PREFACE.len());
         if prefix[..compared] != PREFACE[..compared] {
             // If the server speaks only HTTP/2, hyper refuses the connection.
@@ -147,10 +154,11 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
     mut stream: WatchedStream<S>,
     handler: H,
 ) -> Result<(), BoxError> {
-    // A port for strangers stays strict.
+    // A port for untrusted clients stays strict.
     if !H::IS_PUBLISHED {
         stream.escape_targets();
     }
+
     let activity = stream.activity.clone();
     let service = {
         let (shared, activity) = (shared.clone(), activity.clone());
@@ -164,6 +172,7 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
                     return Ok(track_response(refusal, in_flight));
                 }
+
                 if shared.protocols == ServerProtocols::Http1AndH2c
                     && upgrade::is_requested(&request)
                 {
@@ -182,6 +191,7 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                         Err(unchanged) => request = *unchanged,
                     }
                 }
+
                 let ends_with_connection = request.version() == Version::HTTP_10;
                 let response = handler.handle(request).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -189,6 +199,7 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                     // that of the port.
                     in_flight.connection().exempt_from_eviction();
                 }
+
                 let response = track_response(response, in_flight);
                 Ok(response.map(|body| ServedBody {
                     ends_with_connection,
@@ -197,6 +208,7 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
             }
         })
     };
+
     let mut builder = http1::Builder::new();
     builder
         .header_read_timeout(None)
@@ -205,6 +217,7 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
         .max_headers(MAX_HEADERS)
         .max_header_size(shared.limits.head + HEAD_SLACK)
         .max_buf_size(READ_BUFFER.max(shared.limits.head + HEAD_SLACK));
+
     let connection = builder
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
@@ -223,6 +236,7 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
         service_fn(move |request: Request<Incoming>| {
             let in_flight = activity.on_request();
             let handler = handler.clone();
+
             // A refused request is dropped here, and does not wait for its task.
             let slot = reserved
                 .try_acquire()
@@ -237,15 +251,17 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
                     refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err),
                 )
             });
+
             async move {
                 // This code says that the request had no effect (RFC 9113, 8.7).
                 let ((slot, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
                 let response = match head {
-                    // The future of a handler has tens of kilobytes. A response that waits for its
-                    // client needs none.
+                    // Box the handler's future, which takes tens of kilobytes, so that it is freed
+                    // while the response waits for its client.
                     Ok(request) => Box::pin(handler.handle(request)).await,
                     Err(refusal) => refusal,
                 };
+
                 Ok::<_, h2::Error>(track_response(response, in_flight).map(|body| ServedBody {
                     _stream: Some(slot),
                     ..body
@@ -273,7 +289,7 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
     drive(shared, connection, &activity, HeadProgress::Hidden).await
 }
 
-/// A connection that can end after its requests in flight.
+/// A connection that can shut down after its requests in flight have completed.
 trait GracefulConnection: Future<Output = hyper::Result<()>> {
     fn begin_shutdown(self: Pin<&mut Self>);
 }
@@ -322,6 +338,7 @@ async fn drive(
         .min(shared.limits.idle_timeout / 2);
     let mut checks = tokio::time::interval(interval.max(Duration::from_millis(1)));
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             biased;
@@ -339,8 +356,8 @@ async fn drive(
     }
 }
 
-/// The response to a request that may not reach this handler, or whose head is larger than `limit`
-/// bytes.
+/// Returns a refusal if the request may not reach this handler, has too many headers, or has a head
+/// larger than `limit` bytes.
 fn refuse_head<H: RequestHandler>(
     request: &Request<Incoming>,
     limit: usize,
@@ -349,12 +366,14 @@ fn refuse_head<H: RequestHandler>(
         let message = "a node does not call the APIs of a node for its callers";
         return Some(text(StatusCode::FORBIDDEN, message).map(ServedResponse::from));
     }
+
     if request.headers().len() > MAX_HEADERS {
         let message = format!("the request has more than {MAX_HEADERS} headers");
         return Some(
             text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message).map(ServedResponse::from),
         );
     }
+
     let size = head_size(request);
     (size > limit).then(|| {
         let message = format!(
@@ -365,7 +384,8 @@ fn refuse_head<H: RequestHandler>(
     })
 }
 
-/// Bytes, as HTTP/1.1 writes them: two after each name, and two after each value.
+/// Returns the size of the request's target and headers in HTTP/1.1, where two bytes follow each
+/// name and each value.
 fn head_size(request: &Request<Incoming>) -> usize {
     let lines = request
         .headers()
@@ -378,6 +398,7 @@ fn head_size(request: &Request<Incoming>) -> usize {
         + lines.sum::<usize>()
 }
 
+/// Wraps a response so that its request stays in flight until the body is dropped.
 fn track_response(
     response: Response<ServedResponse>,
     in_flight: RequestInFlight,
@@ -396,10 +417,10 @@ pub(super) struct ServedBody {
     response: ServedResponse,
     waiting: Option<Arc<WaitingResponse>>,
     in_flight: RequestInFlight,
-    /// The place among the requests over HTTP/2.
+    /// The request's slot in the limit on HTTP/2 streams.
     _stream: Option<OpenCount>,
-    /// HTTP/1.0 has no chunks. If such a response breaks off, only a reset of the connection tells
-    /// the client.
+    /// Whether the end of the connection delimits the response, as in HTTP/1.0, which has no
+    /// chunks. Only a reset shows the client that such a response is truncated.
     ends_with_connection: bool,
 }
 
@@ -415,6 +436,7 @@ impl http_body::Body for ServedBody {
         if let Some(waiting) = &self.waiting {
             waiting.on_part(frame.is_ready());
         }
+
         if self.ends_with_connection {
             let is_complete = match &frame {
                 Poll::Ready(None) => true,
@@ -438,12 +460,13 @@ impl http_body::Body for ServedBody {
 /// A stream that first returns the data that was read to recognise the protocol, and that records
 /// when bytes pass.
 pub(super) struct WatchedStream<S: ServerStream> {
-    /// The reader gets these bytes before any more of `inner`.
+    /// Bytes that are returned before anything more is read from `inner`.
     buffered: Bytes,
     inner: S,
     escaper: Option<TargetEscaper>,
     activity: Arc<ConnectionActivity>,
-    /// The stream holds it, so that the connection also counts after an upgrade.
+    /// The connection's slot. The stream holds it so that the connection still counts after an
+    /// upgrade.
     _slot: Option<ConnectionSlot>,
 }
 
@@ -501,6 +524,7 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
             if !read.is_empty() {
                 self.activity.on_read(clock::monotonic);
             }
+
             let Some(rewritten) = self
                 .escaper
                 .as_mut()
@@ -511,6 +535,7 @@ impl<S: ServerStream> AsyncRead for WatchedStream<S> {
             buf.set_filled(filled_before);
             self.buffered = rewritten.into();
         }
+
         let length = self.buffered.len().min(buf.remaining());
         buf.put_slice(&self.buffered[..length]);
         self.buffered.advance(length);

@@ -17,11 +17,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The first bytes of an HTTP/2 connection.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A block with more fields ends its connection. A proxy can give a message 1,000 headers, and
-/// nodes add some.
+/// The maximum number of fields in a block. A larger block ends its connection. A proxy can give a
+/// message 1,000 headers, and nodes add some.
 const MAX_FIELDS: usize = 1_200;
-/// After so many fields, the connection lets other tasks run. The library decodes all that it can
-/// read before it hands out the first request.
+/// The number of fields after which the connection yields to other tasks. The library decodes all
+/// that it can read before it hands out the first request.
 const FIELDS_PER_YIELD: usize = 4_096;
 
 const FRAME_HEAD: usize = 9;
@@ -34,10 +34,12 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
 /// The server's side of an HTTP/2 connection, from its preface on. A read fails if a header block
-/// has more than 1,200 fields, or if [`HeldMemory::for_head`] has no room for an unfinished one.
+/// has more than 1,200 fields, or if [`HeldMemory::for_head`] cannot reserve memory for an
+/// unfinished one.
 pub struct HeaderGuard<S> {
     inner: S,
     frames: FrameScanner,
+    /// The memory reserved for the block that is still arriving.
     unfinished: Option<HeldMemory>,
 }
 
@@ -66,8 +68,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderGuard<S> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let filled_before = buf.filled().len();
         ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
+
         let result = self
             .frames
             .scan(&buf.filled()[filled_before..])
@@ -140,11 +144,13 @@ impl FrameScanner {
             {
                 self.fields_since_yield += std::mem::take(&mut self.block).fields;
             }
+
             let mut missing = FRAME_HEAD.saturating_sub(self.head_length).max(1);
             let part = take(&mut input, &mut missing);
             if part.is_empty() {
                 return Ok(());
             }
+
             self.head[self.head_length..][..part.len()].copy_from_slice(part);
             self.head_length += part.len();
             self.on_head()?;
@@ -158,6 +164,7 @@ impl FrameScanner {
         if self.head_length < FRAME_HEAD + usize::from(has_flag(PADDED)) {
             return Ok(());
         }
+
         self.head_length = 0;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         match kind {
@@ -203,7 +210,7 @@ struct BlockScanner {
     next: HpackByte,
 }
 
-/// What the next byte outside of a string is.
+/// The meaning of the next byte outside of a string.
 #[derive(Default, Clone, Copy)]
 enum HpackByte {
     #[default]
@@ -267,6 +274,7 @@ impl BlockScanner {
             0x20..0x40 => (0x1f, false),
             ..0x20 => (0x0f, true),
         };
+
         let index = byte & index_bits;
         self.fields += 1;
         // With the index 0, the name is a string, too.
@@ -275,6 +283,7 @@ impl BlockScanner {
         } else {
             0
         };
+
         if index == index_bits {
             HpackByte::RestOfIndex
         } else {
@@ -283,7 +292,7 @@ impl BlockScanner {
     }
 }
 
-/// Removes up to `remaining` bytes from the input, and lowers `remaining` by their number.
+/// Removes up to `remaining` bytes from the input, and subtracts their number from `remaining`.
 fn take<'a>(input: &mut &'a [u8], remaining: &mut usize) -> &'a [u8] {
     let (taken, rest) = input.split_at(input.len().min(*remaining));
     *remaining -= taken.len();

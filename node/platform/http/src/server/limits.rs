@@ -7,7 +7,7 @@ use std::time::Duration;
 pub enum ServerProtocols {
     /// Only HTTP/1.1.
     Http1,
-    /// HTTP/1.1, and HTTP/2 without TLS: at once or after `Upgrade: h2c`.
+    /// HTTP/1.1, and HTTP/2 without TLS: with prior knowledge or after `Upgrade: h2c`.
     Http1AndH2c,
     /// Only HTTP/2 without TLS, as gRPC clients speak it.
     H2c,
@@ -16,10 +16,10 @@ pub enum ServerProtocols {
 /// The limits of a server.
 #[derive(Debug, Clone, Copy)]
 pub struct ServerLimits {
-    /// The most open connections of all its listeners together, with those that have become
-    /// websockets. A server in a group may borrow more.
+    /// The maximum number of open connections across all listeners, including websockets. A server
+    /// in a group may borrow more.
     pub connections: usize,
-    /// The largest head of a request in bytes.
+    /// The maximum size of a request head, in bytes.
     pub head: usize,
     /// How long a head may take. Counts from its first byte or, for the first request, from the
     /// start of the connection.

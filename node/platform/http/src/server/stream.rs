@@ -14,7 +14,7 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15));
 
-/// How the bytes of a connection travel.
+/// Whether a connection is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnectionTransport {
     /// Clear text. The port has no certificate, or the client is on this machine.
@@ -25,12 +25,14 @@ pub enum ConnectionTransport {
     Exposed,
 }
 
+/// The byte stream of an accepted connection.
 pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so
     /// by itself, and a Unix socket cannot.
     fn reset_on_drop(&self) {}
 
-    /// On a port that takes both TLS and clear text, this waits for the client's first byte.
+    /// Returns the connection's transport. On a port that accepts both TLS and clear text, this
+    /// waits for the client's first byte.
     fn poll_transport(&mut self, _cx: &mut Context<'_>) -> Poll<ConnectionTransport> {
         Poll::Ready(ConnectionTransport::Clear)
     }
@@ -44,10 +46,11 @@ impl ServerStream for TcpStream {
 
 impl ServerStream for UnixStream {}
 
+/// A listener from which the server accepts connections.
 pub(super) trait AcceptConnections: Send + Sync + 'static {
     type Stream: ServerStream;
 
-    /// The next connection, and the address of its client.
+    /// Accepts the next connection, and returns it with the address of its client.
     fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 }
 

@@ -1,16 +1,18 @@
-//! The open connections of a port, and which of them make room when the port is full.
+//! Tracks the open connections of a port, and chooses which to evict when the port is full.
 //!
-//! While there is room, every client gets a connection, however many it has. When the port is full:
+//! While there is capacity, every client gets a connection, however many it has. When the port is
+//! full:
 //!
-//! 1. Connections without a request close, also those that have sent nothing, half a head or half a
-//!    TLS handshake.
-//! 2. If there is none, one is cut whose client has not read its response for some seconds.
-//! 3. If there is none, one is cut of a client that has many more connections than the new client.
+//! 1. Idle connections are closed, including those that have sent nothing, part of a head or part
+//!    of a TLS handshake.
+//! 2. If there are none, a connection whose client has not read its response for some seconds is
+//!    cut.
+//! 3. If there is none, a client that has many more connections than the new client loses one.
 //! 4. Otherwise the new client is refused.
 //!
-//! A port has room within its own share, and beyond it while the other ports of its [`PortGroup`]
-//! do not use theirs. When one of them needs its share, a port that has borrowed makes room by the
-//! same steps. In step 3, its largest client always loses a connection.
+//! A port can always use its own share, and can borrow more while the other ports of its
+//! [`PortGroup`] do not use theirs. When one of them needs its share, the borrower evicts
+//! connections by the same steps. In step 3, its largest client always loses a connection.
 //!
 //! The table is locked when a connection begins and ends. Requests do not touch it.
 
@@ -31,50 +33,51 @@ use tokio::sync::futures::Notified;
 
 use super::activity::{ConnectionActivity, ConnectionState};
 
-/// A connection has this long for its first request before it must make room. In a burst of honest
-/// clients, the requests are there, but the node has not read them yet.
+/// How long a new connection is safe from eviction. In a burst of legitimate clients, the requests
+/// have arrived but the node has not read them yet.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(50);
-/// Connections that are idle for so long close first, of whichever client.
+/// The idle time after which a connection is evicted first, regardless of its client.
 const LONG_IDLE: Duration = Duration::from_secs(1);
 const LONG_UNREAD: Duration = Duration::from_secs(5);
-/// This part of all places is made free at a time, so that a flood does not cost a search for each
-/// connection.
+/// The inverse of the fraction of connections that is evicted at a time. Batching keeps a flood
+/// from costing one search per connection.
 const EVICTION_BATCH_DIVISOR: usize = 32;
-/// How often, and how long each time, a new connection waits for room.
+/// How many times a new connection tries to get a slot.
 const MAX_ADMIT_ATTEMPTS: usize = 100;
+/// How long each attempt waits for a slot to become free.
 const ADMIT_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(10);
-/// The last free places of a group are not lent. Otherwise a flood would take each place again that
-/// it has given back.
+/// The number of free slots in a group that are never lent. Without them, a flooded port would
+/// borrow each slot again as soon as it had returned it.
 const RESERVED_SLOTS: usize = 8;
 
 /// Ports that lend each other the connections that they do not use. Clones are the same group.
 #[derive(Clone, Default)]
 pub struct PortGroup {
-    /// Locked while a port takes a place, and before any table.
+    /// The tables of the group's ports. Locked while a port takes a slot, and before any table.
     tables: Arc<Mutex<Vec<Weak<ConnectionTable>>>>,
 }
 
-/// Why a new connection has no place yet.
+/// Why a new connection has no slot yet.
 enum SlotShortage {
     /// The port uses its share, and cannot borrow more.
     Full,
-    /// Another port has borrowed the place, and must make room.
+    /// Another port has borrowed the slot, and must evict a connection.
     Lent(Arc<ConnectionTable>, EvictionPlan),
 }
 
 /// The connections that one or several listeners have accepted.
 pub struct ConnectionTable {
-    /// The port can always have so many connections.
+    /// The number of connections that is guaranteed to this port.
     share: usize,
     group: PortGroup,
     open: Mutex<HashMap<u64, (IpAddr, Arc<ConnectionActivity>)>>,
     last_id: AtomicU64,
     freed: Notify,
-    /// The log has said that the table is full, and it has not been half empty since.
+    /// Whether the warning about a full table has been logged. Reset when the table is half empty.
     has_warned: AtomicBool,
 }
 
-/// The place of one connection. It must live as long as the socket.
+/// The slot of one connection. It must live as long as the socket.
 pub struct ConnectionSlot {
     table: Arc<ConnectionTable>,
     id: u64,
@@ -82,12 +85,12 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionTable {
-    /// An empty table for `capacity` connections.
+    /// Creates an empty table for `capacity` connections.
     pub fn new(capacity: usize) -> Arc<Self> {
         Self::in_group(capacity, &PortGroup::default())
     }
 
-    /// An empty table that adds `share` places to `group`.
+    /// Creates an empty table that adds `share` slots to `group`.
     pub(super) fn in_group(share: usize, group: &PortGroup) -> Arc<Self> {
         let table = Arc::new(Self {
             share,
@@ -101,13 +104,14 @@ impl ConnectionTable {
         table
     }
 
-    /// A place for a connection of `client`. If the table is full, this waits until other
-    /// connections have made room, for a second at most. The listener must accept nothing in that
-    /// time. `None`: there is no room.
+    /// Takes a slot for a connection of `client`, or returns `None` if none can be freed.
+    ///
+    /// If the table is full, this waits up to a second for other connections to be evicted. The
+    /// listener must not accept connections in the meantime.
     pub async fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionSlot> {
         let client = client_network(client);
         for _ in 0..MAX_ADMIT_ATTEMPTS {
-            // Created before the table is read, so that no end is missed.
+            // Created before the table is read, so that no notification is missed.
             let freed = self.freed.notified();
             match self.try_admit(client) {
                 Ok(slot) => return Some(slot),
@@ -119,6 +123,7 @@ impl ConnectionTable {
                         let most = self.count();
                         tracing::warn!(%client, most, "a port is full: idle connections are closed to make room");
                     }
+
                     let plan = self.plan(Some(client));
                     if plan == EvictionPlan::Refuse {
                         // A connection may have ended since the last try.
@@ -161,6 +166,7 @@ impl ConnectionTable {
         let capacity: usize = tables().map(|table| table.share).sum();
         let free = capacity.saturating_sub(tables().map(|table| table.count()).sum());
         let count = self.count();
+
         if count >= self.share && (free <= RESERVED_SLOTS || count >= MAX_CONNECTIONS) {
             return Err(SlotShortage::Full);
         }
@@ -171,9 +177,11 @@ impl ConnectionTable {
         {
             return Err(SlotShortage::Lent(borrower, plan));
         }
+
         if count < self.share / 2 {
             self.has_warned.store(false, Ordering::Relaxed);
         }
+
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
         let activity = ConnectionActivity::new(clock::monotonic());
         self.open.lock().insert(id, (client, activity.clone()));
@@ -184,7 +192,7 @@ impl ConnectionTable {
         })
     }
 
-    /// See [`plan_eviction`].
+    /// Applies [`plan_eviction`] to a snapshot of the open connections.
     fn plan(&self, newcomer: Option<IpAddr>) -> EvictionPlan {
         let open = self.open.lock();
         let snapshots: Vec<_> = open
@@ -199,7 +207,7 @@ impl ConnectionTable {
         plan_eviction(&snapshots, newcomer, clock::monotonic())
     }
 
-    /// Tells the connections of `plan` to close, and waits a moment for a free place.
+    /// Signals the connections in `plan` to close, and waits briefly for a free slot.
     async fn evict(&self, plan: EvictionPlan, freed: Notified<'_>) {
         let connection = |id: u64| {
             self.open
@@ -215,12 +223,13 @@ impl ConnectionTable {
             EvictionPlan::Cut(id) => connection(id).into_iter().for_each(|busy| busy.cut()),
             EvictionPlan::Wait | EvictionPlan::Refuse => {}
         }
+
         let _elapsed = tokio::time::timeout(ADMIT_ATTEMPT_TIMEOUT, freed).await;
     }
 }
 
-/// The table that gives a place back, and how: one with an idle connection, or else the one that
-/// has borrowed most.
+/// Chooses the table that must return a borrowed slot, and its plan. Prefers a table with an idle
+/// connection, then the one that has borrowed most.
 fn choose_borrower(
     tables: impl Iterator<Item = Arc<ConnectionTable>>,
 ) -> Option<(Arc<ConnectionTable>, EvictionPlan)> {
@@ -240,12 +249,12 @@ fn choose_borrower(
 }
 
 impl ConnectionSlot {
-    /// Resolves when the connection must make room. Its task must drop it then.
+    /// Resolves when the connection is evicted. Its task must then drop it.
     pub async fn evicted(&self) {
         self.activity.evicted().await;
     }
 
-    /// From now on, the connection never has to make room.
+    /// Exempts the connection from eviction for the rest of its life.
     pub fn exempt_from_eviction(&self) {
         self.activity.exempt_from_eviction();
     }
@@ -266,18 +275,21 @@ struct ConnectionSnapshot {
     state: ConnectionState,
 }
 
+/// How a full table frees a slot.
 #[derive(Debug, PartialEq, Eq)]
 enum EvictionPlan {
-    /// These close, unless a request has arrived by then.
+    /// Close these connections, unless a request arrives first.
     Close(Vec<u64>),
+    /// Cut this connection, even during a request.
     Cut(u64),
     /// The connections that would have to close are too young.
     Wait,
+    /// No connection can be evicted.
     Refuse,
 }
 
-/// Decides how a full table makes room for a connection of `newcomer`. `None`: another port needs
-/// its place back.
+/// Decides how a full table frees a slot for a connection of `newcomer`, which is `None` if another
+/// port needs its slot back.
 fn plan_eviction(
     open: &[ConnectionSnapshot],
     newcomer: Option<IpAddr>,
@@ -297,7 +309,8 @@ fn plan_eviction(
     } in open
     {
         match state {
-            // Its client may be sending the next request, and could not know what has become of it.
+            // A request has just ended. The client may be sending the next one, and could not know
+            // its outcome if the connection closed.
             ConnectionState::Idle(since)
                 if since > opened && now.saturating_since(since) < FIRST_REQUEST_GRACE =>
             {
@@ -316,6 +329,7 @@ fn plan_eviction(
             ConnectionState::Exempt => {}
         }
     }
+
     idle.sort_unstable();
     if let Some(&(.., opened, first)) = idle.first() {
         if now.saturating_since(opened) < FIRST_REQUEST_GRACE {
@@ -333,6 +347,7 @@ fn plan_eviction(
                 .collect(),
         );
     }
+
     let may_keep = newcomer.map_or(0, |newcomer| SHARE * (count(newcomer) + 1));
     // The newest connection of the largest client: it has done the least work.
     let largest = busy

@@ -1,20 +1,21 @@
 //! Escapes the targets of HTTP/1.1 requests before hyper reads them. Pure code.
 //!
-//! Dapr's server accepts `GET /m?q={"a":1}`. hyper answers 400, and has no setting for that.
+//! Dapr's server accepts `GET /m?q={"a":1}`. hyper responds with 400, and has no setting for that.
 //!
-//! To find the request lines, this module follows the bodies of a connection. It must never take a
+//! To find the request lines, this module tracks the bodies on a connection. It must never mistake
 //! part of a body for a request line: the body would grow, and hyper would read its end as another
-//! request. So it follows only framing that has one reading. After anything else, it changes no
-//! more bytes of the connection. hyper alone refuses requests.
+//! request. So it tracks only unambiguous framing, and after anything else it leaves the rest of
+//! the connection unchanged. Refusing requests is left to hyper.
 //!
 //! Source: RFC 9112, sections 3 (request line), 6.3 (length of a body) and 7.1 (chunks).
 
 use crate::escaping::{escape_target, may_need_escape};
 
-/// The most bytes that are kept of an incomplete line. hyper accepts no longer target.
+/// The maximum number of bytes buffered for an incomplete line. hyper does not accept a longer
+/// target.
 const MAX_LINE: usize = 64 << 10;
 
-/// Follows the bytes that the client of one connection sends.
+/// Rewrites the request targets in the bytes that the client of one connection sends.
 #[derive(Default)]
 pub(super) struct TargetEscaper {
     next: ExpectedInput,
@@ -27,12 +28,12 @@ pub(super) struct TargetEscaper {
 enum ExpectedInput {
     #[default]
     RequestLine,
-    /// Holds what the earlier headers have said about the body.
+    /// A header line. Holds the body framing that earlier headers have declared.
     Header(Option<DeclaredBody>),
-    /// So many bytes of a body.
+    /// The remaining bytes of a body.
     Body(usize),
     ChunkSize,
-    /// So many bytes of a chunk.
+    /// The remaining bytes of a chunk.
     Chunk(usize),
     /// The line break after a chunk.
     ChunkEnd,
@@ -49,8 +50,8 @@ enum DeclaredBody {
 }
 
 impl TargetEscaper {
-    /// Takes the next bytes of the client. Returns what hyper must read in their place, which may
-    /// be nothing yet. `None`: they stay as they are.
+    /// Processes the next bytes from the client. Returns the bytes that hyper must read instead,
+    /// which may be empty, or `None` if the input is unchanged.
     pub(super) fn rewrite(&mut self, input: &[u8]) -> Option<Vec<u8>> {
         let mut output: Option<Vec<u8>> = None;
         let mut offset = 0;
@@ -75,6 +76,7 @@ impl TargetEscaper {
         use ExpectedInput::{
             Body, BodyEnd, Chunk, ChunkEnd, ChunkSize, Header, RequestLine, Unknown,
         };
+
         let (length, next) = match self.next {
             Unknown => (input.len(), Unknown),
             Body(remaining) if remaining > input.len() => {
@@ -93,6 +95,7 @@ impl TargetEscaper {
                 return (length, self.take_line(&input[..length]));
             }
         };
+
         self.next = next;
         (length, None)
     }
@@ -110,6 +113,7 @@ impl TargetEscaper {
             self.partial.extend_from_slice(piece);
             return is_request_line.then(Vec::new);
         }
+
         let mut joined = std::mem::take(&mut self.partial);
         let was_split = !joined.is_empty();
         let line = if was_split {
@@ -118,10 +122,12 @@ impl TargetEscaper {
         } else {
             piece
         };
+
         let next = line
             .strip_suffix(b"\r\n")
             .and_then(|line| self.next.after_line(line));
         self.next = next.unwrap_or(ExpectedInput::Unknown);
+
         let is_replaced =
             is_request_line && (was_split || line.iter().copied().any(may_need_escape));
         is_replaced.then(|| escape_request_line(line))
@@ -129,7 +135,8 @@ impl TargetEscaper {
 }
 
 impl ExpectedInput {
-    /// What follows `line`, which has no line break. `None` if that is not certain.
+    /// Returns the input expected after `line`, which excludes its line break, or `None` if the
+    /// framing is ambiguous.
     fn after_line(self, line: &[u8]) -> Option<Self> {
         match self {
             Self::RequestLine if line.is_empty() => Some(Self::RequestLine),
@@ -155,6 +162,7 @@ impl ExpectedInput {
         let colon = line.iter().position(|byte| *byte == b':')?;
         let name = &line[..colon];
         let value = line[colon + 1..].trim_ascii();
+
         let declared = if name.eq_ignore_ascii_case(b"content-length") {
             DeclaredBody::Length(parse_digits(value, 10)?)
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
@@ -166,6 +174,7 @@ impl ExpectedInput {
         } else {
             return Some(Self::Header(body));
         };
+
         body.is_none().then_some(Self::Header(Some(declared)))
     }
 }
@@ -178,8 +187,8 @@ fn parse_digits(digits: &[u8], radix: u32) -> Option<usize> {
     usize::from_str_radix(text, radix).ok()
 }
 
-/// The method stays as it is: an escape would make a wrong one valid. A wrong version stays wrong
-/// with escapes.
+/// Escapes everything after the method, because escaping could make an invalid method valid. An
+/// invalid version stays invalid.
 fn escape_request_line(line: &[u8]) -> Vec<u8> {
     let (method, rest) = line.split_at(
         line.iter()

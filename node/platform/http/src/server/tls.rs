@@ -1,10 +1,10 @@
-//! TLS before a server, with a certificate from files that may change.
+//! TLS termination for a server, with a certificate from files that may change.
 //!
 //! The handshake is part of the connection's own task, so a slow client does not delay other
 //! clients.
 //!
-//! A port may take clear text beside TLS. The first byte tells them apart (RFC 8446, section 5.1),
-//! and the handler learns the [`ConnectionTransport`].
+//! A port may accept both clear text and TLS. The first byte tells them apart (RFC 8446, section
+//! 5.1), and the handler learns the [`ConnectionTransport`].
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -48,8 +48,8 @@ pub enum CertificateError {
     Unusable(#[from] rustls::Error),
 }
 
-/// Reads the files now, and again while the node runs: connections get the newest certificate that
-/// can be used.
+/// Creates an acceptor that reloads the certificate files periodically. Connections get the newest
+/// usable certificate.
 ///
 /// # Errors
 ///
@@ -60,6 +60,7 @@ pub fn acceptor(files: ServerCertificate, tasks: &Tasks) -> Result<TlsAcceptor, 
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(current.clone());
+
     tasks.spawn(
         TaskKind::Service,
         "certificate",
@@ -68,7 +69,7 @@ pub fn acceptor(files: ServerCertificate, tasks: &Tasks) -> Result<TlsAcceptor, 
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// Reads the files once.
+/// Checks that the files contain a usable certificate and key.
 ///
 /// # Errors
 ///
@@ -88,6 +89,7 @@ async fn reload_periodically(
             () = tasks.stopping() => return,
             () = tokio::time::sleep(RELOAD_INTERVAL) => {}
         }
+
         match load_certificate(&files) {
             Ok(certified_key) => *current.0.write() = certified_key,
             Err(error) => tracing::warn!(%error, "the last certificate stays in use"),
@@ -102,6 +104,7 @@ fn load_certificate(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, Cert
     };
     let chain = CertificateDer::pem_file_iter(&files.chain).and_then(Iterator::collect);
     let key = PrivateKeyDer::from_pem_file(&files.key).map_err(file_error(&files.key))?;
+
     let certified_key = CertifiedKey::new(
         chain.map_err(file_error(&files.chain))?,
         sign::any_supported_type(&key)?,
@@ -136,7 +139,7 @@ impl AcceptConnections for TlsListener {
     }
 }
 
-/// Takes TLS and clear text on one port.
+/// A listener that accepts TLS and clear text on one port.
 pub(super) struct OptionalTlsListener(pub TlsListener);
 
 impl AcceptConnections for OptionalTlsListener {
@@ -154,6 +157,7 @@ pub fn is_local_connection(local: IpAddr, peer: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer == local
 }
 
+/// A connection to a port with a certificate. Its first read or write drives the handshake.
 pub(super) enum TlsConnection {
     /// Waits for the first byte.
     Detecting(BoxFuture<'static, TlsConnection>),
@@ -177,6 +181,7 @@ impl TlsConnection {
         }
     }
 
+    /// Completes the detection and the handshake, and returns the stream for application data.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn ServerStream>>> {
         ready!(self.poll_transport(cx));
         if let Self::Handshake(handshake) = self {
@@ -188,6 +193,7 @@ impl TlsConnection {
                 }
             }
         }
+
         let stream: &mut dyn ServerStream = match self {
             Self::Clear(stream, _) => stream,
             Self::Open(stream) => &mut **stream,

@@ -1,9 +1,9 @@
-//! Ends answers over HTTP/2 that their clients do not take.
+//! Times out HTTP/2 responses that their clients do not read.
 //!
-//! Each stream of a connection has a window of its own. If a client never opens that of one response,
-//! the connection looks healthy, and the request would be in progress for ever. So the task of each
-//! request measures how long its response waits. Only this response ends; the other requests of the
-//! connection go on.
+//! Each stream has its own flow-control window. If a client never opens the window of one response,
+//! the connection looks healthy, and the request would stay in flight forever. So the task of each
+//! request measures how long its response waits. A timeout ends only this response, and does not
+//! affect other requests on the connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,18 +18,19 @@ tokio::task_local! {
     static CURRENT_RESPONSE: Arc<WaitingResponse>;
 }
 
-/// Since when a part of a response waits for its client. `None`: the client waits for the next part.
+/// The time since which a part of a response has been waiting for its client. It is `None` while
+/// the client waits for the next part.
 #[derive(Debug, Default)]
 pub struct WaitingResponse(Mutex<Option<Instant>>);
 
 impl WaitingResponse {
-    /// The response that this task sends. `None`: it has no time limit.
+    /// Returns the response that this task sends, or `None` if it has no time limit.
     pub fn current() -> Option<Arc<Self>> {
         CURRENT_RESPONSE.try_with(Arc::clone).ok()
     }
 
-    /// Records whether the connection has got the next part. It asks for one only when the part
-    /// before has left.
+    /// Records whether the connection has received the next part. It polls for one only after it
+    /// has sent the previous part.
     pub fn on_part(&self, has_part: bool) {
         *self.0.lock() = has_part.then(clock::runtime);
     }
@@ -51,7 +52,7 @@ impl WaitingResponse {
 #[derive(Clone)]
 pub struct RequestTasks {
     pub tasks: Tasks,
-    /// See [`ServerLimits::unread_timeout`](super::ServerLimits::unread_timeout).
+    /// How long a response may wait for its client.
     pub unread_timeout: Duration,
 }
 
@@ -65,6 +66,7 @@ where
             self.tasks.spawn(TaskKind::Work, "http2", request);
             return;
         }
+
         let response = Arc::new(WaitingResponse::default());
         let limited = CURRENT_RESPONSE.scope(response.clone(), async move {
             tokio::select! {

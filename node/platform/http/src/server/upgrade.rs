@@ -1,12 +1,12 @@
 //! `Upgrade: h2c`: an HTTP/1.1 request that asks to continue the connection in HTTP/2.
 //!
-//! The server answers 101, and then serves the request as stream 1 of an HTTP/2 connection. hyper
-//! supports only connections that begin with HTTP/2. So this module builds such a beginning: the
-//! client's preface and SETTINGS, then the request as a HEADERS frame (with its body as DATA), then
-//! the rest of the client's data. The client's SETTINGS frame comes first and only once, so that it
-//! applies to the response and is acknowledged once.
+//! The server responds with 101, and then serves the request as stream 1 of an HTTP/2 connection.
+//! hyper supports only connections that begin with HTTP/2. So this module builds such a beginning:
+//! the client's preface and SETTINGS, then the request as a HEADERS frame (with its body as DATA),
+//! then the rest of the client's data. The client's SETTINGS frame comes first and only once, so
+//! that it applies to the response and is acknowledged once.
 //!
-//! If the offer is malformed, or the body is larger than the first window, the request is answered
+//! If the offer is malformed, or the body is larger than the first window, the request is served
 //! in HTTP/1.1. RFC 7540, 3.2 allows a server to ignore the offer.
 //!
 //! The frames follow RFC 9113, section 4.1, and the header block RFC 7541, sections 5.1 and 6.2.2.
@@ -57,6 +57,7 @@ pub(super) fn is_requested(request: &Request<Incoming>) -> bool {
     if !headers.contains_key(UPGRADE) {
         return false;
     }
+
     let body_fits = request
         .body()
         .size_hint()
@@ -77,10 +78,12 @@ pub fn offers_h2c(headers: &HeaderMap) -> bool {
             .flat_map(|value| value.split(','))
             .any(|item| item.trim().eq_ignore_ascii_case(token))
     };
+
     let mut settings = headers.get_all(HTTP2_SETTINGS).iter();
     let (Some(only), None) = (settings.next(), settings.next()) else {
         return false;
     };
+
     let decoded = URL_SAFE_NO_PAD.decode(only.as_bytes().trim_ascii_end());
     has_token(&UPGRADE, "h2c")
         && has_token(&CONNECTION, "upgrade")
@@ -88,8 +91,10 @@ pub fn offers_h2c(headers: &HeaderMap) -> bool {
         && decoded.is_ok_and(|settings| settings.len() % 6 == 0)
 }
 
-/// Answers 101, and serves the connection in HTTP/2 from then on. Returns the request if the
-/// connection cannot be counted. It keeps its place in the server's table.
+/// Responds with 101, and serves the connection in HTTP/2 from then on. The connection keeps its
+/// slot in the server's table.
+///
+/// Gives the request back if the connection cannot be counted.
 pub(super) async fn begin<H: RequestHandler>(
     shared: &Arc<ServerShared>,
     mut request: Request<Incoming>,
@@ -99,6 +104,7 @@ pub(super) async fn begin<H: RequestHandler>(
     let Some(count_guard) = shared.connections.try_acquire() else {
         return Err(Box::new(request));
     };
+
     let upgraded = hyper::upgrade::on(&mut request);
     let (head, body) = request.into_parts();
     let Ok(body) = Body::incoming(body, head.version, INITIAL_WINDOW)
@@ -110,6 +116,7 @@ pub(super) async fn begin<H: RequestHandler>(
         *refusal.status_mut() = StatusCode::BAD_REQUEST;
         return Ok(refusal);
     };
+
     let frames = encode_frames(&head, &body);
     let upgraded_shared = shared.clone();
     shared
@@ -131,6 +138,7 @@ pub(super) async fn begin<H: RequestHandler>(
                 .await??;
                 serve_http2(&shared, stream, handler).await
             };
+
             let result: Result<(), Box<dyn std::error::Error + Send + Sync>> = tokio::select! {
                 biased;
                 () = shared.cut.cancelled() => Ok(()),
@@ -142,6 +150,7 @@ pub(super) async fn begin<H: RequestHandler>(
                 tracing::trace!(error, "an upgraded connection ended");
             }
         });
+
     let mut switching = Response::new(ServedResponse::from(Body::empty()));
     *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     switching
@@ -153,10 +162,11 @@ pub(super) async fn begin<H: RequestHandler>(
     Ok(switching)
 }
 
-/// The request as frames of stream 1.
+/// Encodes the request as the frames of stream 1.
 pub fn encode_frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
     let block = header_block(head);
     let mut frames = BytesMut::with_capacity(block.len() + body.len() + 4 * FRAME_HEAD);
+
     let mut rest = &block[..];
     let mut kind = HEADERS;
     loop {
@@ -173,6 +183,7 @@ pub fn encode_frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
         }
         (rest, kind) = (after, CONTINUATION);
     }
+
     let mut chunks = body.chunks(MAX_FRAME_SIZE).peekable();
     while let Some(chunk) = chunks.next() {
         put_frame(
@@ -197,7 +208,8 @@ fn put_frame(frames: &mut BytesMut, kind: u8, flags: u8, payload: &[u8]) {
     frames.put_slice(payload);
 }
 
-/// The head as HPACK literals without indexing, which are valid in any state of the decoder.
+/// Encodes the head as HPACK literals without indexing, which are valid in any state of the
+/// decoder.
 fn header_block(head: &http::request::Parts) -> BytesMut {
     let mut block = BytesMut::with_capacity(512);
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -205,12 +217,14 @@ fn header_block(head: &http::request::Parts) -> BytesMut {
         .headers
         .get(HOST)
         .map_or(&b""[..], HeaderValue::as_bytes);
+
     put_literal(&mut block, b":method", head.method.as_str().as_bytes());
     put_literal(&mut block, b":scheme", b"http");
     put_literal(&mut block, b":path", path.as_bytes());
     if !authority.is_empty() {
         put_literal(&mut block, b":authority", authority);
     }
+
     for (name, value) in &head.headers {
         let is_http1_only = [CONNECTION, UPGRADE, HTTP2_SETTINGS, HOST, TRANSFER_ENCODING]
             .contains(name)
@@ -237,6 +251,7 @@ fn put_length(block: &mut BytesMut, length: usize) {
         block.put_u8(length as u8);
         return;
     }
+
     block.put_u8(127);
     let mut rest = length - 127;
     while rest >= 128 {
@@ -273,7 +288,8 @@ impl<S> UpgradeReplay<S> {
     }
 }
 
-/// Where the client's first frame ends, which must be SETTINGS. `None` if more data is needed.
+/// Returns the offset at which the client's first frame ends, or `None` if more data is needed.
+/// That frame must be SETTINGS.
 ///
 /// # Errors
 ///
@@ -285,10 +301,12 @@ pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
             "not the opening of an HTTP/2 connection",
         )
     };
+
     let compared = gathered.len().min(PREFACE.len());
     if gathered[..compared] != PREFACE[..compared] {
         return Err(malformed());
     }
+
     let Some(frame) = gathered.get(PREFACE.len()..PREFACE.len() + FRAME_HEAD) else {
         return Ok(None);
     };
@@ -296,6 +314,7 @@ pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
     if frame[3] != SETTINGS || frame[4] != 0 || length > MAX_FRAME_SIZE {
         return Err(malformed());
     }
+
     let end = PREFACE.len() + FRAME_HEAD + length;
     Ok((gathered.len() >= end).then_some(end))
 }
@@ -329,6 +348,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for UpgradeReplay<S> {
                         this.state = ReplayState::Returning(std::mem::take(gathered).freeze());
                         continue;
                     }
+
                     let mut scratch = [0; 1024];
                     let mut scratch = ReadBuf::new(&mut scratch);
                     std::task::ready!(Pin::new(&mut this.inner).poll_read(cx, &mut scratch))?;

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, bail};
 
-/// The beginning of an address that is a Unix socket.
+/// The prefix of an address that is a Unix socket.
 pub const UNIX_SOCKET: &str = "unix:";
 
 /// Turns `http://host:port`, `host:port` or a bare port into `host:port`. `unix:/path` is returned
@@ -16,6 +16,7 @@ pub fn api_authority(text: &str) -> anyhow::Result<String> {
     if text.starts_with(UNIX_SOCKET) {
         return Ok(text.to_owned());
     }
+
     let bare = text
         .strip_prefix("http://")
         .unwrap_or(text)
@@ -26,6 +27,7 @@ pub fn api_authority(text: &str) -> anyhow::Result<String> {
     if let Ok(port) = bare.parse::<u16>() {
         return Ok(format!("127.0.0.1:{port}"));
     }
+
     let (host, port) = bare
         .rsplit_once(':')
         .with_context(|| format!("{text}: write http://host:port"))?;

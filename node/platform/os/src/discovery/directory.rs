@@ -24,17 +24,17 @@ pub(super) const IN_RUNTIME_DIR: &str = "callboard";
 const STANDALONE: &str = "@standalone";
 pub(super) const ENTRY_EXTENSION: &str = "node";
 const TEMP_EXTENSION: &str = "part";
-/// A temporary file that is older is from a process that has ended.
+/// The age above which a temporary file must be from a process that has ended.
 const TEMP_FILE_MAX_AGE: Duration = Duration::from_secs(60);
-/// How many nodes of one cluster a node looks at on its machine.
+/// The maximum number of local nodes that are listed for one cluster.
 const MAX_NODES: usize = 256;
-/// How many files it reads for them: some are from nodes that have ended.
+/// The maximum number of files that are read. Some are from nodes that have ended.
 pub(super) const MAX_FILES: usize = 4 * MAX_NODES;
 pub(super) const MAX_FILE_BYTES: u64 = 16 << 10;
 const MAX_NAME: usize = 64;
 
-/// Where the directories of this user are: below the runtime directory that the environment names, or
-/// below the temporary directory.
+/// Returns the root of this user's registry, under `$XDG_RUNTIME_DIR` or else under the temporary
+/// directory.
 pub fn user_directory() -> PathBuf {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     match runtime.filter(|directory| directory.is_absolute() && directory.is_dir()) {
@@ -91,7 +91,7 @@ impl UserDirectory {
         Self::make_directory(base, cluster)
     }
 
-    /// Makes the directory of the nodes that are clusters of their own. No cluster name leads there.
+    /// Creates the directory of standalone nodes. No cluster name maps to it.
     pub(super) fn for_standalone(base: &Path) -> Result<Self, Error> {
         Self::make_directory(base, STANDALONE)
     }
@@ -103,7 +103,7 @@ impl UserDirectory {
         Ok(Self { path })
     }
 
-    /// A directory that is only read.
+    /// Wraps an existing directory that is only read.
     pub(super) fn existing(path: PathBuf) -> Self {
         Self { path }
     }
@@ -118,6 +118,7 @@ impl UserDirectory {
             .path
             .join(format!("{}.{}-{nonce:016x}", entry.node, entry.pid));
         let path = stem.with_added_extension(ENTRY_EXTENSION);
+
         let held = self.write_entry(&path, entry)?;
         let in_use = File::open(&self.path)
             .ok()
@@ -151,6 +152,7 @@ impl UserDirectory {
             fs::rename(&temp_path, path)?;
             Ok(file)
         };
+
         write().map_err(|source| Error::Io {
             path: path.to_owned(),
             source,
@@ -160,7 +162,7 @@ impl UserDirectory {
     /// The running nodes, sorted by id.
     pub(super) fn entries(&self) -> Vec<LocalEntry> {
         let mut found = self.all_entries();
-        // Of two processes of one node the younger one counts: the other is about to end.
+        // If a node has two processes, keep the newer one: the other is about to end.
         found.sort_by_key(|entry| (entry.node, Reverse(entry.started)));
         found.dedup_by_key(|entry| entry.node);
         found.truncate(MAX_NODES);
@@ -172,6 +174,7 @@ impl UserDirectory {
         let Ok(files) = fs::read_dir(&self.path) else {
             return Vec::new();
         };
+
         let mut found = Vec::new();
         for path in files.flatten().map(|file| file.path()).take(MAX_FILES) {
             match path.extension().and_then(|extension| extension.to_str()) {
@@ -200,6 +203,7 @@ fn ensure_private(path: &Path) -> Result<(), Error> {
         .mode(0o700)
         .create(path)
         .map_err(failed)?;
+
     // In a shared directory such as `/tmp` another user may have made it, or a link in its place.
     let metadata = fs::symlink_metadata(path).map_err(failed)?;
     if !metadata.is_dir() {
@@ -213,13 +217,14 @@ fn ensure_private(path: &Path) -> Result<(), Error> {
             owner: metadata.uid(),
         });
     }
+
     if metadata.mode() & 0o077 != 0 {
         fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(failed)?;
     }
     Ok(())
 }
 
-/// The text of a file whose process runs. A file without a lock is removed.
+/// Reads the file of a running process. If the file is not locked, removes it and returns `None`.
 fn read_live(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = File::open(path)?;
     match file.try_lock_shared() {
@@ -234,6 +239,7 @@ fn read_live(path: &Path) -> io::Result<Option<Vec<u8>>> {
         Err(TryLockError::WouldBlock) => {}
         Err(TryLockError::Error(error)) => return Err(error),
     }
+
     let mut text = Vec::new();
     file.take(MAX_FILE_BYTES).read_to_end(&mut text)?;
     Ok(Some(text))
@@ -251,12 +257,12 @@ fn remove_if_stale(path: &Path) {
 #[derive(Debug)]
 pub struct LocalRegistration {
     directory: UserDirectory,
-    /// No other process ever has a file of this name.
+    /// The path of the file, which is unique to this process.
     path: PathBuf,
     /// Unlocked when dropped.
     held: File,
     entry: LocalEntry,
-    /// A lock on the directory. It keeps services that delete old temporary files away.
+    /// A lock on the directory, which protects it from services that delete old temporary files.
     _in_use: Option<File>,
 }
 
@@ -272,7 +278,7 @@ impl LocalRegistration {
         Ok(())
     }
 
-    /// Makes the file again if it is gone. When a user logs out, systemd deletes the runtime
+    /// Recreates the file if it is gone. When a user logs out, systemd deletes the runtime
     /// directory, but the user's nodes may still run.
     ///
     /// # Errors

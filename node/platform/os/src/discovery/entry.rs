@@ -11,32 +11,34 @@ const FORMAT: u32 = 1;
 /// A node of this user on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalEntry {
-    /// Its id in the cluster.
+    /// The node's id in the cluster.
     pub node: NodeId,
-    /// Its name for people: `--node-name`.
+    /// The node's display name: `--node-name`.
     pub name: String,
     /// The id of its process. Two processes with copies of one data directory differ in this and in
     /// `started`.
     pub pid: u32,
     /// The wall clock when the process started.
     pub started: Timestamp,
-    /// `host:port` where other nodes reach it, best one first. Empty until it can answer them.
+    /// The `host:port` addresses at which other nodes reach it, best first. Empty until it can
+    /// serve them.
     pub peer: Vec<String>,
-    /// `None` before the node has joined or formed a cluster.
+    /// The id of its cluster, or `None` before the node has joined or formed one.
     pub cluster: Option<ClusterId>,
     /// The file with the token by which this user's other nodes join a cluster with encrypted
     /// links.
     pub token: Option<PathBuf>,
-    /// The data of its cluster is in the store that this user's nodes on this machine share.
+    /// Whether the data of its cluster is in the store that this user's nodes on this machine
+    /// share.
     pub uses_shared_store: bool,
     /// Whether its cluster keeps no data. Before the node has a cluster: whether the node itself
     /// keeps none.
     pub ephemeral: bool,
-    /// Its data directory.
+    /// The node's data directory.
     pub data: PathBuf,
     /// The machine or container of the node. Its loopback addresses can only be reached from there.
     pub location: String,
-    /// What the commands need to know. `None`: the node has no APIs for callers.
+    /// The details that commands need, or `None` if the node has no APIs for callers.
     pub running: Option<RunningNode>,
 }
 
@@ -91,17 +93,19 @@ impl LocalEntry {
             place: self.location.clone(),
             running: self.running.clone(),
         };
+
         let mut text = serde_json::to_vec_pretty(&file).unwrap_or_default();
         text.push(b'\n');
         text
     }
 
-    /// `None`: this is no entry that this version understands.
+    /// Parses an entry. Returns `None` if it is malformed or has an unknown format.
     pub(super) fn decode(text: &[u8]) -> Option<Self> {
         let file: EntryFile = serde_json::from_slice(text).ok()?;
         if file.format != FORMAT {
             return None;
         }
+
         let cluster = match file.cluster {
             Some(text) => Some(ClusterId(u128::from_str_radix(&text, 16).ok()?)),
             None => None,
@@ -135,12 +139,13 @@ pub struct RunningNode {
     pub namespace: String,
     /// `--cluster`: the cluster's name.
     pub cluster: String,
-    /// It is a cluster of its own, whatever its name.
+    /// Whether the node is a cluster of its own, regardless of the cluster's name.
     #[serde(default)]
     pub standalone: bool,
     /// The id of the node's process, not that of its app.
     pub pid: u32,
-    /// Ticks since boot at which the process started. With the pid they name one process for good.
+    /// Ticks since boot at which the process started. Together with the pid, this identifies a
+    /// process uniquely.
     pub started_ticks: u64,
     /// Seconds since 1970 at which it started.
     pub created: u64,
@@ -150,13 +155,13 @@ pub struct RunningNode {
     pub grpc_port: u16,
     /// The bound port for other nodes.
     pub peer_port: u16,
-    /// `None` if the node serves no metrics.
+    /// The metrics port, or `None` if the node serves no metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics_port: Option<u16>,
-    /// `None` without `--app-port`.
+    /// The app's port, or `None` without `--app-port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app_port: Option<u16>,
-    /// An address of the HTTP API that answers on this machine: `host:port` or `unix:/path`.
+    /// An address of the HTTP API that is reachable from this machine: `host:port` or `unix:/path`.
     pub http_address: String,
     /// The app's command line; empty when the node started none.
     pub command: String,
@@ -179,13 +184,14 @@ pub struct RunningNode {
     /// The id of its cluster, once it has one. The registry fills it in.
     #[serde(skip)]
     pub cluster_id: Option<ClusterId>,
-    /// What separates it from other nodes with the same cluster name. The registry fills it in.
+    /// The realm, which separates it from other nodes with the same cluster name. The registry
+    /// fills it in.
     #[serde(skip)]
     pub realm: NodeRealm,
 }
 
 impl RunningNode {
-    /// Returns whether a command about the cluster may ask either of the two nodes.
+    /// Returns whether a command about the cluster may query either of the two nodes.
     pub fn shares_cluster_with(&self, other: &Self) -> bool {
         // Services do not find each other by name, even if systemd gives them the same user.
         if self.realm != other.realm || self.realm.service_user.is_some() {
@@ -209,7 +215,7 @@ pub struct NodeRealm {
 pub struct RunTemplate {
     /// Where the file is. `stop -f` finds its nodes by this.
     pub path: PathBuf,
-    /// Its field `name`. May be empty.
+    /// The file's field `name`. May be empty.
     pub name: String,
 }
 

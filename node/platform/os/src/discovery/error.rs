@@ -20,7 +20,7 @@ pub enum Error {
         /// The user id of its owner.
         owner: u32,
     },
-    /// A file or a symbolic link is in the place of the directory.
+    /// The path is a file or a symbolic link instead of a directory.
     #[error("{path} is not a folder; remove it or set XDG_RUNTIME_DIR", path = .path.display())]
     NotADirectory {
         /// Where the directory should be.

@@ -1,4 +1,4 @@
-//! The lock that lets one node of a machine make the cluster while the others wait.
+//! The lock that lets one node of a machine bootstrap the cluster while the others wait.
 //!
 //! A node polls this lock instead of waiting in the kernel. So the wait has a limit and needs no
 //! thread.
@@ -15,12 +15,13 @@ use super::Error;
 
 const FILE: &str = "forming";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest text of a process id that is read.
+/// The maximum number of bytes read for the holder's process id.
 const MAX_TEXT: u64 = 32;
 
-/// While this exists no other node of the machine makes the cluster. Take it before looking for
-/// other nodes, and keep it until the node's own entry names the cluster that it has joined or
-/// made.
+/// A guard that keeps other nodes of this machine from bootstrapping the cluster.
+///
+/// Take it before searching for other nodes, and keep it until the node's own entry names the
+/// cluster that it has joined or bootstrapped.
 #[derive(Debug)]
 pub struct FormingGuard {
     /// Unlocked when dropped.
@@ -41,6 +42,7 @@ pub(super) async fn acquire(directory: &Path, timeout: Duration) -> Result<Formi
         .mode(0o600)
         .open(&path)
         .map_err(failed)?;
+
     let deadline = clock::runtime() + timeout;
     loop {
         match file.try_lock() {
@@ -60,6 +62,7 @@ pub(super) async fn acquire(directory: &Path, timeout: Duration) -> Result<Formi
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
     }
+
     file.set_len(0)
         .and_then(|()| file.seek(SeekFrom::Start(0)))
         .map_err(failed)?;

@@ -29,7 +29,7 @@ impl PeerFilter {
         }
     }
 
-    /// Returns the filter of a node that has joined its cluster, and shows the entry `entry`.
+    /// Returns the filter of a node that has joined its cluster and publishes `entry`.
     pub fn for_member(entry: &LocalEntry) -> Self {
         if entry.ephemeral {
             Self::Ephemeral

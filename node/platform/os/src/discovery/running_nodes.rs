@@ -1,6 +1,6 @@
 //! The nodes that commands such as `callboard list`, `stop` and `invoke` find.
 //!
-//! A node that has APIs for callers puts [`RunningNode`] into its file (`folder`). The commands
+//! A node that has APIs for callers puts [`RunningNode`] into its file (`directory`). The commands
 //! read the files of all clusters of this user on this machine, and of nodes that are clusters of
 //! their own.
 
@@ -18,7 +18,7 @@ use super::services::{self, SERVICES_DIR};
 #[derive(Debug, Clone)]
 pub struct NodeRegistry {
     base: PathBuf,
-    /// Where the services of systemd register, if they are looked for.
+    /// The directory in which systemd services register, or `None` if they are not searched.
     services: Option<PathBuf>,
 }
 
@@ -28,7 +28,7 @@ impl NodeRegistry {
         Self::new(directory::user_directory())
     }
 
-    /// The registry below `base`, which has a directory for each cluster.
+    /// Opens the registry under `base`, which has a directory for each cluster.
     pub fn new(base: impl Into<PathBuf>) -> Self {
         Self {
             base: base.into(),
@@ -54,7 +54,7 @@ impl NodeRegistry {
             && services.is_some_and(|mut services| services.next().is_some())
     }
 
-    /// The nodes that run, oldest first.
+    /// Lists the running nodes, oldest first.
     pub fn running(&self) -> Vec<RunningNode> {
         let mut running = Vec::new();
         for (service_user, entry) in self.all_entries() {
@@ -86,8 +86,8 @@ impl NodeRegistry {
         dirs
     }
 
-    /// The other nodes in the cluster of the node with this data directory. The id decides, not the
-    /// cluster's name.
+    /// Lists the other members of the cluster of the node with this data directory. Clusters are
+    /// compared by id, not by name.
     pub fn other_members(&self, data_dir: &Path) -> Vec<LocalEntry> {
         let (this_node, others): (Vec<_>, Vec<_>) = self
             .entries()
@@ -96,6 +96,7 @@ impl NodeRegistry {
         let Some(cluster) = this_node.iter().find_map(|entry| entry.cluster) else {
             return Vec::new();
         };
+
         others
             .into_iter()
             .filter(|entry| entry.cluster == Some(cluster))
@@ -110,6 +111,7 @@ impl NodeRegistry {
             .as_deref()
             .map(services::entries)
             .unwrap_or_default();
+
         user_entries.chain(
             services
                 .into_iter()
@@ -121,6 +123,7 @@ impl NodeRegistry {
         if self.check_owner().is_err() {
             return Vec::new();
         }
+
         let directories = fs::read_dir(&self.base).into_iter().flatten().flatten();
         let directories =
             directories.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -129,7 +132,8 @@ impl NodeRegistry {
             .collect()
     }
 
-    /// In a shared directory such as `/tmp` another user may have made the directory of this one.
+    /// Checks that this user owns the registry. In a shared directory such as `/tmp`, another user
+    /// may have created it.
     fn check_owner(&self) -> io::Result<()> {
         let owner = fs::symlink_metadata(&self.base)?.uid();
         if owner == rustix::process::getuid().as_raw() {

@@ -85,7 +85,8 @@ fn read_entry(path: &Path, user: u32) -> Option<LocalEntry> {
         .filter(|entry| entry.running.as_ref().is_none_or(has_printable_names))
 }
 
-/// Commands print these fields to root's terminal as they are.
+/// Whether the node's names are free of control characters. Commands print them verbatim to root's
+/// terminal.
 fn has_printable_names(node: &RunningNode) -> bool {
     let data_dir = node.data_dir.display().to_string();
     let names = [
@@ -98,8 +99,10 @@ fn has_printable_names(node: &RunningNode) -> bool {
     !names.iter().any(|name| name.contains(char::is_control))
 }
 
-/// Checks the open file and not its path, because the service can replace any directory on the way
-/// by a link.
+/// Opens a regular file that `user` owns.
+///
+/// Checks the open file rather than its path, because the service can replace any parent directory
+/// with a link.
 fn open_owned(path: &Path, user: u32) -> io::Result<File> {
     // Without `NONBLOCK`, a FIFO would block the command.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

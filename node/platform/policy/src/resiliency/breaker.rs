@@ -2,16 +2,16 @@
 //!
 //! A closed breaker lets every call pass and counts failures. When the counts meet the condition
 //! ([`TripCondition`]), it opens and refuses every call at once, which gives the other side time to
-//! recover. After a pause it is half-open: a few calls may try. The first failure among them opens
-//! it again; when as many have succeeded, it closes.
+//! recover. After a timeout it is half-open: a few calls may try. The first failure among them
+//! opens it again; when as many have succeeded, it closes.
 //!
-//! A call that was under way when the state changed does not count in the next state: each state
-//! has a number, every call keeps the number of its own state, and the end of a call from an
-//! earlier state changes nothing. A call whose caller has left is neither a success nor a failure;
-//! if it was one of the few that may try, another one may.
+//! A call that was in flight when the state changed does not count in the next state: each state
+//! has a generation, every call carries the generation in which it was admitted, and results from
+//! an earlier generation are ignored. A call whose caller has disconnected is neither a success nor
+//! a failure. If it was a trial call, another one may take its slot.
 //!
 //! The pattern is from Michael Nygard, *Release It!* (2007), "Circuit Breaker". The counts and the
-//! numbered states follow `sony/gobreaker`, which Dapr uses.
+//! generations follow `sony/gobreaker`, which Dapr uses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use callboard_util::Instant;
 /// The settings of a circuit breaker, from its policy.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BreakerSettings {
-    /// How many calls may try at a time after a pause, and must succeed before the breaker closes;
-    /// at least one.
+    /// The number of trial calls that a half-open breaker admits, all of which must succeed before
+    /// it closes. At least one.
     pub trial_calls: u32,
-    /// The counts are set to zero after this time; zero: never.
+    /// How often the counts are reset. Zero means never.
     pub interval: Duration,
     /// How long the breaker stays open.
     pub open_duration: Duration,
-    /// Checked after each failure of a closed breaker. If it holds, the breaker opens.
+    /// The condition that opens a closed breaker. It is checked after each failure.
     pub trip: TripCondition,
 }
 
@@ -52,7 +52,8 @@ pub struct TripCondition {
 }
 
 impl TripCondition {
-    /// `text` is an expression in CEL, and `predicate` calculates it from the counts alone.
+    /// Creates a condition from the CEL expression `text` and a `predicate` that evaluates it from
+    /// the counts alone.
     pub fn new(
         text: &str,
         predicate: impl Fn(&BreakerCounts) -> bool + Send + Sync + 'static,
@@ -63,7 +64,7 @@ impl TripCondition {
         }
     }
 
-    /// `consecutiveFailures >= count`
+    /// Creates the condition `consecutiveFailures >= count`.
     pub fn consecutive_failures(count: u32) -> Self {
         Self::new(&format!("consecutiveFailures >= {count}"), move |counts| {
             counts.consecutive_failures >= count
@@ -96,10 +97,10 @@ impl fmt::Debug for TripCondition {
     }
 }
 
-/// What was counted in the present state.
+/// The call counts of a breaker's current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BreakerCounts {
-    /// Admitted calls, also those under way, but not those whose caller has left.
+    /// Admitted calls, including those in flight but not those that were abandoned.
     pub requests: u32,
     /// Calls that ended with [`CallEnd::Succeeded`].
     pub total_successes: u32,
@@ -111,19 +112,19 @@ pub struct BreakerCounts {
     pub consecutive_failures: u32,
 }
 
-/// Ordered from the best state to the worst.
+/// The state of a breaker, ordered from the best state to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BreakerState {
     /// All calls pass.
     Closed,
     /// [`BreakerSettings::trial_calls`] calls pass, as a trial.
     HalfOpen,
-    /// No call passes until the pause has ended.
+    /// No call passes until the open duration has elapsed.
     Open,
 }
 
 impl BreakerState {
-    /// In their order, so that `state as usize` is an index.
+    /// All states in order, so that `state as usize` is an index.
     pub const ALL: [BreakerState; 3] = [
         BreakerState::Closed,
         BreakerState::HalfOpen,
@@ -143,10 +144,10 @@ impl BreakerState {
 /// Why a call is refused. The texts are Dapr's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BreakerRefusal {
-    /// The pause has not ended.
+    /// The breaker is still open.
     #[error("circuit breaker is open")]
     Open,
-    /// As many calls as may try are under way.
+    /// The breaker is half-open and has admitted all its trial calls.
     #[error("too many requests")]
     HalfOpen,
 }
@@ -158,7 +159,8 @@ pub enum CallEnd {
     Succeeded,
     /// There was no response, or one that counts as a failure.
     Failed,
-    /// It says nothing about the callee, for example because its caller left before the end.
+    /// The call says nothing about the callee's health, for example because its caller
+    /// disconnected.
     Abandoned,
 }
 
@@ -170,7 +172,7 @@ pub struct BreakerPass(u64);
 #[derive(Debug, Clone)]
 pub struct CircuitBreaker {
     state: BreakerState,
-    /// The number of the state: rises with each change, and when the counts are set to zero.
+    /// A counter that rises with each change of state, and when the counts are reset.
     generation: u64,
     counts: BreakerCounts,
     /// When the state ends without a call.
@@ -178,7 +180,7 @@ pub struct CircuitBreaker {
 }
 
 impl CircuitBreaker {
-    /// A closed breaker.
+    /// Creates a closed breaker.
     pub fn new(settings: &BreakerSettings, now: Instant) -> Self {
         let mut breaker = Self {
             state: BreakerState::Closed,
@@ -190,12 +192,13 @@ impl CircuitBreaker {
         breaker
     }
 
-    /// The state at the last call of another function.
+    /// Returns the state as of the last update, without checking whether it has expired.
     pub fn last_state(&self) -> BreakerState {
         self.state
     }
 
-    /// The state at `now`. Ends a pause or an interval whose time is over.
+    /// Returns the state at `now`, first ending an open period or a counting interval that has
+    /// expired.
     pub fn state(&mut self, settings: &BreakerSettings, now: Instant) -> BreakerState {
         if self.expires_at.is_some_and(|until| now >= until) {
             let next = if self.state == BreakerState::Open {
@@ -208,7 +211,7 @@ impl CircuitBreaker {
         self.state
     }
 
-    /// Whether a call may go out.
+    /// Admits a call if the breaker's state allows it.
     ///
     /// # Errors
     ///
@@ -225,6 +228,7 @@ impl CircuitBreaker {
             }
             BreakerState::HalfOpen | BreakerState::Closed => {}
         }
+
         self.counts.requests = self.counts.requests.saturating_add(1);
         Ok(BreakerPass(self.generation))
     }
@@ -241,6 +245,7 @@ impl CircuitBreaker {
         if pass.0 != self.generation {
             return;
         }
+
         let counts = &mut self.counts;
         match end {
             CallEnd::Abandoned => counts.requests = counts.requests.saturating_sub(1),

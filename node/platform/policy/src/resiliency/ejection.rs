@@ -2,9 +2,9 @@
 //! them.
 //!
 //! A circuit breaker refuses a call. An ejection only changes which server gets it: the load
-//! balancer asks each server's [`OutlierDetector`], and decides itself what happens if all servers
-//! are ejected. The rule is that of consecutive failures in Envoy's manual, "Outlier detection",
-//! with a fixed time of ejection.
+//! balancer consults each server's [`OutlierDetector`], and decides itself what happens if all
+//! servers are ejected. The rule is that of consecutive failures in Envoy's manual, "Outlier
+//! detection", with a fixed time of ejection.
 //!
 //! A detector consists of atomics, so that calls share it without a lock. If two calls end at the
 //! same moment, either of them may count as the later one.
@@ -17,7 +17,7 @@ use callboard_util::Instant;
 /// When a server is ejected, and for how long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EjectionPolicy {
-    /// So many failures in a row eject a server. 0: failures never do.
+    /// The number of consecutive failures that ejects a server. With 0, failures never do.
     pub max_failures: u32,
     /// How long an ejection lasts. [`Duration::MAX`]: until [`OutlierDetector::readmit`].
     pub duration: Duration,
@@ -26,9 +26,10 @@ pub struct EjectionPolicy {
     pub keeps_failures: bool,
 }
 
-/// For the callees of a node: other nodes, instances of services, and subscribers. Only a good
-/// answer ends a row of failures, so a callee that fails again after its ejection is ejected at
-/// once.
+/// The policy for a node's callees: other nodes, service instances and subscribers.
+///
+/// Only a successful response resets the failure count, so a callee that fails again after its
+/// ejection is ejected immediately.
 pub const CALLEE_EJECTION: EjectionPolicy = EjectionPolicy {
     max_failures: 3,
     duration: Duration::from_secs(5),
@@ -38,7 +39,7 @@ pub const CALLEE_EJECTION: EjectionPolicy = EjectionPolicy {
 /// The recent failures of one server, and whether it is ejected.
 #[derive(Debug, Default)]
 pub struct OutlierDetector {
-    /// Failures in a row.
+    /// The number of consecutive failures.
     failures: AtomicU32,
     /// The [`Instant`] at which the ejection ends. 0: there was none.
     ejected_until: AtomicU64,
@@ -57,7 +58,8 @@ impl OutlierDetector {
         policy.max_failures > 0 && self.failures.load(Ordering::Relaxed) >= policy.max_failures
     }
 
-    /// Ends a row of failures. An ejection goes on: the call may have begun before it.
+    /// Resets the failure count. A current ejection continues, because the call may have begun
+    /// before it.
     pub fn record_success(&self) {
         self.failures.store(0, Ordering::Relaxed);
     }

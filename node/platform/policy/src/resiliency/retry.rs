@@ -1,12 +1,12 @@
-//! Which failed calls are tried again, and after which pauses.
+//! Which failed calls are tried again, and after which delays.
 //!
 //! A policy lists status codes of HTTP and of gRPC. Without a list for a protocol, all of its
-//! failures are tried again. A call without any answer is always tried again. Even without another
-//! limit, a call is given up after [`MAX_ELAPSED_TIME`], because its caller uses a connection and memory of
-//! the node all the time.
+//! failures are tried again. A call without any response is always tried again. Even without
+//! another limit, a call is given up after [`MAX_ELAPSED_TIME`], because its caller uses a
+//! connection and memory of the node all the time.
 //!
-//! Each loop that pauses between attempts asks [`RetryAttempts`]; the loop itself only sends and
-//! sleeps. Pauses are random so that callers do not return together (Marc Brooker, "Exponential
+//! Each retry loop uses [`RetryAttempts`]; the loop itself only sends and
+//! sleeps. Delays are randomised so that callers do not retry together (Marc Brooker, "Exponential
 //! Backoff And Jitter", AWS Architecture Blog, 2015). A [`RetryBudget`] limits the retries of many
 //! calls together.
 
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use callboard_util::Instant;
 
-/// A call whose first attempt began longer ago is not tried again.
+/// The time after its first attempt beyond which a call is not retried.
 pub const MAX_ELAPSED_TIME: Duration = Duration::from_secs(15 * 60);
 
-/// An exponential pause begins with `FIRST`, grows by `GROWTH`, and is randomly changed by up to
-/// `SPREAD` of itself.
+/// The first delay of an exponential backoff. It grows by `MULTIPLIER`, and varies randomly by up
+/// to `JITTER` of itself.
 const INITIAL_DELAY: Duration = Duration::from_millis(500);
 const MULTIPLIER: f64 = 1.5;
 const JITTER: f64 = 0.5;
@@ -29,7 +29,8 @@ const JITTER: f64 = 0.5;
 pub struct RetryPolicy {
     /// The time between two attempts.
     pub backoff: RetryBackoff,
-    /// Attempts after the first one; `None`: no limit but [`MAX_ELAPSED_TIME`].
+    /// The maximum number of attempts after the first. If `None`, only [`MAX_ELAPSED_TIME`] limits
+    /// them.
     pub max_retries: Option<u32>,
     /// Which failures are tried again.
     pub matching: RetryMatcher,
@@ -38,25 +39,25 @@ pub struct RetryPolicy {
 /// The backoff: how long a call waits before its next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryBackoff {
-    /// Always this long.
+    /// A fixed delay.
     Constant(Duration),
     /// Dapr's `exponential`: half a second at first, then 1.5 times the one before. Each varies by
     /// up to a half.
     Exponential {
-        /// The pause grows no further. The random part comes on top.
+        /// The maximum delay, before jitter is applied.
         max_delay: Duration,
     },
     /// A random time between zero and a limit that doubles with each retry.
     FullJitter {
         /// The limit before the first retry.
         initial_delay: Duration,
-        /// The limit grows no further.
+        /// The maximum value of the limit.
         max_delay: Duration,
     },
 }
 
 impl RetryPolicy {
-    /// `max_retries` more attempts, `delay` apart, after any failure.
+    /// Creates a policy that retries any failure up to `max_retries` times, `delay` apart.
     pub const fn constant(max_retries: u32, delay: Duration) -> Self {
         Self {
             backoff: RetryBackoff::Constant(delay),
@@ -68,8 +69,11 @@ impl RetryPolicy {
         }
     }
 
-    /// The pause after a failure that follows `retries` retries, at most `remaining`; `None`: no attempt
-    /// follows. `random`: from 0 to 1. [`MAX_ELAPSED_TIME`] does not count here.
+    /// Returns the delay after a failure that follows `retries` retries, or `None` if the call must
+    /// not be retried.
+    ///
+    /// The delay is at most `remaining`. `random` is between 0 and 1. [`MAX_ELAPSED_TIME`] is not
+    /// checked here.
     pub fn delay_after(
         &self,
         retries: u32,
@@ -84,10 +88,11 @@ impl RetryPolicy {
         {
             return None;
         }
+
         let delay = match self.backoff {
             RetryBackoff::Constant(delay) => delay,
             RetryBackoff::Exponential { max_delay } => {
-                // With more attempts than this it is the longest pause in any case.
+                // Beyond this many retries, the delay is at its maximum in any case.
                 let grown =
                     INITIAL_DELAY.as_secs_f64() * MULTIPLIER.powi(retries.min(1_000) as i32);
                 let delay = grown.min(max_delay.as_secs_f64());
@@ -140,11 +145,11 @@ pub struct InvalidCode {
 }
 
 impl RetryMatcher {
-    /// Lists such as `500-599,429`; an empty one means all.
+    /// Parses lists of codes such as `500-599,429`. An empty list matches all codes.
     ///
     /// # Errors
     ///
-    /// A part is no code or range, or is outside 100 to 599 for HTTP, or 0 to 16 for gRPC.
+    /// A part is not a code or range, or is outside 100 to 599 for HTTP, or 0 to 16 for gRPC.
     pub fn parse(http: &str, grpc: &str) -> Result<Self, InvalidCode> {
         Ok(Self {
             http: parse_codes(http, 100..=599)?,
@@ -177,6 +182,7 @@ fn parse_codes(list: &str, valid: RangeInclusive<i32>) -> Result<Option<StatusCo
                 .ok()
                 .zip(last.trim().parse().ok())
                 .map(|(first, last)| first..=last);
+
             let is_valid = |range: &RangeInclusive<i32>| {
                 !range.is_empty() && valid.contains(range.start()) && valid.contains(range.end())
             };
@@ -186,6 +192,7 @@ fn parse_codes(list: &str, valid: RangeInclusive<i32>) -> Result<Option<StatusCo
                 last: *valid.end(),
             })
         });
+
     let ranges = ranges.collect::<Result<StatusCodes, _>>()?;
     Ok(Some(ranges).filter(|ranges| !ranges.is_empty()))
 }
@@ -200,7 +207,7 @@ pub struct RetryAttempts<'a> {
 }
 
 impl<'a> RetryAttempts<'a> {
-    /// `now`: when the first attempt begins.
+    /// Starts counting for a call whose first attempt begins at `now`.
     pub fn new(retry: &'a RetryPolicy, now: Instant) -> Self {
         Self {
             retry,
@@ -214,14 +221,14 @@ impl<'a> RetryAttempts<'a> {
         self.retries
     }
 
-    /// The pause before the next attempt, after one that failed; `None`: there is none. `random`:
-    /// from 0 to 1.
+    /// Records a failed attempt and returns the delay before the next one, or `None` to give up.
+    /// `random` is between 0 and 1.
     pub fn next(&mut self, failure: FailureKind, now: Instant, random: f64) -> Option<Duration> {
         self.next_within(Duration::MAX, failure, now, random)
     }
 
-    /// Like [`next`](Self::next), for a call that times out after `remaining`. The pause is not longer
-    /// than that.
+    /// Returns the next delay like [`next`](Self::next), but at most `remaining`, the time until
+    /// the call times out.
     pub fn next_within(
         &mut self,
         remaining: Duration,
@@ -244,9 +251,9 @@ impl<'a> RetryAttempts<'a> {
 /// full, with ten retries.
 #[derive(Debug)]
 pub struct RetryBudget {
-    /// Counted as time, because time that passes adds to it.
+    /// The available retries, counted as time, because time that passes adds to it.
     balance: Duration,
-    /// Until when the time is part of the balance.
+    /// The instant up to which elapsed time has been added to the balance.
     counted_at: Instant,
 }
 
@@ -269,10 +276,11 @@ impl RetryBudget {
         self.add(Self::CALL_CREDIT);
     }
 
-    /// Takes one retry out. `false`: none is left.
+    /// Takes one retry from the budget. Returns `false` if none is left.
     pub fn withdraw(&mut self, now: Instant) -> bool {
         self.add(now.saturating_since(self.counted_at));
         self.counted_at = now;
+
         let Some(balance) = self.balance.checked_sub(Self::RETRY_COST) else {
             return false;
         };

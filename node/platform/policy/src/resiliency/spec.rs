@@ -11,19 +11,19 @@ use super::retry::RetryPolicy;
 pub struct ResiliencyResource {
     /// The name of the resource.
     pub name: String,
-    /// By the name of the policy. Zero means no limit.
+    /// The timeouts by policy name. Zero means no limit.
     pub timeouts: BTreeMap<String, Duration>,
-    /// By the name of the policy.
+    /// The retry policies by name.
     pub retries: BTreeMap<String, RetryPolicy>,
-    /// By the name of the policy.
+    /// The circuit breaker policies by name.
     pub breakers: BTreeMap<String, BreakerSettings>,
-    /// By app id.
+    /// The policies of apps, by app id.
     pub apps: BTreeMap<String, TargetPolicies>,
-    /// By actor type.
+    /// The policies of actors, by actor type.
     pub actors: BTreeMap<String, TargetPolicies>,
-    /// For calls of the app by a component, by the name of the component.
+    /// The policies for calls from a component to the app, by component name.
     pub inbound: BTreeMap<String, TargetPolicies>,
-    /// For calls of a component by the app, by the name of the component.
+    /// The policies for calls from the app to a component, by component name.
     pub outbound: BTreeMap<String, TargetPolicies>,
 }
 
@@ -38,7 +38,7 @@ pub struct TargetPolicies {
     pub retry: Option<String>,
     /// A key of [`ResiliencyResource::breakers`], of any resource.
     pub breaker: Option<String>,
-    /// From `circuitBreakerScope`.
+    /// Which actors share a breaker, from `circuitBreakerScope`.
     pub scope: BreakerScope,
     /// How many breakers are kept for it; `None`: the default.
     pub max_breakers: Option<usize>,

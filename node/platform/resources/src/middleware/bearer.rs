@@ -18,7 +18,7 @@ use super::issuer_keys::IssuerKeys;
 
 /// By how many seconds the issuer's clock may differ.
 const MAX_CLOCK_SKEW: i64 = 5 * 60;
-/// The latest `exp`, in the year 262142. A larger number is no time in seconds.
+/// The latest `exp`, in the year 262142. A larger number is not a time in seconds.
 const LAST_SECOND: f64 = 8_210_266_876_799.0;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct BearerCheck {
 
 type BearerToken<'a> = SignedToken<'a, TokenHeader, BearerClaims>;
 
-/// Times are in seconds since the Unix epoch.
+/// The claims that the middleware checks. Times are in seconds since the Unix epoch.
 #[derive(Deserialize)]
 struct BearerClaims {
     iss: String,
@@ -46,7 +46,7 @@ fn never() -> f64 {
     LAST_SECOND
 }
 
-/// The claims are read before the signature is checked, so they must not become a
+/// The `aud` claim. Claims are read before the signature is checked, so they must not become a
 /// `serde_json::Value`.
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -64,13 +64,14 @@ impl BearerCheck {
         let audience = setting("audience")
             .or(setting("clientID"))
             .ok_or("metadata property 'audience' is required")?;
+
         Ok(Self {
             audience: audience.to_owned(),
             keys: IssuerKeys::new(issuer, setting("jwksURL"))?,
         })
     }
 
-    /// The error is the status of the response.
+    /// Validates the request's bearer token. The error is the status to respond with.
     pub async fn check(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
         let token = parse_bearer_token(headers).ok_or(StatusCode::UNAUTHORIZED)?;
         let keys = self
@@ -78,6 +79,7 @@ impl BearerCheck {
             .current(token.header.kid.as_deref(), clock::monotonic)
             .await;
         let keys = keys.ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+
         if self.accepts(&token, &keys, clock::wall().as_secs()) {
             Ok(())
         } else {
@@ -85,7 +87,8 @@ impl BearerCheck {
         }
     }
 
-    /// `now`: in seconds since the Unix epoch.
+    /// Whether the token's signature and claims are valid at `now`, in seconds since the Unix
+    /// epoch.
     fn accepts(&self, token: &BearerToken<'_>, keys: &[WebKey], now: i64) -> bool {
         let TokenHeader { alg, kid, crit, .. } = &token.header;
         let is_signed = find_by_id(keys, kid.as_deref()).any(|key| token.is_signed_by(alg, key));
@@ -106,7 +109,8 @@ impl BearerCheck {
     }
 }
 
-/// A request with two such headers has no token: the app might read the one that was not checked.
+/// Parses the bearer token in `Authorization`. A request with two such headers has no token,
+/// because the app might read the one that was not checked.
 fn parse_bearer_token(headers: &HeaderMap) -> Option<BearerToken<'_>> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (scheme, token) = values.next()?.to_str().ok()?.split_once(' ')?;

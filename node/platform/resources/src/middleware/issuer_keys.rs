@@ -1,7 +1,7 @@
 //! The public keys with which an issuer signs its tokens.
 //!
 //! The [`KeyCache`] says when they are fetched. Clients cannot cause more than one fetch in each
-//! [`KeyCache::MIN_FETCH_INTERVAL`], even if they leave early.
+//! [`KeyCache::MIN_FETCH_INTERVAL`], even if they disconnect early.
 //!
 //! Source: OpenID Connect Discovery 1.0, section 4.
 
@@ -50,8 +50,8 @@ pub(super) struct IssuerKeys {
     /// `jwksURL`. `None`: the issuer's discovery document names it.
     url: Option<Uri>,
     cache: KeyCache,
-    /// If its client leaves, the next request continues the fetch. Otherwise a client could cancel
-    /// every fetch.
+    /// The fetch in progress. If its client disconnects, the next request continues the fetch.
+    /// Otherwise a client could cancel every fetch.
     running: Mutex<Option<KeyFetch>>,
 }
 
@@ -75,7 +75,7 @@ impl IssuerKeys {
         })
     }
 
-    /// The keys for a token with this `kid`. `None`: the issuer has not answered.
+    /// Returns the keys for a token with this `kid`, or `None` if the issuer has not responded.
     pub async fn current(
         &self,
         id: Option<&str>,
@@ -86,14 +86,16 @@ impl IssuerKeys {
 
     async fn fetch(&self, now: Instant) -> Option<Vec<WebKey>> {
         let mut running = self.running.lock().await;
-        // The response to a fetch that was left long ago may be out of date.
+        // The response to a fetch that was abandoned long ago may be out of date.
         running.take_if(|fetch| now.saturating_since(fetch.started_at) >= TIMEOUT);
+
         let start = || KeyFetch {
             started_at: now,
             keys: Box::pin(fetch_with_timeout(self.issuer.clone(), self.url.clone())),
         };
         let fetched = running.get_or_insert_with(start).keys.as_mut().await;
         *running = None;
+
         if let Err(error) = &fetched {
             tracing::warn!(
                 issuer = self.issuer,
@@ -128,6 +130,7 @@ async fn fetch_keys(issuer: &str, url: Option<Uri>) -> Result<Vec<WebKey>, Strin
             )?
         }
     };
+
     parse_key_set(&fetch_json(url).await?).ok_or_else(|| "the answer is not a key set".to_owned())
 }
 
@@ -162,6 +165,7 @@ async fn fetch_json(mut url: Uri) -> Result<Value, String> {
             let bytes = bytes.ok_or_else(|| format!("{url}: the answer is too large"))?;
             return parse_json(&bytes).map_err(|error| format!("{url}: {error}"));
         }
+
         let location = head
             .headers
             .get(LOCATION)
@@ -175,6 +179,7 @@ async fn fetch_json(mut url: Uri) -> Result<Value, String> {
             }
             (_, _) => parse_url(location)?,
         };
+
         if is_secure(&url) && !is_secure(&next) {
             return Err(format!("{url}: a redirect leads to a URL without TLS"));
         }
@@ -201,6 +206,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
     } else {
         (None, 80)
     };
+
     let authority = url
         .port_u16()
         .map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
@@ -213,6 +219,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
         is_external: true,
     };
     let route = ForwardProxies::read(|name| std::env::var(name).ok()).route(address);
+
     let query = url
         .query()
         .map(|query| format!("?{query}"))
@@ -234,6 +241,7 @@ async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
             .headers_mut()
             .insert(PROXY_AUTHORIZATION, credentials);
     }
+
     let pool = Http1Pool::new(route, CONNECTION);
     Ok(pool.send(request, OPEN).await?)
 }

@@ -21,15 +21,16 @@ use super::component::MiddlewareSettings;
 
 const RATE: &str = "maxRequestsPerSecond";
 const DEFAULT_RATE: f64 = 100.0;
-/// Clients choose their paths. Beyond this number, the bucket that was unused for the longest time
-/// is removed.
+/// The maximum number of buckets, which needs a limit because clients choose their paths. Beyond
+/// it, the least recently used bucket is evicted.
 const MAX_BUCKETS: usize = 16_384;
 
 #[derive(Debug)]
 pub(super) struct ClientRates {
     per_second: f64,
     hasher: RandomState,
-    /// By the hash of client and path: how many requests were left, and when.
+    /// The remaining tokens of each bucket and when it was last refilled, by the hash of client and
+    /// path.
     buckets: Mutex<LruCache<u64, (f64, Instant)>>,
 }
 
@@ -48,6 +49,7 @@ impl ClientRates {
         };
         let per_second = per_second
             .ok_or_else(|| format!("metadata property {RATE} must be a positive value"))?;
+
         Ok(Self {
             per_second,
             hasher: RandomState::new(),
@@ -63,6 +65,7 @@ impl ClientRates {
             .hasher
             .hash_one((client, clean(&decode_fully(path)).trim_end_matches('/')));
         let capacity = self.per_second.max(1.0).floor();
+
         let mut buckets = self.buckets.lock();
         if buckets.len() >= MAX_BUCKETS && !buckets.contains(&key) {
             buckets.pop_lru();
@@ -71,6 +74,7 @@ impl ClientRates {
         *tokens = capacity
             .min(*tokens + now.saturating_since(*refilled_at).as_secs_f64() * self.per_second);
         *refilled_at = now.max(*refilled_at);
+
         if *tokens < 1.0 {
             return None;
         }
@@ -94,7 +98,7 @@ impl ClientRates {
     }
 }
 
-/// The client of a request. All IPv6 addresses of one /64 network are one client.
+/// Identifies the client of a request. All IPv6 addresses of one /64 network are one client.
 pub(super) fn client_key(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
     let header = |name: &str| {
         headers

@@ -2,7 +2,7 @@
 //!
 //! A route may have variables: `{id}` stands for one segment, and `{id:[0-9]+}` for a regular
 //! expression. Their values are added to the query, and never to the path. The first route that
-//! fits the decoded path counts.
+//! matches the decoded path wins.
 //!
 //! Source: Dapr's reference page "Router alias http request routing".
 
@@ -30,7 +30,8 @@ pub(super) struct RouteAliases(Vec<RouteAlias>);
 
 #[derive(Debug)]
 struct RouteAlias {
-    /// The group `v0` has the value of the first variable, and so on.
+    /// The route as a regular expression. The group `v0` has the value of the first variable, and
+    /// so on.
     pattern: Regex,
     variables: Vec<String>,
     /// The path that the request gets, with its escapes.
@@ -38,7 +39,8 @@ struct RouteAlias {
 }
 
 impl RouteAliases {
-    /// The setting `routes` is a map in JSON or YAML. In the older form, each setting is one route.
+    /// Parses the setting `routes`, which is a map in JSON or YAML. In the older form, each setting
+    /// is one route.
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let Some(text) = settings.get("routes").filter(|_| settings.0.len() == 1) else {
             let aliases = settings
@@ -47,6 +49,7 @@ impl RouteAliases {
                 .map(|(route, target)| RouteAlias::new(route, target));
             return aliases.collect::<Result<_, _>>().map(Self);
         };
+
         let routes: serde_yaml_ng::Mapping = serde_yaml_ng::from_str(text).map_err(|error| {
             format!("failed to decode 'routes' property as JSON or YAML: {error}")
         })?;
@@ -56,6 +59,7 @@ impl RouteAliases {
         aliases.collect::<Result<_, _>>().map(Self)
     }
 
+    /// Rewrites `uri` by the first alias that matches it.
     pub fn apply(&self, uri: &mut Uri) {
         let path = percent_decode_str(uri.path())
             .decode_utf8_lossy()
@@ -67,6 +71,7 @@ impl RouteAliases {
         else {
             return;
         };
+
         let mut parts = uri.clone().into_parts();
         // This fails only if the target is too long for a URI. The request then keeps its path.
         let Ok(target) = target.parse() else { return };
@@ -85,6 +90,7 @@ impl RouteAlias {
         }
         let (mut pattern, mut variables, mut rest) = (String::new(), Vec::new(), route);
         while let Some((literal, after)) = rest.split_once('{') {
+            // The variable's expression may contain braces itself.
             let mut depth = 1;
             let closes = |character: char| {
                 depth += i32::from(character == '{') - i32::from(character == '}');
@@ -93,6 +99,7 @@ impl RouteAlias {
             let end = after
                 .find(closes)
                 .ok_or_else(|| invalid("has a brace that is not closed"))?;
+
             let (name, expression) = after[..end]
                 .split_once(':')
                 .unwrap_or((&after[..end], "[^/]+"));
@@ -104,6 +111,7 @@ impl RouteAlias {
             variables.push(utf8_percent_encode(name, QUERY_ESCAPES).to_string());
             rest = &after[end + 1..];
         }
+
         let pattern = Regex::new(&format!("^{pattern}{}$", regex::escape(rest)))
             .map_err(|_| invalid("has a regular expression that is not valid"))?;
         Ok(Self {
@@ -113,7 +121,7 @@ impl RouteAlias {
         })
     }
 
-    /// The path and query that a request gets. `None`: the route does not fit.
+    /// Returns the rewritten path and query, or `None` if the route does not match.
     fn rewrite(&self, path: &str, query: Option<&str>) -> Option<String> {
         let captures = self.pattern.captures(path)?;
         let mut pairs: Vec<String> = query
@@ -128,6 +136,7 @@ impl RouteAlias {
                 utf8_percent_encode(value, QUERY_ESCAPES)
             ));
         }
+
         Some(if pairs.is_empty() {
             self.target.clone()
         } else {

@@ -22,8 +22,9 @@ use cel::parser::Parser;
 use cel::{Context, Env, IdedExpr, Value};
 use regex::Regex;
 
-/// Longest expression, in bytes, and the deepest nesting of its parentheses or operators.
+/// The maximum length of an expression, in bytes.
 const MAX_LENGTH: usize = 1_024;
+/// The maximum nesting of parentheses or operators.
 const MAX_DEPTH: u16 = 32;
 
 /// The standard functions. They have no state.
@@ -61,7 +62,7 @@ enum ValueKind {
     Double,
 }
 
-/// Reads an expression such as `consecutiveFailures > 5`.
+/// Compiles an expression such as `consecutiveFailures > 5`.
 ///
 /// # Errors
 ///
@@ -75,6 +76,7 @@ pub fn compile(text: &str) -> Result<TripCondition, Error> {
     if text.len() > MAX_LENGTH {
         return Err(failed(format!("it is longer than {MAX_LENGTH} bytes")));
     }
+
     let mut tree =
         parse(text).or_else(|why| parse(&to_strict_syntax(text)).map_err(|_| failed(why)))?;
     if type_check(&mut tree).map_err(failed)? != ValueKind::Bool {
@@ -82,6 +84,7 @@ pub fn compile(text: &str) -> Result<TripCondition, Error> {
             "its value is a number, not true or false".to_owned(),
         ));
     }
+
     Ok(TripCondition::new(text, move |counts| {
         evaluate(&tree, counts)
     }))
@@ -115,6 +118,7 @@ fn evaluate(tree: &IdedExpr, counts: &BreakerCounts) -> bool {
     for (name, count) in COUNTS {
         context.add_variable_from_value(name, Value::Int(count(counts).into()));
     }
+
     let value = context.resolve(tree);
     debug_assert!(
         matches!(value, Ok(Value::Bool(_)) | Err(_)),
@@ -160,6 +164,7 @@ fn type_check_call(call: &mut CallExpr) -> Result<ValueKind, String> {
         .map(type_check)
         .collect::<Result<Vec<_>, _>>()?;
     let operator = call.func_name.trim_matches('_');
+
     match (call.func_name.as_str(), kinds.as_slice()) {
         (LOGICAL_NOT, [Bool]) | (LOGICAL_OR | LOGICAL_AND | EQUALS | NOT_EQUALS, [Bool, Bool]) => {
             Ok(Bool)

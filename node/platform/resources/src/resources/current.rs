@@ -29,7 +29,7 @@ pub enum ResourcePart {
     AppPipeline = 64,
 }
 
-/// The current resources, shared by all parts of the node. Asking for a part that no file has costs
+/// The current resources, shared by all parts of the node. Querying a part that no file has costs
 /// only one relaxed load.
 #[derive(Debug, Default)]
 pub struct LiveResources {
@@ -40,7 +40,7 @@ pub struct LiveResources {
 }
 
 impl LiveResources {
-    /// Begins with `resources`, until [`put`](Self::replace) replaces them.
+    /// Shares `resources` until [`replace`](Self::replace) is called.
     pub fn new(resources: Resources) -> Arc<Self> {
         let live = Self::default();
         live.replace(Arc::new(resources));
@@ -52,12 +52,12 @@ impl LiveResources {
         self.current.read().clone()
     }
 
-    /// The resources, if they have this part.
+    /// Returns the current resources if they have this part.
     pub fn current_with(&self, part: ResourcePart) -> Option<Arc<Resources>> {
         (self.parts.load(Ordering::Relaxed) & part as u8 != 0).then(|| self.current())
     }
 
-    /// The receiver sees a change after each later [`put`](Self::replace).
+    /// Returns a receiver that sees a change after each later [`replace`](Self::replace).
     pub fn changes(&self) -> watch::Receiver<()> {
         self.replaced.subscribe()
     }
@@ -90,6 +90,7 @@ impl LiveResources {
             .into_iter()
             .filter(|(_, is_present)| *is_present)
             .fold(0, |parts, (part, _)| parts | part as u8);
+
         let mut current = self.current.write();
         *current = resources;
         self.parts.store(parts, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Middleware Components, and the pipelines that a Configuration makes of them.
 //!
-//! Dapr skips a handler that it cannot find. A handler may be the only check of a token, so here
-//! the resources cannot be used then, unless `--ignore-middleware` names the handler.
+//! Dapr skips a handler that it cannot find. A handler may be the only check of a token, so here a
+//! missing handler makes the resources unusable, unless `--ignore-middleware` names the handler.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ pub(super) fn is_middleware(document: &ResourceDocument) -> bool {
         .is_some_and(|kind| TYPES.contains(&kind))
 }
 
-/// Reads such a Component. If its settings are the same as `previous`, it keeps its counts and its
-/// keys.
+/// Parses a middleware Component. If its settings are unchanged from `previous`, reuses the
+/// existing instance with its counts and keys.
 pub(super) fn parse_middleware(
     document: ResourceDocument,
     env: EnvVars,
@@ -30,6 +30,7 @@ pub(super) fn parse_middleware(
     let existing = previous.and_then(|previous| previous.middleware.get(&document.metadata.name));
     let secret_store = document.secret_store().map(str::to_owned);
     let spec: ComponentSpec = document.spec()?;
+
     let mut settings = MiddlewareSettings(Vec::new());
     for item in spec.settings() {
         let text = match item.value.secret() {
@@ -38,6 +39,7 @@ pub(super) fn parse_middleware(
         };
         settings.0.push((item.name.clone(), text));
     }
+
     match existing.filter(|existing| existing.kind == spec.kind && existing.settings == settings) {
         Some(existing) => Ok(existing.clone()),
         None => HttpMiddleware::new(spec.kind, settings).map(Arc::new),
@@ -45,7 +47,7 @@ pub(super) fn parse_middleware(
 }
 
 impl Resources {
-    /// Makes both pipelines.
+    /// Builds the pipelines for the API and for the app.
     pub(super) fn build_pipelines(
         &mut self,
         reader: ResourceReader<'_>,
@@ -56,6 +58,7 @@ impl Resources {
             ("httpPipeline", &self.configuration.api_pipeline),
             ("appHttpPipeline", &self.configuration.app_pipeline),
         ];
+
         let mut pipelines = [HttpPipeline::default(), HttpPipeline::default()];
         for ((part, spec), pipeline) in parts.into_iter().zip(&mut pipelines) {
             for handler in &spec.handlers {
@@ -66,6 +69,7 @@ impl Resources {
                     ));
                     continue;
                 }
+
                 let middleware = match part {
                     "appHttpPipeline" if reader.app_speaks_grpc => {
                         Err("the app speaks gRPC".to_owned())
@@ -81,6 +85,7 @@ impl Resources {
                 pipeline.0.push(middleware);
             }
         }
+
         let is_named = |name: &str| {
             parts
                 .iter()
@@ -94,6 +99,7 @@ impl Resources {
         self.warnings.extend(
             unused.map(|name| format!("no pipeline of --config names the middleware {name}")),
         );
+
         let [api, app] = pipelines;
         if api.requires_token() {
             self.warnings.push(
@@ -106,6 +112,7 @@ impl Resources {
         Ok(())
     }
 
+    /// Finds the Component of a handler, or explains why there is none.
     fn find_middleware(
         &self,
         handler: &PipelineHandler,
@@ -118,6 +125,7 @@ impl Resources {
                 TYPES.join(", ")
             ));
         }
+
         if let Some(middleware) = self.middleware.get(name) {
             let has_same_type = middleware.kind.eq_ignore_ascii_case(kind);
             return if has_same_type {
@@ -126,6 +134,7 @@ impl Resources {
                 Err(format!("its Component has the type {}", middleware.kind))
             };
         }
+
         // A document that cannot be read has no name, so it may be the Component.
         let complaint = |resource_name: &str| {
             complaints

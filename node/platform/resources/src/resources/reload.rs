@@ -3,7 +3,7 @@
 //! The node checks the files twice a second. It reads them when they have changed and then stayed
 //! the same between two checks, so that it never reads a file that is being written. A check takes
 //! a few microseconds, and it also works for mounts and links as Kubernetes uses them. File system
-//! watches are no alternative, because a machine has only a limited number of them for all its
+//! watches are not an option, because a machine has only a limited number of them for all its
 //! nodes.
 //!
 //! If a changed file is broken or empty, its old content stays in use, and the log names the file.
@@ -42,13 +42,14 @@ pub struct ResourceSource {
     pub directories: Vec<PathBuf>,
     /// The files of `--config`.
     pub configurations: Vec<PathBuf>,
-    /// The user has given `--config`.
+    /// Whether the user has given `--config`.
     pub names_configuration: bool,
     /// `--ignore-middleware`.
     pub ignored_middleware: Vec<String>,
-    /// See [`ResourceReader::app_speaks_grpc`].
+    /// Whether the app speaks gRPC. See [`ResourceReader::app_speaks_grpc`].
     pub app_speaks_grpc: bool,
-    /// There is a state store with the default name, also if the files only define others.
+    /// Whether a state store with the default name must exist, even if the files define only
+    /// others.
     pub default_store: bool,
     /// `--built-in-broker`.
     pub means_built_in_broker: bool,
@@ -60,11 +61,11 @@ pub struct ResourceSource {
     pub env: EnvVars,
     /// Where the secrets of stores that are not local come from.
     pub secrets: SecretsConfig,
-    /// No resource reaches these files.
+    /// The node's own files, which no resource may access.
     pub own_files: OwnFiles,
 }
 
-/// What can be used of directories that the user has not named.
+/// The usable files in directories that the user has not specified.
 #[derive(Debug, Default)]
 pub struct UsableFiles {
     /// The files without errors that have a supported resource.
@@ -123,8 +124,8 @@ impl ResourceSource {
         Ok(resources)
     }
 
-    /// Looks for Configurations with rules in the resource directories, where they do not count. If the
-    /// user has named a Configuration, the others may be for other apps, and the log only names
+    /// Looks for Configurations with rules in the resource directories, where they do not count. If
+    /// the user has named a Configuration, the others may be for other apps, and the log only names
     /// them.
     fn check_unused_rules(&self) -> Result<(), Error> {
         let config_paths: Vec<_> = self
@@ -132,6 +133,7 @@ impl ResourceSource {
             .iter()
             .filter_map(|path| path.canonicalize().ok())
             .collect();
+
         for (path, text) in ResourceFiles::read(&self.directories, &[], |_| None)?.resources {
             let has_rules = document::split(&text)
                 .into_iter()
@@ -144,6 +146,7 @@ impl ResourceSource {
             {
                 continue;
             }
+
             let message = format!(
                 "{}: the rules of this Configuration count only if --config names it",
                 path.display()
@@ -167,6 +170,7 @@ impl ResourceSource {
             text.split(|c: char| !c.is_alphanumeric())
                 .any(|word| word == store::DEFAULT_NAME)
         };
+
         files
             .resources
             .iter()
@@ -201,7 +205,7 @@ impl ResourceSource {
         resources
     }
 
-    /// The errors in the resources.
+    /// Checks the resources for errors.
     ///
     /// # Errors
     ///
@@ -220,7 +224,7 @@ impl ResourceSource {
         Ok(found)
     }
 
-    /// Lists the Components that name a broker on another host.
+    /// Reports a problem for each Component that names a broker on another host.
     fn report_brokers(&self, problems: &NodeProblems, resources: &Resources) {
         if !self.means_built_in_broker {
             let names = broker_checks::unconfirmed_remote(&resources.pubsubs);
@@ -250,6 +254,7 @@ impl ResourceSource {
             faults,
             ..UsableFiles::default()
         };
+
         for (path, text) in all.files.resources {
             let file_complaints: Vec<_> = complaints
                 .iter()
@@ -261,6 +266,7 @@ impl ResourceSource {
             let documents = documents
                 .filter(|document| !matches!(document, Ok(None)))
                 .count();
+
             if file_complaints
                 .iter()
                 .any(|complaint| complaint.fault().is_some())
@@ -286,12 +292,14 @@ impl ResourceSource {
         let mut refreshed = clock::monotonic();
         report(tasks.problems(), &live.current(), Vec::new());
         source.report_brokers(tasks.problems(), &live.current());
+
         let reload_files = || {
             let source = source.clone();
             let live = live.clone();
             let problems = tasks.problems().clone();
             blocking(move || source.reload(&live, &problems))
         };
+
         loop {
             let is_hot = live.current().configuration.hot_reload;
             tokio::select! {
@@ -308,6 +316,7 @@ impl ResourceSource {
             let state = blocking(move || looking.file_state(&current)).await;
             let is_stable = state == last_state;
             last_state.clone_from(&state);
+
             let age = clock::monotonic().saturating_since(refreshed);
             let has_stale_secrets = live
                 .current()
@@ -322,7 +331,7 @@ impl ResourceSource {
         }
     }
 
-    /// Shows whether the files have changed, also those with the secrets of local stores.
+    /// Captures the state of all files, including those with the secrets of local stores.
     fn file_state(&self, current: &Resources) -> DirectoryState {
         DirectoryState::capture(
             &self.directories,
@@ -343,6 +352,7 @@ impl ResourceSource {
             .filter(|path| !is_deleted(path))
             .cloned()
             .collect();
+
         let read = ResourceFiles::read(&directories, &self.configurations, fallback).and_then(
             |mut files| {
                 unused = self.restore_broken(&mut files, &current);
@@ -361,6 +371,7 @@ impl ResourceSource {
                 return report(problems, &current, unused);
             }
         };
+
         report(problems, &resources, unused);
         self.report_brokers(problems, &resources);
         let is_new = |complaint: &&IgnoredResource| {
@@ -374,7 +385,8 @@ impl ResourceSource {
             .iter()
             .filter(is_new)
             .for_each(IgnoredResource::log);
-        // What cannot be read at the moment does not replace what could.
+
+        // Secrets that are temporarily unreadable must not replace those that were read before.
         let breaks_nothing = resources
             .faulty
             .keys()
@@ -383,8 +395,9 @@ impl ResourceSource {
         if has_other_secrets {
             tracing::info!("the secrets of a store have changed");
         }
-        // Also if a file only has another name: when it breaks, its old content is looked up by
-        // that name.
+
+        // A renamed file counts, too: when it breaks later, its old content is looked up by the new
+        // name.
         let has_other_files = resources.files != current.files;
         if resources.log_changes(&current) || has_other_secrets || has_other_files {
             resources.reuse_executors(&current);
@@ -456,6 +469,7 @@ impl ResourceSource {
         if let Some((path, _)) = emptied {
             return Some((path.clone(), "it is empty".to_owned()));
         }
+
         let fault = match self.parse(files.clone(), current) {
             Ok((resources, _)) => resources
                 .faults
@@ -469,7 +483,8 @@ impl ResourceSource {
     }
 }
 
-/// Lists the files of `resources` that have errors, and the changes that are `unused`.
+/// Reports as problems the files of `resources` that have errors, and the changes that are
+/// `unused`.
 fn report(problems: &NodeProblems, resources: &Resources, unused: Vec<Problem>) {
     let paths: BTreeSet<_> = resources.faults.iter().map(|(path, _)| path).collect();
     let faulty = paths

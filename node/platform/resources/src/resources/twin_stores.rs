@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::store::StateComponent;
 
-/// A warning for each server that several stores of one type name.
+/// Returns a warning for each server that several stores of one type name.
 pub(super) fn warnings(stores: &[Arc<StateComponent>]) -> Vec<String> {
     let mut names = BTreeMap::<_, Vec<&str>>::new();
     for store in stores {
@@ -17,6 +17,7 @@ pub(super) fn warnings(stores: &[Arc<StateComponent>]) -> Vec<String> {
         }
     }
     names.retain(|_, names| names.len() > 1);
+
     let warnings = names.into_iter().map(|((kind, _), names)| {
         let names = names.join(" and ");
         format!(

@@ -19,9 +19,9 @@ use super::lookup::{SecretLookupError, SecretTexts};
 use crate::kubernetes_api::{self, KubernetesError};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// After this time, the Secrets that resources refer to are fetched again.
+/// How often the Secrets that resources refer to are fetched again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// The same if one of them could not be read.
+/// The refresh interval if one of the Secrets could not be read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The type of Helm's records. They are large, and have a copy of each Secret of their chart.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
@@ -30,13 +30,14 @@ type FetchedSecrets = BTreeMap<String, Result<SecretTexts, SecretLookupError>>;
 
 pub(super) struct KubernetesSecrets {
     access: KubernetesAccess,
-    /// For requests that name none.
+    /// The namespace for requests that specify none.
     namespace: Option<String>,
     /// The Secrets that resources refer to, by name.
     referenced: Mutex<FetchedSecrets>,
-    /// The same of the resources that these replace.
+    /// The Secrets that the previous version of the resources referred to.
     former: FetchedSecrets,
-    /// After one reference has found the server unavailable, the others do not wait for it.
+    /// The error of the first fetch that found the server unavailable, so that later ones do not
+    /// wait for it.
     outage: Mutex<Option<SecretLookupError>>,
 }
 
@@ -89,6 +90,7 @@ impl KubernetesSecrets {
             self.collection_path(namespace)?
         );
         let list: SecretObjectList = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
+
         let readable = list.items.iter().filter(|secret| !secret.is_reserved());
         readable
             .map(|secret| {
@@ -99,7 +101,7 @@ impl KubernetesSecrets {
             .collect()
     }
 
-    /// A Secret for a resource. Blocks the thread, as reading the resource's file does.
+    /// Fetches a Secret for a resource. Blocks the thread, as reading the resource's file does.
     pub fn resolve(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
         self.referenced
             .lock()
@@ -123,6 +125,7 @@ impl KubernetesSecrets {
             .min()
     }
 
+    /// Fetches a Secret, or falls back to its former value if the server is unavailable.
     fn fetch_or_keep(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
         let mut outage = self.outage.lock();
         match outage.clone().map_or_else(|| self.get_blocking(name), Err) {
@@ -134,7 +137,8 @@ impl KubernetesSecrets {
         }
     }
 
-    /// Uses a thread of its own, because the caller may be inside a runtime or outside of all.
+    /// Fetches a Secret on a dedicated thread, because the caller may or may not be inside a
+    /// runtime.
     fn get_blocking(&self, name: &str) -> Result<SecretTexts, SecretLookupError> {
         let unavailable = |error: std::io::Error| KubernetesError::Unavailable(error.to_string());
         let fetch = || -> Result<SecretTexts, SecretLookupError> {
@@ -147,6 +151,7 @@ impl KubernetesSecrets {
             runtime.shutdown_background();
             fetched
         };
+
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new()
                 .spawn_scoped(scope, fetch)
@@ -210,11 +215,13 @@ impl SecretObject {
         is_from_chart || self.data.contains_key("join-token") || self.kind == HELM_RELEASE
     }
 
-    /// The secrets API has only texts, so bytes that are not UTF-8 become U+FFFD.
+    /// Decodes the values. The secrets API has only texts, so bytes that are not UTF-8 become
+    /// U+FFFD.
     fn texts(&self) -> Result<SecretTexts, SecretLookupError> {
         if self.is_reserved() {
             return Err(SecretLookupError::Reserved);
         }
+
         let mut texts = SecretTexts::new();
         for (key, encoded) in &self.data {
             let bytes = BASE64_STANDARD

@@ -1,4 +1,4 @@
-//! What a secret store answers.
+//! The results and errors of a secret lookup.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::kubernetes_api::KubernetesError;
 /// The values of one secret, by key.
 pub type SecretTexts = BTreeMap<String, String>;
 
-/// Why a store gives no secret. The message contains no secret.
+/// Why a store returns no secret. The message contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecretLookupError {
     /// No store has this name.
@@ -34,7 +34,7 @@ pub enum SecretLookupError {
     /// The Secret may have the tokens or keys of the cluster.
     #[error("no store reads the Secrets of Callboard and Helm, or one with the key join-token")]
     Reserved,
-    /// The API server gives no Secret.
+    /// The API server returned no Secret.
     #[error(transparent)]
     Kubernetes(#[from] KubernetesError),
 }

@@ -18,7 +18,7 @@ pub struct WorkflowAccessList {
     /// The names of the resources.
     pub names: Vec<String>,
     own_app: String,
-    /// `None`: everything is allowed.
+    /// The grants of all policies, or `None` if everything is allowed.
     grants: Option<Vec<WorkflowGrant>>,
 }
 
@@ -65,6 +65,7 @@ impl WorkflowAccessList {
                 && grant.operations.contains(&operation)
                 && grant.names.is_match(name)
         };
+
         caller == self.own_app
             || self
                 .grants
@@ -79,7 +80,7 @@ impl WorkflowAccessList {
         }
     }
 
-    /// Adds a policy without rules.
+    /// Denies everything that no rule grants, as a policy without rules does.
     pub(crate) fn deny_by_default(&mut self) {
         self.grants.get_or_insert_default();
     }
@@ -91,6 +92,7 @@ impl WorkflowAccessList {
         if !has_spec && mentions(&document.whole, "callers") {
             return Err("its rules must be below spec".to_owned());
         }
+
         let grants = self.grants.get_or_insert_default();
         for rule in document.spec::<WorkflowPolicySpec>()?.rules {
             let callers: Vec<String> = rule
@@ -101,6 +103,7 @@ impl WorkflowAccessList {
             if callers.is_empty() || (rule.workflows.is_empty() && rule.activities.is_empty()) {
                 return Err("each rule needs callers, and workflows or activities".to_owned());
             }
+
             for workflow in rule.workflows {
                 if workflow.operations.is_empty()
                     || workflow.operations.contains(&WorkflowOperation::Activity)
@@ -112,6 +115,7 @@ impl WorkflowAccessList {
                 }
                 grants.push(workflow.into_grant(&callers)?);
             }
+
             for mut activity in rule.activities {
                 if activity
                     .operations
@@ -138,6 +142,7 @@ impl WorkflowGrantSpec {
                 "`requires` needs WorkflowHistorySigning, which is not supported".to_owned(),
             );
         }
+
         let names = compile_glob(&self.name)
             .ok_or_else(|| format!("{:?} is neither a name nor a pattern", self.name))?;
         Ok(WorkflowGrant {
@@ -159,13 +164,14 @@ pub(crate) fn is_mentioned_in(text: &str) -> bool {
     })
 }
 
-/// Reads a pattern of Go's `path.Match`: `*` and `?` match no slash, `[a-c]` and `[^a]` are
+/// Compiles a pattern of Go's `path.Match`: `*` and `?` match no slash, `[a-c]` and `[^a]` are
 /// classes, `\` escapes.
 fn compile_glob(pattern: &str) -> Option<Regex> {
     let literal = |character: char| regex::escape(&character.to_string());
     let mut regex = String::new();
     let mut is_in_class = false;
     let mut chars = pattern.chars().peekable();
+
     while let Some(character) = chars.next() {
         match (character, is_in_class) {
             ('\\', _) => regex += &literal(chars.next()?),
@@ -188,6 +194,7 @@ fn compile_glob(pattern: &str) -> Option<Regex> {
             (_, _) => regex += &literal(character),
         }
     }
+
     Regex::new(&format!("^{regex}$"))
         .ok()
         .filter(|_| !pattern.is_empty())

@@ -40,6 +40,7 @@ impl WorkflowSpec {
     pub(crate) fn into_settings(self) -> Result<WorkflowSettings, String> {
         let retention = self.state_retention_policy;
         let any_terminal = parse_duration(retention.any_terminal)?;
+
         Ok(WorkflowSettings {
             workflows: InvocationLimits {
                 per_node: limit(self.max_concurrent_workflow_invocations),
@@ -60,7 +61,7 @@ impl WorkflowSpec {
     }
 }
 
-/// As in Dapr, 0 and less mean no limit.
+/// Converts a configured limit. As in Dapr, 0 and less mean no limit.
 fn limit(value: i32) -> Option<u32> {
     (value > 0).then_some(value.unsigned_abs())
 }

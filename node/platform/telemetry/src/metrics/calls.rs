@@ -1,6 +1,6 @@
-//! Calls over HTTP and gRPC, under the names that Dapr gives their metrics.
+//! Metrics of HTTP and gRPC calls, under the names that Dapr uses.
 //!
-//! A call is recorded once, in a histogram of latencies. The counters with the same labels are read
+//! A call is recorded once, in a latency histogram. The counters with the same labels are derived
 //! from it.
 
 use std::borrow::Cow;
@@ -40,10 +40,10 @@ const SIZE_BUCKETS: [f64; 13] = [
     4_294_967_296.0,
 ];
 
-/// A call over HTTP.
+/// The measurements of one HTTP call.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpCall<'a> {
-    /// Methods that HTTP does not define share one label.
+    /// The request method. Methods that HTTP does not define share one label.
     pub method: &'a Method,
     /// The path without the query. Ids in it are removed before it becomes a label.
     pub path: &'a str,
@@ -54,20 +54,20 @@ pub struct HttpCall<'a> {
     /// The length of the response's body. For a response of the app, also 0 if it is not known in
     /// advance.
     pub response_bytes: u64,
-    /// The time to the end of the response. For a response of the app, the time to its headers, as in
-    /// Dapr.
+    /// The time to the end of the response. For a response of the app, the time to its headers, as
+    /// in Dapr.
     pub duration: Duration,
 }
 
-/// The names of the metrics of one side.
+/// The metric names of the HTTP server or client.
 struct HttpNames {
     prefix: &'static str,
     latency: &'static str,
     request_bytes: &'static str,
-    /// The labels of `request_bytes`, as in Dapr. They are also the first ones of the latency.
+    /// The labels of `request_bytes`, as in Dapr. They are a prefix of the latency's labels.
     request_labels: &'static [&'static str],
     response_bytes: &'static str,
-    /// Counters of calls, with what they count.
+    /// The name and help text of each call counter.
     counts: &'static [(&'static str, &'static str)],
 }
 
@@ -100,7 +100,7 @@ const CLIENT_NAMES: HttpNames = HttpNames {
     )],
 };
 
-/// Calls over HTTP, seen from one side.
+/// The metrics of HTTP calls, on the server or the client side.
 pub struct HttpCalls {
     names: &'static HttpNames,
     latency: HistogramVec,
@@ -111,12 +111,12 @@ pub struct HttpCalls {
 }
 
 impl HttpCalls {
-    /// Requests to this node.
+    /// Creates the metrics for requests to this node.
     pub fn for_server(spec: &MetricsSpec) -> Self {
         Self::new(spec, &SERVER_NAMES)
     }
 
-    /// Requests of this node to its app.
+    /// Creates the metrics for requests from this node to its app.
     pub fn for_client(spec: &MetricsSpec) -> Self {
         Self::new(spec, &CLIENT_NAMES)
     }
@@ -134,12 +134,14 @@ impl HttpCalls {
             names.response_bytes,
             "Length of an answer's body.",
         ));
+
         let latency = format!("{}_{}", names.prefix, names.latency);
         let excludes_verbs = spec
             .http
             .as_ref()
             .and_then(|http| http.exclude_verbs)
             .unwrap_or_default();
+
         Self {
             names,
             latency: latency_histogram(spec, &latency, &["method", "path", "status"]),
@@ -150,7 +152,7 @@ impl HttpCalls {
         }
     }
 
-    /// Adds them to the page.
+    /// Adds these metrics to the metrics page.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(Ok(self.latency.clone()));
         metrics.register(Ok(self.request_bytes.clone()));
@@ -170,6 +172,7 @@ impl HttpCalls {
             LabelEvidence::from_success(call.status.is_success() && call.method != Method::OPTIONS);
         let path = self.paths.label_for(call.path, evidence);
         let labels = [verb, &*path, call.status.as_str()];
+
         self.latency
             .with_label_values(&labels)
             .observe(milliseconds(call.duration));
@@ -180,18 +183,18 @@ impl HttpCalls {
     }
 }
 
-/// Calls over gRPC, seen from one side.
+/// The metrics of gRPC calls, on the server or the client side.
 pub struct GrpcCalls {
     latency: HistogramVec,
-    /// Lengths of requests, and of answers.
+    /// The lengths of requests and of responses, in that order.
     lengths: [HistogramVec; 2],
     methods: BoundedLabel,
-    /// The counter of calls, with what it counts.
+    /// The name and help text of the call counter.
     count: (&'static str, &'static str),
 }
 
 impl GrpcCalls {
-    /// Calls to this node.
+    /// Creates the metrics for calls to this node.
     pub fn for_server(spec: &MetricsSpec) -> Self {
         let labels = ["grpc_server_method", "grpc_server_status"];
         Self {
@@ -206,7 +209,7 @@ impl GrpcCalls {
         }
     }
 
-    /// Calls of this node to its app.
+    /// Creates the metrics for calls from this node to its app.
     pub fn for_client(spec: &MetricsSpec) -> Self {
         let labels = ["grpc_client_method", "grpc_client_status"];
         Self {
@@ -221,7 +224,7 @@ impl GrpcCalls {
         }
     }
 
-    /// Adds them to the page.
+    /// Adds these metrics to the metrics page.
     pub fn register(&self, metrics: &Metrics) {
         metrics.register(Ok(self.latency.clone()));
         for lengths in &self.lengths {
@@ -230,8 +233,10 @@ impl GrpcCalls {
         register_counts(metrics, &self.latency, &[self.count]);
     }
 
-    /// `method` is the path of the call. `lengths` are those of the request and of the response, and
-    /// `None` if the call streams.
+    /// Records one call.
+    ///
+    /// `method` is the path of the call. `lengths` are those of the request and of the response,
+    /// and `None` if the call streams.
     pub fn record(
         &self,
         method: &str,
@@ -243,6 +248,7 @@ impl GrpcCalls {
             Cow::Borrowed(method),
             LabelEvidence::from_success(status == grpc::Code::Ok),
         );
+
         self.latency
             .with_label_values(&[&*method, status_name(status)])
             .observe(milliseconds(duration));
@@ -261,7 +267,7 @@ fn length_histogram(name: &str, label: &str) -> HistogramVec {
     HistogramVec::new(lengths, &[label]).expect("the names are valid, and the bounds rise")
 }
 
-/// A histogram of milliseconds, with the buckets of `spec` or those of Dapr.
+/// Creates a histogram of milliseconds, with the buckets of `spec` or those of Dapr.
 pub fn latency_histogram(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
     let mut bounds = spec
         .latency_distribution_buckets
@@ -273,11 +279,12 @@ pub fn latency_histogram(spec: &MetricsSpec, name: &str, labels: &[&str]) -> His
     if bounds.is_empty() {
         bounds = LATENCY_BUCKETS.into();
     }
+
     let latency = HistogramOpts::new(name, "Milliseconds that the calls took.").buckets(bounds);
     HistogramVec::new(latency, labels).expect("the names are valid, and the bounds rise")
 }
 
-/// Adds counters of what the histogram has recorded.
+/// Registers counters whose values are the sample counts of the `latency` histogram.
 pub fn register_counts(
     metrics: &Metrics,
     latency: &HistogramVec,
@@ -293,6 +300,7 @@ pub fn register_counts(
     });
 }
 
+/// Builds a family with one counter for each recorded histogram.
 fn counter_family(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
     let mut family = computed_by(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
     let of = |metric: &Metric| {
@@ -314,12 +322,12 @@ fn counter_family(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFa
     family
 }
 
-/// A time in the unit of [`latency_histogram`].
+/// Converts a duration to the unit of [`latency_histogram`].
 pub fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// The label of a method. Callers may invent methods, so all unknown ones share a label.
+/// Returns the label of a method. Callers may invent methods, so all unknown ones share a label.
 fn method_label(method: &Method) -> &str {
     match *method {
         Method::GET
@@ -335,7 +343,7 @@ fn method_label(method: &Method) -> &str {
     }
 }
 
-/// The name of a status in Go's gRPC package.
+/// Returns the name of a status in Go's gRPC package.
 pub const fn status_name(status: grpc::Code) -> &'static str {
     match status {
         grpc::Code::Ok => "OK",

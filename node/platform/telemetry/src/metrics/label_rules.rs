@@ -1,7 +1,7 @@
-//! `spec.metrics.rules` of a Configuration: regular expressions for the labels of a metric.
+//! Rewrites metric labels with the regular expressions in `spec.metrics.rules` of a Configuration.
 //!
-//! They are applied when a client requests the page. So a rule changes only the metric that it
-//! names, also if the node counts two metrics as one.
+//! The rules are applied when a client scrapes the metrics. A rule therefore changes only the
+//! metric that it names, even if the node derives two metrics from the same data.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,7 +21,7 @@ pub(super) struct LabelRewrite {
 }
 
 impl LabelRules {
-    /// Regular expressions that cannot be read are ignored, and the log names them.
+    /// Compiles the rules of `spec`. Invalid regular expressions are logged and ignored.
     pub fn new(spec: &MetricsSpec) -> Self {
         let mut rules = BTreeMap::<_, Vec<_>>::new();
         for rule in spec.rules.iter().flatten() {
@@ -29,24 +29,28 @@ impl LabelRules {
                 .entry(measure_name(&rule.name))
                 .or_default()
                 .extend(compile_rule(rule));
+
             for regex in rule.labels.iter().flat_map(|label| label.regex.values()) {
                 if let Err(error) = Regex::new(regex) {
                     tracing::warn!(%error, "spec.metrics.rules: the regular expression {regex:?} is ignored");
                 }
             }
         }
+
         Self(rules)
     }
 
-    /// Changes the labels of these metrics. Samples whose labels are then equal become one.
+    /// Rewrites the labels of these metrics, and merges samples whose labels become equal.
     pub fn apply(&self, page: &mut [MetricFamily]) {
         if self.0.is_empty() {
             return;
         }
+
         for family in page {
             let Some(rules) = self.0.get(&measure_name(family.name())) else {
                 continue;
             };
+
             let mut samples = BTreeMap::<Vec<String>, Metric>::new();
             for mut sample in family.take_metric() {
                 let mut values = Vec::new();
@@ -58,6 +62,7 @@ impl LabelRules {
                     label.set_value(value.clone());
                     values.push(value);
                 }
+
                 match samples.entry(values) {
                     Entry::Vacant(slot) => {
                         slot.insert(sample);
@@ -65,12 +70,13 @@ impl LabelRules {
                     Entry::Occupied(mut existing) => merge_sample(existing.get_mut(), &sample),
                 }
             }
+
             family.set_metric(samples.into_values().collect());
         }
     }
 }
 
-/// The rules for `label` of all metrics whose names begin with `prefix`.
+/// Returns the rules for `label` of all metrics whose names begin with `prefix`.
 pub(super) fn rules_for(spec: &MetricsSpec, prefix: &str, label: &str) -> Vec<LabelRewrite> {
     let prefix = measure_name(prefix);
     let rules = spec
@@ -99,6 +105,7 @@ pub(super) fn apply_rewrites<'a>(
     rules.fold(value.to_owned(), replace)
 }
 
+/// Compiles the regular expressions of a rule, skipping invalid ones.
 fn compile_rule(rule: &MetricRule) -> Vec<LabelRewrite> {
     let compile_label = |LabelRule { name, regex }: &LabelRule| {
         let compile = |(replacement, regex): (&String, &String)| {
@@ -113,8 +120,8 @@ fn compile_rule(rule: &MetricRule) -> Vec<LabelRewrite> {
     rule.labels.iter().flat_map(compile_label).collect()
 }
 
-/// The name of a metric inside Dapr. A rule may use that name, such as `http/server/latency`, or
-/// the one on the page.
+/// Returns Dapr's internal name for a metric. A rule may use that name, such as
+/// `http/server/latency`, or the one on the page.
 fn measure_name(name: &str) -> String {
     name.strip_prefix("dapr_")
         .unwrap_or(name)
@@ -143,6 +150,7 @@ fn merge_sample(sum: &mut Metric, sample: &Metric) {
     histogram.set_bucket(buckets);
     histogram.set_sample_count(histogram.get_sample_count() + other.get_sample_count());
     histogram.set_sample_sum(histogram.get_sample_sum() + other.get_sample_sum());
+
     sum.set_counter(counter);
     sum.set_gauge(gauge);
     sum.set_histogram(histogram);

@@ -2,8 +2,8 @@
 //!
 //! As in Dapr, the labels for the Dapr API contain no ids: `/v1.0/actors/Cat/{id}/method`. Callers
 //! choose the paths of apps, so the number of labels has a limit. All further paths share one
-//! label. A stranger can invent paths, so those that have never succeeded have a small limit of
-//! their own.
+//! label. An unauthenticated client can invent paths, so those that have never succeeded have a
+//! small limit of their own.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -15,28 +15,31 @@ use smallvec::SmallVec;
 use super::label_rules::{LabelRewrite, apply_rewrites, rules_for};
 use super::path_patterns::PathPatterns;
 
-/// The most values of one label.
+/// The maximum number of confirmed values of one label.
 const MAX_VALUES: usize = 500;
-/// The same for values that have had no successful call.
+/// The maximum number of values that have had no successful call.
 const MAX_UNCONFIRMED: usize = 100;
-/// Bytes of a value. The page repeats it for each bucket of a histogram.
+/// The maximum length of a value, in bytes. The metrics page repeats the value for each bucket of a
+/// histogram.
 const MAX_LENGTH: usize = 512;
 /// The label for all values that have no label of their own.
 pub(super) const OTHER: &str = "_";
-/// The only path with a label if paths that callers choose have none.
+/// The only unmatched path that keeps its label when `increasedCardinality` is off.
 const APP_CONFIG_PATH: &str = "/dapr/config";
 
+/// Maps request paths to a bounded set of label values.
 pub(super) struct PathLabels {
     patterns: Option<PathPatterns>,
     /// Whether a path that matches no pattern has a label of its own.
     labels_unmatched: bool,
     values: BoundedLabel,
-    /// Paths of actors, state and jobs. An app that answers every path does not take their room.
+    /// Paths of actors, state and jobs. They have their own limit, which an app that responds to
+    /// every path cannot use up.
     without_ids: BoundedLabel,
 }
 
 impl PathLabels {
-    /// For the metrics whose names begin with `metric`.
+    /// Creates the path labels for the metrics whose names begin with `metric`.
     pub fn new(spec: &MetricsSpec, metric: &str) -> Self {
         let http = spec.http.clone().unwrap_or_default();
         Self {
@@ -47,6 +50,7 @@ impl PathLabels {
         }
     }
 
+    /// Returns the label value under which a call to `path` is recorded.
     pub fn label_for<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
         if let Some(pattern) = self
             .patterns
@@ -55,6 +59,7 @@ impl PathLabels {
         {
             return Cow::Borrowed(pattern);
         }
+
         if !self.labels_unmatched {
             return Cow::Borrowed(if path == APP_CONFIG_PATH {
                 APP_CONFIG_PATH
@@ -62,6 +67,7 @@ impl PathLabels {
                 ""
             });
         }
+
         match strip_ids(path) {
             whole @ Cow::Borrowed(_) => self.values.bound(whole, evidence),
             shortened @ Cow::Owned(_) => self.without_ids.bound(shortened, evidence),
@@ -79,7 +85,7 @@ pub enum LabelEvidence {
 }
 
 impl LabelEvidence {
-    /// The evidence of a call that has succeeded or failed.
+    /// Returns the evidence of a call that has succeeded or failed.
     pub const fn from_success(is_success: bool) -> Self {
         if is_success {
             Self::Confirmed
@@ -89,7 +95,7 @@ impl LabelEvidence {
     }
 }
 
-/// A label whose values callers choose.
+/// Limits the number of values of a label whose values callers choose.
 #[derive(Default)]
 pub struct BoundedLabel {
     confirmed: LabelValues,
@@ -98,7 +104,7 @@ pub struct BoundedLabel {
 }
 
 impl BoundedLabel {
-    /// A label of the metrics whose names begin with `metric`.
+    /// Creates a label for the metrics whose names begin with `metric`.
     pub fn new(spec: &MetricsSpec, metric: &str, label: &str) -> Self {
         Self {
             rules: rules_for(spec, metric, label),
@@ -106,8 +112,10 @@ impl BoundedLabel {
         }
     }
 
-    /// The value itself. If there are too many, it is what the user's rules make of the value, or
-    /// else `_`.
+    /// Returns the label value to record for `value`.
+    ///
+    /// Within the limit, this is the value itself. Beyond it, it is the value as rewritten by the
+    /// user's rules, or else `_`.
     pub fn bound<'a>(&self, value: Cow<'a, str>, evidence: LabelEvidence) -> Cow<'a, str> {
         let (values, other_values, limit) = match evidence {
             LabelEvidence::Confirmed => (&self.confirmed, &self.unconfirmed, MAX_VALUES),
@@ -116,9 +124,11 @@ impl BoundedLabel {
         let admits = |value: &str, limit: usize| {
             other_values.known.read().contains(value) || values.try_admit(value, limit)
         };
+
         if admits(&value, limit) {
             return value;
         }
+
         let rewritten = apply_rewrites(self.rules.iter(), &value);
         // The rules may keep a part that callers choose.
         if rewritten != *value && admits(&rewritten, 2 * limit) {
@@ -135,7 +145,8 @@ struct LabelValues {
 }
 
 impl LabelValues {
-    /// Whether the value is among the first ones, up to `limit`.
+    /// Adds the value if it is short enough and the set is below `limit`. Returns whether it is in
+    /// the set.
     fn try_admit(&self, value: &str, limit: usize) -> bool {
         let (is_known, is_full) = {
             let known = self.known.read();
@@ -144,6 +155,7 @@ impl LabelValues {
         if is_known || is_full || value.len() > MAX_LENGTH {
             return is_known;
         }
+
         let mut known = self.known.write();
         if known.len() < limit {
             known.insert(value.into());
@@ -152,9 +164,11 @@ impl LabelValues {
     }
 }
 
+/// Removes ids and keys from a path of the Dapr API. Any other path is returned borrowed.
 fn strip_ids(path: &str) -> Cow<'_, str> {
     let names = path.strip_prefix('/').unwrap_or(path);
     let parts: SmallVec<[&str; 6]> = names.splitn(6, ['/']).collect();
+
     match parts[..] {
         // Requests from a node to its app. Dapr's dashboards expect them without the first slash.
         ["actors", actor_type, id, ..] => {

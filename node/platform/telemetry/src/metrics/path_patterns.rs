@@ -9,10 +9,12 @@
 use callboard_http::escaping::clean;
 use matchit::{InsertError, Router};
 
-/// The pattern for what an invocation has before the path of the app.
+/// The pattern of the prefix that an invocation puts before the app's path.
 const INVOCATION_PREFIX: &str = "/v1.0/invoke/{app_id}/method";
 
-/// Has two routers, because one would refuse `/orders/` beside `/orders/{id}`.
+/// Matches paths against the configured patterns.
+///
+/// It has two routers, because one would refuse `/orders/` beside `/orders/{id}`.
 pub(super) struct PathPatterns {
     whole_paths: Router<String>,
     prefixes: Router<String>,
@@ -24,23 +26,26 @@ impl PathPatterns {
             whole_paths: Router::new(),
             prefixes: Router::new(),
         };
+
         let texts: Vec<_> = texts.iter().map(|text| clean(text)).collect();
         for text in &texts {
             if let Err(error) = patterns.add(text) {
                 tracing::warn!(%error, "spec.metrics.http.pathMatching: {text:?} is ignored");
             }
         }
+
         for text in texts
             .iter()
             .filter(|text| !text.starts_with("/v1.0/invoke/"))
         {
-            // If the user has written such a pattern, too, that one counts.
+            // If the user has written such a pattern, too, that one takes precedence.
             let _conflict = patterns.add(&format!("{INVOCATION_PREFIX}{text}"));
         }
+
         patterns
     }
 
-    /// The most specific pattern that matches `path`.
+    /// Returns the most specific pattern that matches `path`.
     pub fn find(&self, path: &str) -> Option<&str> {
         let path = clean(path);
         let found = self

@@ -1,13 +1,14 @@
 //! Counts calls by caller, callee and method: in slots of ten seconds, and since the start for
 //! Prometheus. Pure code.
 //!
-//! Callers choose the names, so the table is limited. A call that finds no room for its method
-//! counts under its type, and one that finds no room for its type counts under [`OTHER`]. So the
-//! totals are always right. Names that have had no call for five minutes make room for others.
+//! Callers choose the names, so the table is bounded. If there is no capacity for a call's method,
+//! it counts under its type, and if there is none for its type, under [`OTHER`]. The totals are
+//! therefore always right. Names that have had no call for five minutes are evicted when capacity
+//! is needed.
 //!
-//! A stranger can invent names, so the first names do not own the room. In a full table a name
-//! replaces one whose calls have all failed. If its own call has succeeded, it can also replace one
-//! that is seldom called.
+//! An unauthenticated client can invent names, so the first names do not keep their entries
+//! forever. In a full table, a new name replaces one whose calls have all failed. If its own call
+//! succeeded, it can also replace one that is seldom called.
 
 use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,7 +24,7 @@ use super::text::truncate;
 pub const SLOT_SECONDS: u64 = 10;
 /// How many slots are kept. The last one is not complete.
 pub const SLOTS: usize = 30;
-/// Stands for the names that have found no room.
+/// The placeholder for names that do not fit into the table.
 pub const OTHER: &str = "(other)";
 
 /// How many series of a table have a method of their own, and how many have the method [`OTHER`].
@@ -31,7 +32,7 @@ const MAX_METHOD_SERIES: usize = 96;
 const MAX_OVERFLOW_SERIES: usize = 32;
 /// How many series one actor type may have.
 const MAX_SERIES_PER_CALLEE: usize = 48;
-/// Names are cut to this many bytes.
+/// Names are truncated to this many bytes.
 const MAX_NAME_BYTES: usize = 128;
 
 /// The upper bounds of the buckets in microseconds. One more bucket has the longer calls. Every
@@ -42,11 +43,10 @@ const BOUNDS: [u64; 31] = [
     1_600_000, 2_500_000, 3_600_000, 5_000_000, 7_000_000, 10_000_000,
 ];
 
-/// Calls by their duration. The counts of several nodes can be added, which their percentiles
-/// cannot.
+/// A histogram of call durations. Unlike percentiles, the histograms of several nodes can be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallCounts {
-    /// How many have failed.
+    /// The number of failed calls.
     pub errors: u64,
     buckets: [u64; 32],
     /// The sum of all durations, and the longest one, in microseconds.
@@ -63,7 +63,7 @@ impl CallCounts {
         self.longest = self.longest.max(micros);
     }
 
-    /// Adds other calls.
+    /// Adds the counts of `other` to these.
     pub fn add(&mut self, other: &Self) {
         for (bucket, other) in self.buckets.iter_mut().zip(other.buckets) {
             *bucket = bucket.saturating_add(other);
@@ -73,13 +73,14 @@ impl CallCounts {
         self.longest = self.longest.max(other.longest);
     }
 
-    /// How many calls there are.
+    /// Returns the total number of calls.
     pub fn calls(&self) -> u64 {
         self.buckets.iter().copied().fold(0, u64::saturating_add)
     }
 
-    /// The milliseconds within which this share of the calls has ended, estimated within its
-    /// bucket. 0 without calls.
+    /// Estimates the milliseconds within which the given share of the calls ended.
+    ///
+    /// Interpolates within the bucket. Returns 0 if there are no calls.
     pub fn percentile_ms(&self, share: f64) -> f64 {
         let (rank, mut calls_below, mut lower) = (share * self.calls() as f64, 0.0, 0);
         for (count, bound) in self
@@ -94,6 +95,7 @@ impl CallCounts {
             }
             (calls_below, lower) = (calls_below + count, bound);
         }
+
         0.0
     }
 
@@ -102,7 +104,7 @@ impl CallCounts {
         self.sum as f64 / 1e6
     }
 
-    /// For Prometheus: bounds in seconds, each with the number of calls that took at most so long.
+    /// Returns the Prometheus buckets: each upper bound in seconds, with its cumulative call count.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         (0..BOUNDS.len()).step_by(2).map(|index| {
             (
@@ -113,7 +115,7 @@ impl CallCounts {
     }
 }
 
-/// What a call is addressed to.
+/// The kind of target that a call has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CalleeKind {
     /// An actor.
@@ -136,7 +138,7 @@ pub enum DeliveryKind {
 }
 
 impl DeliveryKind {
-    /// Its name in the cluster API.
+    /// Returns the name used in the cluster API.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Event => "event",
@@ -146,10 +148,10 @@ impl DeliveryKind {
     }
 }
 
-/// What a call is counted under.
+/// The labels under which a call is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SeriesName<T> {
-    /// Says what `callee` is.
+    /// The kind of `callee`.
     pub kind: CalleeKind,
     /// An app id. Empty for a reminder, a timer, a binding or a job.
     pub caller: T,
@@ -163,12 +165,13 @@ pub struct SeriesName<T> {
 }
 
 impl SeriesName<&str> {
-    /// The same for all methods of a callee.
+    /// Returns the hash of the callee, which all its methods share.
     pub(super) fn callee_key(&self) -> u64 {
         hash_key((self.namespace, self.callee))
     }
 
-    /// `callee` is the [`callee_key`](Self::callee_key).
+    /// Returns the key of this series in the table. `callee` is the
+    /// [`callee_key`](Self::callee_key).
     fn key(&self, callee: u64) -> SeriesKey {
         (callee, hash_key((self.kind, self.caller, self.method)))
     }
@@ -209,12 +212,12 @@ impl SeriesName<String> {
 /// The key of the callee, and that of the rest of the name.
 type SeriesKey = (u64, u64);
 
-/// A number that stands for a value in the tables of one node.
+/// Hashes a value to its key in the tables of this node.
 pub(super) fn hash_key(value: impl Hash) -> u64 {
     foldhash::quality::FixedState::default().hash_one(value)
 }
 
-/// The number of the slot that has this time.
+/// Returns the number of the slot that contains this time.
 pub(super) fn slot_at(at: Timestamp) -> u64 {
     u64::try_from(at.as_secs()).unwrap_or(0) / SLOT_SECONDS
 }
@@ -230,30 +233,32 @@ pub(super) struct EndedCall {
 /// The calls of one name.
 pub(super) struct CallSeries {
     pub name: SeriesName<String>,
-    /// Since the series exists.
+    /// All calls since the series was created.
     pub total: CallCounts,
     /// The last slots that have calls, with their numbers.
     slots: VecDeque<(u64, CallCounts)>,
-    /// The table's number of the latest call.
+    /// The sequence number of the latest call, counted per table.
     last_call: u64,
 }
 
 impl CallSeries {
     fn count(&mut self, call: EndedCall, number: u64) {
         self.last_call = number;
+
         if self.slots.back().is_none_or(|(slot, _)| *slot < call.slot) {
             if self.slots.len() >= SLOTS {
                 self.slots.pop_front();
             }
             self.slots.push_back((call.slot, CallCounts::default()));
         }
+
         if let Some((_, counts)) = self.slots.back_mut() {
             counts.count(call);
         }
         self.total.count(call);
     }
 
-    /// Takes over the calls of a series that has lost its place.
+    /// Merges in the calls of an evicted series.
     fn absorb(&mut self, other: &Self) {
         self.total.add(&other.total);
         for (slot, counts) in &other.slots {
@@ -265,7 +270,7 @@ impl CallSeries {
         self.slots.drain(..self.slots.len().saturating_sub(SLOTS));
     }
 
-    /// The slots of the last five minutes, each with its age: 0 is the slot `now`.
+    /// Returns the slots of the last five minutes, each with its age: 0 is the slot `now`.
     pub fn recent(&self, now: u64) -> impl Iterator<Item = (usize, &CallCounts)> {
         let aged = self
             .slots
@@ -275,7 +280,7 @@ impl CallSeries {
     }
 }
 
-/// The series of some callees.
+/// A bounded table with the series of one shard of the callees.
 #[derive(Default)]
 pub(super) struct SeriesTable {
     series: BTreeMap<SeriesKey, CallSeries>,
@@ -285,7 +290,8 @@ pub(super) struct SeriesTable {
 }
 
 impl SeriesTable {
-    /// `callee` is the [`SeriesName::callee_key`] of the name.
+    /// Counts a call under its name, or in an overflow series. `callee` is the
+    /// [`SeriesName::callee_key`] of the name.
     pub fn count(&mut self, callee: u64, name: SeriesName<&str>, call: EndedCall) {
         self.calls += 1;
         let number = self.calls;
@@ -293,11 +299,14 @@ impl SeriesTable {
             series.count(call, number);
             return;
         }
+
+        // Remove idle series, at most once per slot.
         if !self.has_capacity(callee) && self.last_sweep_slot != call.slot {
             self.last_sweep_slot = call.slot;
             self.series
                 .retain(|_, series| series.recent(call.slot).next().is_some());
         }
+
         if name.method == OTHER {
             self.overflow_series(callee, name).count(call, number);
         } else if self.has_capacity(callee) {
@@ -313,13 +322,15 @@ impl SeriesTable {
         }
     }
 
-    /// The series that makes room for a call of `callee` with another name.
+    /// Chooses the series to evict in favour of a new series of `callee`.
     fn eviction_candidate(&self, callee: u64, call: EndedCall) -> Option<SeriesKey> {
         let candidates = if self.is_callee_full(callee) {
             self.callee_series(callee)
         } else {
             self.series.range(..)
         };
+
+        // Fewest successful calls first, then least recently called.
         let mut ranked: Vec<_> = candidates
             .filter(|(_, series)| series.name.method != OTHER)
             .map(|(key, series)| {
@@ -331,11 +342,12 @@ impl SeriesTable {
             })
             .collect();
         ranked.sort_unstable();
+
         match ranked.first()? {
             (0, _, key) => Some(*key),
             _ if call.is_failed => None,
-            // Some apps answer every name. The busier half stays, and in the other half a name has
-            // time to get calls.
+            // Some apps respond to every name. Keep the busier half, and evict the least recently
+            // called of the rest, so that a new name has time to get calls.
             _ => ranked[..ranked.len() / 2]
                 .iter()
                 .min_by_key(|(_, last_call, _)| last_call)
@@ -343,12 +355,13 @@ impl SeriesTable {
         }
     }
 
-    /// The series for the calls of a name that has none of its own.
+    /// Returns the series for the calls of a name that has none of its own.
     fn overflow_series(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
         let without_method = SeriesName {
             method: OTHER,
             ..name
         };
+
         let has_capacity = self.overflow_count() < MAX_OVERFLOW_SERIES;
         if has_capacity || self.series.contains_key(&without_method.key(callee)) {
             self.get_or_insert(callee, without_method)

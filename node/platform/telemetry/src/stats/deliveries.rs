@@ -1,4 +1,5 @@
-//! The deliveries that run in the app, and the names under which their publishers count. Pure code.
+//! Tracks the deliveries in flight in the app, and the names under which publishers are counted.
+//! Pure code.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +12,11 @@ use super::text::ShortText;
 /// Topics share this many lists of publishers, and each list has this many names.
 const PUBLISHER_LISTS: u64 = 64;
 const MAX_PUBLISHERS_PER_LIST: usize = 16;
-/// A publisher gives up its place when the statistics have forgotten its last event.
+/// How long an idle publisher stays in its list: until its last event has left the statistics.
 const PUBLISHER_IDLE_TIMEOUT: Duration = Duration::from_secs(SLOT_SECONDS * SLOTS as u64);
 const PUBLISHER_BYTES: usize = 64;
 
-/// A delivery without a response.
+/// A delivery to which the app has not responded yet.
 #[derive(Clone, Copy)]
 pub(super) struct UnansweredDelivery {
     pub kind: DeliveryKind,
@@ -24,30 +25,33 @@ pub(super) struct UnansweredDelivery {
     pub began: Instant,
 }
 
+/// The running deliveries and recent publishers of one node.
 #[derive(Default)]
 pub(super) struct DeliveryMemory {
-    /// The oldest first. The concurrency of subscriptions and jobs limits their number.
+    /// The deliveries in flight, oldest first. The concurrency of subscriptions and jobs limits
+    /// their number.
     pub running: BTreeMap<u64, UnansweredDelivery>,
     last_key: u64,
-    /// For each list: the keys of the names, and the times of their last events.
+    /// The hashed names in each list, with the times of their last events.
     publishers: BTreeMap<u64, BTreeMap<u64, Instant>>,
 }
 
 impl DeliveryMemory {
-    /// Returns the key of the delivery in `running`.
+    /// Records the start of a delivery, and returns its key in `running`.
     pub fn begin(&mut self, delivery: UnansweredDelivery) -> u64 {
         self.last_key += 1;
         self.running.insert(self.last_key, delivery);
         self.last_key
     }
 
-    /// The caller of an event. Its `source` is an app id by default, but a publisher may give each
-    /// event another one.
+    /// Returns the caller under which an event is counted. Its `source` is an app id by default,
+    /// but a publisher may give each event another one.
     pub fn publisher<'a>(&mut self, topic: &str, source: &'a str, now: Instant) -> &'a str {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=PUBLISHER_BYTES).contains(&source.len()) || !source.bytes().all(is_plain) {
             return OTHER;
         }
+
         let publishers = self
             .publishers
             .entry(hash_key(topic) % PUBLISHER_LISTS)
@@ -59,6 +63,7 @@ impl DeliveryMemory {
                 return OTHER;
             }
         }
+
         publishers.insert(key, now);
         source
     }

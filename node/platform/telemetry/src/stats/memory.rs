@@ -27,7 +27,7 @@ use super::text::truncate;
 use super::turns::TurnMemory;
 use crate::metrics::{Metrics, computed_by};
 
-/// A call that takes this long is slow: the nodes keep its steps.
+/// The duration from which a call is slow, so that the nodes keep its steps.
 pub const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
 /// Calls that take this long form a group of their own, so that many slightly slow ones do not push
 /// them out.
@@ -39,7 +39,7 @@ const SHARDS: usize = 8;
 const RUNNING_COUNTERS: usize = 4_096;
 /// How many notices may wait to be sent.
 const MAX_PENDING_NOTICES: usize = 512;
-/// How many calls are guessed to be made by one turn.
+/// The maximum number of calls that are attributed to one turn by guessing.
 const MAX_GUESSES: u32 = 16;
 /// How many running deliveries a node reports.
 const MAX_REPORTED_DELIVERIES: usize = 1_000;
@@ -51,19 +51,19 @@ pub struct CallStats(Arc<StatsShards>);
 struct StatsShards {
     /// The start, on both clocks. Slots follow the monotonic clock from there.
     started: (Instant, Timestamp),
-    /// By callee.
+    /// Call counts, sharded by callee.
     series: [Mutex<SeriesTable>; SHARDS],
-    /// By trace.
+    /// Step logs, sharded by trace.
     steps: [Mutex<StepLog>; SHARDS],
     running_steps: Vec<AtomicU32>,
-    /// By actor.
+    /// Turns, sharded by actor.
     turns: [Mutex<TurnMemory>; SHARDS],
     deliveries: Mutex<DeliveryMemory>,
     /// The namespace and the id of the node's app.
     app: OnceLock<[String; 2]>,
-    /// How many requests the app handles, and the XOR of their keys. If there is one, that is its
-    /// key.
+    /// The number of requests that the app is handling.
     requests_in_app: AtomicU32,
+    /// The XOR of the keys of the requests in the app. If there is only one, this is its key.
     keys_in_app: AtomicU64,
     /// The guesses since the app was last idle.
     guesses: AtomicU32,
@@ -90,7 +90,7 @@ impl Default for CallStats {
     }
 }
 
-/// What the path of a call writes.
+/// Recording, on the path of a call.
 impl CallStats {
     /// Names the app under which deliveries count. Only the first call has an effect.
     pub fn set_app(&self, namespace: &str, app_id: &str) {
@@ -111,8 +111,8 @@ impl CallStats {
         self.0.deliveries.lock()
     }
 
-    /// The caller under which an event with this `source` counts. A topic has only a few: the rest
-    /// is `(other)`.
+    /// Returns the caller under which an event with this `source` is counted. A topic has only a
+    /// few callers; the rest count as `(other)`.
     pub fn publisher<'a>(&self, topic: &str, source: &'a str) -> &'a str {
         let now = clock::monotonic();
         self.deliveries().publisher(topic, source, now)
@@ -126,13 +126,13 @@ impl CallStats {
         self.0.steps[hash_trace_id(trace) % SHARDS].lock()
     }
 
-    /// Counts the steps of this trace that have not ended.
+    /// Returns the counter of this trace's unfinished steps.
     pub(super) fn running_steps(&self, trace: u128) -> &AtomicU32 {
         &self.0.running_steps[hash_trace_id(trace) % RUNNING_COUNTERS]
     }
 
-    /// Whether a step of this trace runs on this node. Traces share counters, so a yes may be
-    /// wrong.
+    /// Whether a step of this trace runs on this node. Traces share counters, so false positives
+    /// are possible.
     pub fn is_running(&self, trace: u128) -> bool {
         self.running_steps(trace).load(Ordering::Relaxed) > 0
     }
@@ -157,9 +157,11 @@ impl CallStats {
         self.0.series[callee as usize % SHARDS]
             .lock()
             .count(callee, name, call);
+
         if !is_failed && step.duration < SLOW_THRESHOLD {
             return;
         }
+
         let group = hash_key((callee, is_failed, step.duration >= VERY_SLOW_THRESHOLD));
         let notice = TraceNotice {
             trace: step.context.trace,
@@ -177,6 +179,7 @@ impl CallStats {
         }
     }
 
+    /// Queues notices for the other nodes, and drops those that do not fit.
     fn announce(&self, notices: impl Iterator<Item = TraceNotice>) {
         let mut waiting = self.0.notices.lock();
         let capacity = MAX_PENDING_NOTICES.saturating_sub(waiting.len());
@@ -186,7 +189,8 @@ impl CallStats {
         }
     }
 
-    /// The app begins to handle a request. Returns the one that ran under this key before.
+    /// Records that the app begins to handle a request. Returns the one that ran under this key
+    /// before.
     pub(super) fn enter_app(&self, key: u64, context: StepContext) -> Option<StepContext> {
         self.0.keys_in_app.fetch_xor(key, Ordering::Relaxed);
         if self.0.requests_in_app.fetch_add(1, Ordering::Relaxed) == 0 {
@@ -201,28 +205,30 @@ impl CallStats {
         self.turns(key).end(key, outer);
     }
 
-    /// The only request that the app handles, with its key. It has probably made a call that comes
-    /// in now.
+    /// Guesses which request caused an incoming call: the one that the app is handling, if there is
+    /// exactly one. Returns its key and context.
     pub(super) fn guess_cause(&self) -> Option<(u64, StepContext)> {
         if self.0.requests_in_app.load(Ordering::Relaxed) != 1
             || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= MAX_GUESSES
         {
             return None;
         }
+
         let key = self.0.keys_in_app.load(Ordering::Relaxed);
         self.turns(key).running(key).map(|context| (key, context))
     }
 
+    /// Converts an instant to a timestamp that ignores wall-clock jumps since the start.
     fn steady_time(&self, at: Instant) -> Timestamp {
         let (started, wall) = self.0.started;
         wall.saturating_add(at.saturating_since(started))
     }
 }
 
-/// What other nodes and operators read.
+/// Queries by other nodes and by operators.
 impl CallStats {
-    /// Waits until this node keeps traces of which the other nodes may have steps. They forget
-    /// those soon.
+    /// Waits for notices of traces that this node keeps. Other nodes may have steps of these
+    /// traces, and drop them soon unless they are notified.
     pub async fn next_notices(&self) -> Vec<TraceNotice> {
         loop {
             let notices = std::mem::take(&mut *self.0.notices.lock());
@@ -254,8 +260,8 @@ impl CallStats {
         }
     }
 
-    /// The calls of at least the last `seconds`, and the history. Only series that are `is_selected`
-    /// count.
+    /// Returns the calls of at least the last `seconds`, and the history, for the series that
+    /// `is_selected` accepts.
     pub fn counts(
         &self,
         seconds: u64,
@@ -274,6 +280,7 @@ impl CallStats {
                 .min(uptime)
                 .max(0.0)
         };
+
         let empty = |age: usize| {
             (
                 CallCounts::default(),
@@ -300,6 +307,7 @@ impl CallStats {
                 }
             }
         }
+
         ReportedCounts {
             series: active_series,
             seconds: covered_seconds(slots),
@@ -307,10 +315,11 @@ impl CallStats {
         }
     }
 
-    /// The last turns of an actor at the owners of this node, in no order.
+    /// Returns the last turns of an actor at this node's owners, in no particular order.
     pub fn last_turns(&self, actor: &ActorKey) -> Vec<ReportedTurn> {
         let (key, now) = (hash_key(actor), clock::monotonic_and_wall());
         let memory = self.turns(key);
+
         let turns = memory.last(key).map(|turn| ReportedTurn {
             trace: turn.trace,
             method: turn.method.as_str().to_owned(),
@@ -322,10 +331,11 @@ impl CallStats {
         turns.collect()
     }
 
-    /// The deliveries that the app has not answered yet. At most `limit` are listed.
+    /// Returns the deliveries to which the app has not responded yet. Lists at most `limit`.
     pub fn running_deliveries(&self, limit: usize) -> ReportedDeliveries {
         let now = clock::monotonic();
         let [namespace, app] = self.app().map(str::to_owned);
+
         let memory = self.deliveries();
         let oldest = memory
             .running
@@ -337,6 +347,7 @@ impl CallStats {
                 caller: delivery.caller.as_str().to_owned(),
                 age: micros(now.saturating_since(delivery.began)),
             });
+
         ReportedDeliveries {
             namespace,
             app,
@@ -345,7 +356,7 @@ impl CallStats {
         }
     }
 
-    /// The slow and failed calls that came in at this node, in no order.
+    /// Returns the slow and failed calls that arrived at this node, in no particular order.
     pub fn notable_calls(&self) -> Vec<ReportedCall> {
         let (now, mut calls) = (clock::monotonic_and_wall(), Vec::new());
         for shard in &self.0.steps {
@@ -358,7 +369,7 @@ impl CallStats {
         calls
     }
 
-    /// The steps that this node has of these traces.
+    /// Returns this node's steps of the given traces.
     pub fn steps(&self, traces: &[u128]) -> ReportedSteps {
         let (now, mut report) = (clock::monotonic_and_wall(), ReportedSteps::default());
         for trace in traces {
@@ -372,12 +383,13 @@ impl CallStats {
         report
     }
 
-    /// Adds `callboard_turn_seconds` to the page.
+    /// Adds `callboard_turn_seconds` to the metrics page.
     pub fn register(&self, metrics: &Metrics) {
         let stats = self.clone();
         metrics.compute(move || vec![stats.turn_seconds()]);
     }
 
+    /// Builds the `callboard_turn_seconds` histograms, summed over callers and namespaces.
     fn turn_seconds(&self) -> MetricFamily {
         let mut methods = BTreeMap::<(String, String), CallCounts>::new();
         for shard in &self.0.series {
@@ -392,6 +404,7 @@ impl CallStats {
                     .add(&series.total);
             }
         }
+
         let labels = methods
             .keys()
             .cloned()
@@ -403,6 +416,7 @@ impl CallStats {
             help,
             labels,
         );
+
         for (metric, counts) in family.mut_metric().iter_mut().zip(methods.values()) {
             metric.set_histogram(to_histogram(counts));
         }
@@ -417,6 +431,7 @@ fn to_histogram(counts: &CallCounts) -> Histogram {
         bucket.set_cumulative_count(calls);
         bucket
     };
+
     let mut histogram = Histogram::default();
     histogram.set_sample_count(counts.calls());
     histogram.set_sample_sum(counts.seconds());
@@ -437,7 +452,7 @@ fn to_reported_step(step: &CallStep, now: (Instant, Timestamp)) -> ReportedStep 
     }
 }
 
-/// What the wall clock showed at an earlier instant.
+/// Converts an earlier instant to wall-clock microseconds since the Unix epoch.
 fn wall_micros(at: Instant, (now, wall): (Instant, Timestamp)) -> i64 {
     wall.as_micros()
         .saturating_sub_unsigned(micros(now.saturating_since(at)))

@@ -1,4 +1,4 @@
-//! What one node tells others of its statistics. These types travel as JSON; times are
+//! The statistics that a node reports to other nodes. These types travel as JSON; times are
 //! microseconds.
 
 use serde::{Deserialize, Serialize};
@@ -26,26 +26,26 @@ pub struct ReportedStep {
     pub trace: u128,
     /// The span that the headers of the call named in this step.
     pub span: u64,
-    /// What the node has done.
+    /// The kind of work that the node did.
     pub kind: CallStepKind,
     /// The actor or the app, and the method.
     pub name: String,
-    /// When it began, since the Unix epoch.
+    /// The start time, since the Unix epoch.
     pub began: i64,
-    /// Its duration.
+    /// The duration of the step.
     pub took: u64,
-    /// Why it has failed.
+    /// The error, if the step failed.
     pub error: Option<String>,
-    /// Set if this is a call that has a trace of its own.
+    /// The link to the call's own trace, if it has one.
     pub link: Option<StepLink>,
 }
 
 /// The steps that one node has of some traces.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ReportedSteps {
-    /// In no order.
+    /// The steps, in no particular order.
     pub steps: Vec<ReportedStep>,
-    /// A trace had more steps.
+    /// Whether a trace had more steps than are listed.
     pub is_truncated: bool,
 }
 
@@ -54,9 +54,9 @@ pub struct ReportedSteps {
 pub struct ReportedCall {
     /// The whole call.
     pub step: ReportedStep,
-    /// As in its [`SeriesName`].
+    /// The namespace in the call's [`SeriesName`].
     pub namespace: String,
-    /// As in its [`SeriesName`].
+    /// The callee in the call's [`SeriesName`].
     pub callee: String,
 }
 
@@ -84,16 +84,16 @@ pub struct ReportedDeliveries {
     pub namespace: String,
     /// The app id.
     pub app: String,
-    /// How many there are.
+    /// The number of deliveries in flight.
     pub running: usize,
-    /// The oldest of them.
+    /// The oldest deliveries in flight.
     pub oldest: Vec<ReportedDelivery>,
 }
 
-/// A delivery that runs.
+/// A delivery in flight.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReportedDelivery {
-    /// Says what `name` is.
+    /// The kind of delivery, which determines the meaning of `name`.
     pub kind: DeliveryKind,
     /// The topic, the binding or the job.
     pub name: String,

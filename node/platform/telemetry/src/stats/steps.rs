@@ -2,8 +2,8 @@
 //!
 //! When a step ends, it is not known yet whether its call will be slow or fail. So every step goes
 //! into a ring. If the call turns out to be notable, its trace is *kept*: its steps move out of the
-//! ring, and later ones follow them. Under load the ring turns in a fraction of a second. So a step
-//! whose trace still runs on this node gets a second ring.
+//! ring, and later ones follow them. Under load the ring wraps around in a fraction of a second. So
+//! a step whose trace still runs on this node gets a second ring.
 //!
 //! Kept traces form groups, by callee and by what was wrong. The largest group gives up its oldest
 //! trace, so that one method that fails all the time does not hide the others.
@@ -48,7 +48,7 @@ pub enum CallStepKind {
 }
 
 impl CallStepKind {
-    /// Its name in the cluster API.
+    /// Returns the name used in the cluster API.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Call => "call",
@@ -76,10 +76,12 @@ pub struct StepLink {
     pub trace: u128,
     /// The span of the turn.
     pub turn: u64,
-    /// The call had no sign of the turn, but no other turn ran.
+    /// Whether the link is a guess: the call did not identify the turn, but no other turn was
+    /// running.
     pub is_guess: bool,
 }
 
+/// One finished step of a call on this node.
 #[derive(Debug, Clone)]
 pub(super) struct CallStep {
     pub context: StepContext,
@@ -92,12 +94,12 @@ pub(super) struct CallStep {
     pub link: Option<StepLink>,
 }
 
-/// Says that a trace is to be kept.
+/// A request to keep the steps of a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceNotice {
     /// The id of the trace.
     pub trace: u128,
-    /// Traces of one group push each other out first.
+    /// The eviction group. Traces of one group evict each other first.
     pub group: u64,
 }
 
@@ -109,22 +111,24 @@ pub(super) struct NotableStep {
     pub callee: String,
 }
 
+/// The retained steps of a trace with a slow or failed call.
 pub(super) struct KeptTrace {
     notice: TraceNotice,
     since: Instant,
-    /// `None`: the call came in at another node.
+    /// The slow or failed call, or `None` if it arrived at another node.
     notable: Option<Box<NotableStep>>,
     steps: Vec<CallStep>,
     is_truncated: bool,
 }
 
 impl KeptTrace {
-    /// If there are too many steps, the longest ones stay.
+    /// Adds a step. At the limit, only the longest steps are kept.
     fn add(&mut self, step: CallStep) {
         if self.steps.len() < MAX_STEPS_PER_TRACE {
             self.steps.push(step);
             return;
         }
+
         self.is_truncated = true;
         if let Some(shortest) = self
             .steps
@@ -136,8 +140,9 @@ impl KeptTrace {
         }
     }
 
-    /// Of the notable calls of one trace, a failed one is shown before a slow one, and a longer one
-    /// before a shorter.
+    /// Makes `call` the trace's notable call if it outranks the current one.
+    ///
+    /// A failed call outranks a slow one, and a longer call a shorter one.
     pub fn update_notable(&mut self, call: NotableStep) {
         let rank = |call: &NotableStep| (call.step.error.is_some(), call.step.duration);
         if self
@@ -149,7 +154,8 @@ impl KeptTrace {
         }
     }
 
-    /// This trace, and those of the calls that its turns have made without its context.
+    /// Returns notices for this trace, and for the traces of the calls that its turns have made
+    /// without its context.
     pub fn notices(&self) -> impl Iterator<Item = TraceNotice> {
         let linked = self.steps.iter().filter_map(|step| step.link);
         // They are in one group, so that they do not push out the calls that are listed.
@@ -162,16 +168,19 @@ impl KeptTrace {
     }
 }
 
-/// The steps of some traces.
+/// The steps of one shard of the traces.
 #[derive(Default)]
 pub(super) struct StepLog {
     recent: VecDeque<CallStep>,
+    /// Steps that left `recent` while their trace was still running.
     lasting: VecDeque<CallStep>,
-    /// The oldest first.
+    /// The kept traces, oldest first.
     kept: Vec<KeptTrace>,
 }
 
 impl StepLog {
+    /// Records a finished step.
+    ///
     /// `is_running` says whether this node has a step of a trace that has not ended.
     pub fn add(&mut self, step: CallStep, is_running: impl Fn(u128) -> bool) {
         if let Some(kept) = self
@@ -182,6 +191,7 @@ impl StepLog {
             kept.add(step);
             return;
         }
+
         if self.recent.len() >= RECENT_STEPS
             && let Some(oldest) = self.recent.pop_front()
             && is_running(oldest.context.trace)
@@ -194,10 +204,13 @@ impl StepLog {
         self.recent.push_back(step);
     }
 
-    /// Begins to keep a trace, or finds it. `None`: too many of its group have just come.
+    /// Starts keeping a trace, or returns it if it is already kept.
+    ///
+    /// Returns `None` if its group has reached the rate limit.
     pub fn keep(&mut self, notice: TraceNotice, now: Instant) -> Option<&mut KeptTrace> {
         self.kept
             .retain(|kept| now.saturating_since(kept.since) < TRACE_RETENTION);
+
         if let Some(index) = self
             .kept
             .iter()
@@ -205,11 +218,13 @@ impl StepLog {
         {
             return self.kept.get_mut(index);
         }
+
         let is_fresh =
             |kept: &&KeptTrace| now.saturating_since(kept.since) < Duration::from_secs(1);
         if self.traces_in_group(notice.group).filter(is_fresh).count() >= MAX_KEPT_PER_SECOND {
             return None;
         }
+
         if self.kept.len() >= MAX_KEPT_TRACES {
             let group_size =
                 |index: &usize| self.traces_in_group(self.kept[*index].notice.group).count();
@@ -217,6 +232,7 @@ impl StepLog {
             let oldest_of_largest = (0..self.kept.len()).rev().max_by_key(group_size)?;
             self.kept.remove(oldest_of_largest);
         }
+
         let mut kept = KeptTrace {
             notice,
             since: now,
@@ -233,6 +249,7 @@ impl StepLog {
                 !is_in_trace
             });
         }
+
         self.kept.push(kept);
         self.kept.last_mut()
     }
@@ -247,11 +264,12 @@ impl StepLog {
             .filter(move |kept| kept.notice.group == group)
     }
 
-    /// The steps that the log has of a trace, and whether there were more.
+    /// Returns the steps of a trace, and whether there were more.
     pub fn steps(&self, trace: u128) -> (Vec<&CallStep>, bool) {
         if let Some(kept) = self.kept.iter().find(|kept| kept.notice.trace == trace) {
             return (kept.steps.iter().collect(), kept.is_truncated);
         }
+
         let mut steps = self
             .lasting
             .iter()
@@ -263,7 +281,7 @@ impl StepLog {
         )
     }
 
-    /// The slow and failed calls that came in at this node.
+    /// Returns the slow and failed calls that came in at this node.
     pub fn notable(&self, now: Instant) -> impl Iterator<Item = &NotableStep> {
         let current = self
             .kept

@@ -1,6 +1,6 @@
 //! Names of a limited length, which need no allocation.
 
-/// The first `N` bytes of a text, at most.
+/// An inline string that is truncated to at most `N` bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ShortText<const N: usize> {
     bytes: [u8; N],
@@ -8,12 +8,13 @@ pub(super) struct ShortText<const N: usize> {
 }
 
 impl<const N: usize> ShortText<N> {
-    /// Joins the parts.
+    /// Concatenates the parts, as far as they fit.
     pub fn from_parts(parts: &[&str]) -> Self {
         let mut text = Self {
             bytes: [0; N],
             length: 0,
         };
+
         for part in parts {
             let fitting = truncate(part, N - text.length);
             text.bytes[text.length..][..fitting.len()].copy_from_slice(fitting.as_bytes());
@@ -22,6 +23,7 @@ impl<const N: usize> ShortText<N> {
                 break;
             }
         }
+
         text
     }
 
@@ -30,7 +32,7 @@ impl<const N: usize> ShortText<N> {
     }
 }
 
-/// The longest beginning of the text that has at most `max_bytes` bytes.
+/// Returns the longest prefix of the text that has at most `max_bytes` bytes.
 pub(super) fn truncate(text: &str, max_bytes: usize) -> &str {
     if text.len() <= max_bytes {
         return text;

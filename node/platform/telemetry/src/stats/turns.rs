@@ -19,6 +19,7 @@ pub const MAX_TURNS_PER_ACTOR: usize = 10;
 /// How many actors a generation has.
 const ACTORS_PER_GENERATION: usize = 112;
 
+/// A finished turn in an actor's history.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RememberedTurn {
     pub trace: u128,
@@ -26,21 +27,22 @@ pub(super) struct RememberedTurn {
     pub arrived: Instant,
     pub waited: Duration,
     pub ran: Duration,
-    /// `None`: there was no response.
+    /// The status of the response, or `None` if there was none.
     pub status: Option<StatusCode>,
 }
 
-/// The keys are hashes already.
+/// A map with a fast hasher, because the keys are hashes already.
 type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 
 #[derive(Default)]
 struct TurnRing {
-    /// Among many actors, most have only one turn here.
+    /// The last turns. One is inline, because most actors have only one here when there are many
+    /// actors.
     turns: SmallVec<[RememberedTurn; 1]>,
     next: usize,
 }
 
-/// The turns of some actors, by the keys of the actors.
+/// The turns of one shard of the actors, by actor key.
 #[derive(Default)]
 pub(super) struct TurnMemory {
     /// The innermost of the turns that run under a key, and their number. Reentrant turns overlap.
@@ -50,13 +52,15 @@ pub(super) struct TurnMemory {
 }
 
 impl TurnMemory {
-    /// Returns the turn that ran under the key before. [`end`](Self::end) takes it back.
+    /// Records the start of a turn. Returns the enclosing turn under the same key, to be passed to
+    /// [`end`](Self::end).
     pub fn begin(&mut self, key: u64, context: StepContext) -> Option<StepContext> {
         let (innermost, turns) = self.running.entry(key).or_insert((context, 0));
         *turns += 1;
         (*turns > 1).then_some(std::mem::replace(innermost, context))
     }
 
+    /// Records the end of a turn, and makes `outer` the innermost turn again.
     pub fn end(&mut self, key: u64, outer: Option<StepContext>) {
         if let Some((context, turns @ 2..)) = self.running.remove(&key) {
             self.running
@@ -68,11 +72,13 @@ impl TurnMemory {
         self.running.get(&key).map(|(context, _)| *context)
     }
 
+    /// Adds a turn to the actor's history, overwriting the oldest if the history is full.
     pub fn remember(&mut self, actor: u64, turn: RememberedTurn) {
         if self.current.len() >= ACTORS_PER_GENERATION && !self.current.contains_key(&actor) {
             std::mem::swap(&mut self.current, &mut self.previous);
             self.current.clear();
         }
+
         let ring = self
             .current
             .entry(actor)
@@ -84,7 +90,7 @@ impl TurnMemory {
         ring.next = (ring.next + 1) % MAX_TURNS_PER_ACTOR;
     }
 
-    /// In no order.
+    /// Returns the last turns of an actor, in no particular order.
     pub fn last(&self, actor: u64) -> impl Iterator<Item = &RememberedTurn> {
         let ring = self
             .current

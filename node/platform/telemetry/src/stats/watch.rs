@@ -1,5 +1,6 @@
-//! Values that measure one step of a call. A step ends when its value is dropped, so a caller that
-//! leaves ends it, too.
+//! Guards that each time one step of a call, like a stopwatch.
+//!
+//! A step ends when its guard is dropped, so cancelling the call ends it, too.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -19,18 +20,18 @@ use super::steps::{CallStep, CallStepKind, StepContext, StepLink};
 use super::text::{ShortText, truncate};
 use super::turns::RememberedTurn;
 
-/// The text of an error is cut to this many bytes.
+/// The text of an error is truncated to this many bytes.
 const MAX_ERROR_BYTES: usize = 400;
-/// An actor's type and id are cut, so that the method has room in the name of a step.
+/// The maximum length of an actor's type or id in a step name, so that the method fits, too.
 const MAX_PART_BYTES: usize = 38;
 
-/// What follows `/actors/{type}/{id}/method/` in the path of a turn.
+/// Returns what follows `/actors/{type}/{id}/method/` in the path of a turn.
 fn raw_method(path: &str) -> &str {
     let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
     slashes.nth(4).map_or("", |(index, _)| &path[index + 1..])
 }
 
-/// The same, as the caller has written it.
+/// Returns the percent-decoded method in the path of a turn, as the caller wrote it.
 fn decoded_method(path: &str) -> Cow<'_, str> {
     let method = raw_method(path);
     if method.contains('%') {
@@ -40,11 +41,12 @@ fn decoded_method(path: &str) -> Cow<'_, str> {
     }
 }
 
-/// The method in the path of a turn, without the name of a reminder or timer.
+/// Returns the method in the path of a turn, without the name of a reminder or timer.
 pub fn method_from_path(path: &str) -> &str {
     strip_callback_name(raw_method(path))
 }
 
+/// Reduces `remind/{name}` to `remind`, and `timer/{name}` to `timer`.
 fn strip_callback_name(method: &str) -> &str {
     let is_prefix = |callback: &&str| {
         method
@@ -57,7 +59,7 @@ fn strip_callback_name(method: &str) -> &str {
         .unwrap_or(method)
 }
 
-/// The outcome of a request, as the watches take it.
+/// Converts the result of a request to the outcome that the watches take.
 ///
 /// # Errors
 ///
@@ -66,9 +68,11 @@ pub fn response_status<B, E>(response: &Result<Response<B>, E>) -> Result<Status
     response.as_ref().map(Response::status)
 }
 
-/// The beginnings of steps.
+/// Methods that start timing a step.
 impl CallStats {
-    /// A call of an actor comes in at this node. `caller` is an app id, or empty for a reminder or
+    /// Starts timing an actor call that arrives at this node.
+    ///
+    ///  `caller` is an app id, or empty for a reminder or
     /// a timer. `chain` is the reentrancy id of the call. If the headers name no trace, they get
     /// one that is not recorded.
     pub fn actor_call<'a>(
@@ -87,10 +91,11 @@ impl CallStats {
                 is_sampled: false,
             }
             .to_header();
-            // If there is no room for it, only this node has steps of the call.
+            // If the header map is full, only this node has steps of the call.
             let _ = headers.try_insert(TRACEPARENT, header);
             context
         });
+
         let reentrant_turn = chain
             .map(hash_key)
             .and_then(|key| self.turns(key).running(key));
@@ -105,6 +110,7 @@ impl CallStats {
         } else {
             reentrant_turn.map(|turn| (turn, false)).or_else(guess)
         };
+
         let (namespace, callee, method) = (
             &*actor.namespace,
             &*actor.actor_type,
@@ -124,8 +130,8 @@ impl CallStats {
         }
     }
 
-    /// An event becomes a call of an actor at this node. No turn of this node's app has made that
-    /// call.
+    /// Starts timing an actor call that an event causes. It is not linked to a turn of this node's
+    /// app.
     pub fn actor_event<'a>(
         &self,
         publisher: &'a str,
@@ -141,7 +147,9 @@ impl CallStats {
         watch
     }
 
-    /// An event or a job goes to this node's app. `name` is its topic, binding or job. `caller` is
+    /// Starts timing the delivery of an event or a job to this node's app.
+    ///
+    ///  `name` is its topic, binding or job. `caller` is
     /// the [publisher](Self::publisher), or empty.
     pub fn delivery(
         &self,
@@ -154,6 +162,7 @@ impl CallStats {
         let [_, app_id] = self.app();
         let title = ShortText::from_parts(&[truncate(app_id, MAX_PART_BYTES), ": ", name]);
         let step = self.begin(CallStepKind::Delivery(kind), context, title);
+
         let name = ShortText::from_parts(&[name]);
         let caller = ShortText::from_parts(&[caller]);
         let number = self.deliveries().begin(UnansweredDelivery {
@@ -162,7 +171,8 @@ impl CallStats {
             caller,
             began: step.step.began,
         });
-        // The span is no key here: the events of one publish share it.
+
+        // The span cannot be the key here: the events of one publish share it.
         let key = hash_key((kind, number));
         let outer = self.enter_app(key, context);
         DeliveryWatch {
@@ -176,7 +186,7 @@ impl CallStats {
         }
     }
 
-    /// An invocation of `callee` comes in at this node.
+    /// Starts timing an invocation of `callee` that arrives at this node.
     pub fn invocation<'a>(
         &self,
         (namespace, caller): (&'a str, &'a str),
@@ -199,8 +209,9 @@ impl CallStats {
         }
     }
 
-    /// A request for a turn reaches the actor's mailbox. `path` is that for the app, and `span`
-    /// that of the request.
+    /// Starts timing a request for a turn that has reached the actor's mailbox.
+    ///
+    /// `path` is the path that the app gets, and `span` is the span of the request.
     pub fn mailbox(
         &self,
         actor: &ActorKey,
@@ -216,6 +227,7 @@ impl CallStats {
             context,
             actor_step_name(actor, &method),
         );
+
         let method = ShortText::from_parts(&[&*method]);
         let (waited, ran) = (Duration::ZERO, Duration::ZERO);
         let turn = RememberedTurn {
@@ -233,7 +245,7 @@ impl CallStats {
         }
     }
 
-    /// A turn goes to this node's app. `chain` is the reentrancy id that the app gets.
+    /// Starts timing a turn in this node's app. `chain` is the reentrancy id that the app gets.
     pub fn turn(
         &self,
         actor: &ActorKey,
@@ -247,6 +259,7 @@ impl CallStats {
         let chain = chain
             .map(hash_key)
             .map(|chain| (chain, self.turns(chain).begin(chain, context)));
+
         AppWatch {
             step: self.begin(
                 CallStepKind::Turn,
@@ -259,7 +272,7 @@ impl CallStats {
         }
     }
 
-    /// An invocation goes to this node's app.
+    /// Starts timing an invocation in this node's app.
     pub fn app_invocation(&self, app_id: &str, path: &str, headers: &HeaderMap) -> AppWatch {
         let context = context_from_headers(headers).unwrap_or_else(fresh_context);
         let outer = self.enter_app(context.span, context);
@@ -272,8 +285,10 @@ impl CallStats {
         }
     }
 
-    /// The app writes an actor's state. `None`: no turn of the actor runs. The write needs no trace
-    /// context.
+    /// Starts timing a write of an actor's state, or returns `None` if no turn of the actor is
+    /// running.
+    ///
+    /// The step joins the trace of the turn, so the write needs no trace context.
     pub fn write(&self, actor: &ActorKey) -> Option<StepWatch> {
         let key = hash_key(actor);
         let context = self.turns(key).running(key)?;
@@ -310,7 +325,7 @@ impl CallStats {
     }
 }
 
-/// One step.
+/// Times one step, and records it when it ends.
 #[must_use = "a step ends when it is dropped"]
 pub struct StepWatch {
     stats: CallStats,
@@ -319,7 +334,7 @@ pub struct StepWatch {
 }
 
 impl StepWatch {
-    /// Ends the step. `error`: why it has failed.
+    /// Ends the step, with the error if it failed.
     pub fn end(mut self, error: Option<impl Display>) {
         self.finish(error);
     }
@@ -331,8 +346,10 @@ impl StepWatch {
         self.stats.add(self.step.clone());
     }
 
-    /// An actor fails with any status but 2xx. An app that is invoked fails only with 5xx: other
-    /// statuses are answers.
+    /// Ends the step with the outcome of its request.
+    ///
+    /// An actor call fails with any status but 2xx. An invocation fails only with 5xx: other
+    /// statuses are ordinary responses.
     fn finish_with_outcome(&mut self, outcome: Result<StatusCode, impl Display>) {
         let is_invoked = matches!(self.step.kind, CallStepKind::Invoke | CallStepKind::App);
         match outcome {
@@ -360,21 +377,23 @@ impl Drop for StepWatch {
     }
 }
 
-/// A whole call, at the node where it came in. It counts when it is dropped.
+/// Times a whole call at the node where it arrived, and counts it on drop.
 #[must_use = "a call ends when it is dropped"]
 pub struct CallWatch<'a> {
-    /// `None`: the call does not count.
+    /// The series of the call, or `None` if it is not counted.
     name: Option<SeriesName<&'a str>>,
     step: StepWatch,
     /// The turn that has made the call, and whether that is a guess.
     cause: Option<(StepContext, bool)>,
-    /// Whether the callee exists. `None`: it does.
+    /// Checks whether the callee exists. Without a check, it is assumed to exist.
     is_known: Option<&'a (dyn Fn() -> bool + Sync)>,
 }
 
 impl<'a> CallWatch<'a> {
-    /// Calls to callees that do not exist count under [`OTHER`], so that their names leave the room
-    /// to real ones. `is_known` is asked only if the call fails, or if its caller leaves.
+    /// Sets the check for whether the callee exists.
+    ///
+    /// Calls to unknown callees count under [`OTHER`], so that their names do not displace real
+    /// ones. `is_known` is called only if the call fails or is cancelled.
     pub fn with_callee_check(mut self, is_known: &'a (dyn Fn() -> bool + Sync)) -> Self {
         self.is_known = Some(is_known);
         self
@@ -385,7 +404,7 @@ impl<'a> CallWatch<'a> {
         self.step.finish_with_outcome(outcome);
     }
 
-    /// The call does not count: a reminder or a timer has not fired after all.
+    /// Discards the call without counting it, because a reminder or a timer did not fire after all.
     pub fn discard(mut self) {
         self.step.has_ended = true;
         self.name = None;
@@ -397,6 +416,7 @@ impl Drop for CallWatch<'_> {
     fn drop(&mut self) {
         self.step.finish_if_abandoned();
         let Some(name) = self.name else { return };
+
         let StepWatch { stats, step, .. } = &self.step;
         let is_unknown = step.error.is_some() && self.is_known.is_some_and(|is_known| !is_known());
         stats.count(
@@ -411,6 +431,7 @@ impl Drop for CallWatch<'_> {
             },
             step,
         );
+
         // Most SDKs do not pass the trace context on. Then the turn's trace gets a copy of the
         // call.
         if let Some((turn, is_guess)) = self
@@ -434,7 +455,7 @@ impl Drop for CallWatch<'_> {
     }
 }
 
-/// A request for a turn, at the owner. The actor's last turns have it when it is dropped.
+/// Times a request for a turn at the owner, and adds it to the actor's last turns on drop.
 #[must_use = "a turn ends when it is dropped"]
 pub struct MailboxWatch {
     wait: StepWatch,
@@ -443,12 +464,12 @@ pub struct MailboxWatch {
 }
 
 impl MailboxWatch {
-    /// The wait is over. `refusal`: why the call gets no turn.
+    /// Ends the wait in the mailbox, with the refusal if the call gets no turn.
     pub fn end_wait(&mut self, refusal: Option<impl Display>) {
         self.wait.finish(refusal);
     }
 
-    /// When the wait has ended.
+    /// Returns the instant at which the wait ended.
     pub fn waited_until(&self) -> Instant {
         debug_assert!(self.wait.has_ended, "the wait is over");
         self.turn.arrived.saturating_add(self.wait.step.duration)
@@ -470,6 +491,7 @@ impl Drop for MailboxWatch {
                 .saturating_since(self.turn.arrived)
                 .saturating_sub(self.turn.waited);
         }
+
         self.wait
             .stats
             .turns(self.actor)
@@ -477,15 +499,15 @@ impl Drop for MailboxWatch {
     }
 }
 
-/// A turn or an invocation in this node's app.
+/// Times a turn or an invocation in this node's app.
 #[must_use = "a step ends when it is dropped"]
 pub struct AppWatch {
     step: StepWatch,
-    /// Under this key, writes and calls of the app find the step.
+    /// The key under which the app's writes and calls find the step.
     key: u64,
-    /// The step that they found there before.
+    /// The enclosing step under the same key.
     outer: Option<StepContext>,
-    /// The same two for the reentrancy id.
+    /// The key and the enclosing step for the reentrancy id.
     chain: Option<(u64, Option<StepContext>)>,
 }
 
@@ -505,22 +527,22 @@ impl Drop for AppWatch {
     }
 }
 
-/// One attempt to deliver an event or a job to this node's app. It counts as a call when it is
-/// dropped.
+/// Times one attempt to deliver an event or a job to this node's app. It counts as a call when it
+/// is dropped.
 #[must_use = "a delivery ends when it is dropped"]
 pub struct DeliveryWatch {
     in_app: AppWatch,
-    /// Its key among the running deliveries.
+    /// The key among the running deliveries.
     number: u64,
 }
 
 impl DeliveryWatch {
-    /// Ends the attempt. `error`: why it has failed.
+    /// Ends the attempt, with the error if it failed.
     pub fn end(mut self, error: Option<impl Display>) {
         self.in_app.step.finish(error);
     }
 
-    /// The attempt does not count: the app could not take it.
+    /// Discards the attempt without counting it, because the app could not accept it.
     pub fn discard(mut self) {
         self.in_app.step.has_ended = true;
         self.in_app
@@ -539,6 +561,7 @@ impl Drop for DeliveryWatch {
         let Some(delivery) = stats.deliveries().running.remove(&self.number) else {
             return;
         };
+
         let [namespace, callee] = stats.app();
         let kind = CalleeKind::Handler(delivery.kind);
         let method = if delivery.kind == DeliveryKind::Job {

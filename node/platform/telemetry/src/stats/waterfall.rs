@@ -13,8 +13,8 @@ use super::steps::CallStepKind;
 /// A step, and the node that has done it.
 pub type NodeStep = (NodeId, ReportedStep);
 
-/// The order in which the steps are drawn: the index of each, and its depth. A step is followed by
-/// those below it.
+/// Returns the index and depth of each step, in drawing order. A step is followed by its
+/// descendants.
 pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
     let mut by_time: Vec<usize> = (0..steps.len()).collect();
     // The wait comes before the turn, whatever the clocks of their nodes say.
@@ -44,10 +44,11 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
             }
         }
     }
+
     order
 }
 
-/// The step that has caused `child`.
+/// Returns the index of the step that caused `child`.
 fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
     let step = &child.1;
     let span = step.link.map_or(step.span, |link| link.turn);
@@ -56,6 +57,7 @@ fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
         .iter()
         .enumerate()
         .filter(|(_, other)| may_cause(other, child));
+
     let distance = |other: &ReportedStep| match step.kind {
         // It may have waited long, but its call ends with it.
         CallStepKind::Turn | CallStepKind::App => end_time(other).abs_diff(end_time(step)),
@@ -65,11 +67,14 @@ fn find_parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
         | CallStepKind::Invoke
         | CallStepKind::Delivery(_) => other.began.abs_diff(step.began),
     };
+
+    // Prefer a step with the same span, then the closest in time.
     candidates
         .min_by_key(|(_, (_, other))| (other.span != span, distance(other)))
         .map(|(index, _)| index)
 }
 
+/// Whether `parent` could have caused `step`.
 fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool {
     match step.kind {
         CallStepKind::Mailbox | CallStepKind::Turn => {

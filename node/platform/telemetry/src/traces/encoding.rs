@@ -26,6 +26,7 @@ pub struct TelemetryResource {
     pub attributes: Vec<(String, String)>,
 }
 
+/// Builds the OTLP export request for a batch of spans.
 pub(crate) fn to_otlp(
     source: &TelemetryResource,
     records: &[SpanRecord],
@@ -43,6 +44,7 @@ pub(crate) fn to_otlp(
             .iter()
             .map(|(key, value)| text(key, value)),
     );
+
     let scope = InstrumentationScope {
         name: "callboard".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -51,6 +53,7 @@ pub(crate) fn to_otlp(
         scope: Some(scope),
         spans: records.iter().map(to_otlp_span).collect(),
     };
+
     let resource = Some(Resource {
         attributes: attributes.collect(),
     });
@@ -77,6 +80,7 @@ fn to_otlp_span(record: &SpanRecord) -> Span {
             }),
         }),
     };
+
     Span {
         trace_id: Bytes::copy_from_slice(&record.context.trace.to_be_bytes()),
         span_id: id(record.context.span),
@@ -109,6 +113,7 @@ fn duration_nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
+/// Builds Zipkin's JSON array for a batch of spans.
 pub(crate) fn to_zipkin(resource: &TelemetryResource, records: &[SpanRecord]) -> Value {
     let one = |record: &SpanRecord| {
         let mut tags = Map::new();

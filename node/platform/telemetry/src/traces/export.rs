@@ -1,5 +1,5 @@
 //! Exports spans to the collectors. Each has a queue of its own, and a task that sends its spans in
-//! batches. So one that is away does not delay the other.
+//! batches. An unreachable collector therefore does not delay another.
 //!
 //! Recording a span never waits. If the queue is full, the span is dropped and counted. A batch
 //! that the collector does not accept is sent again a few times, then dropped and counted. The log
@@ -39,7 +39,7 @@ const QUEUE_CAPACITY: usize = 8_192;
 const MAX_BATCH_SIZE: usize = 1_024;
 /// How long the first span of a batch waits for others.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How often a batch is sent, and the pause between two tries.
+/// The maximum number of attempts to send a batch.
 const MAX_ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The largest response of a collector in bytes.
@@ -54,10 +54,11 @@ const POOL_LIMITS: http1::PoolLimits = http1::PoolLimits {
 
 static EXPORTER: OnceLock<SpanExporter> = OnceLock::new();
 
+/// The process-wide state of the exporter.
 struct SpanExporter {
     /// The share of new traces that is recorded, as the bits of an `f64`.
     rate: AtomicU64,
-    /// One for each collector.
+    /// One queue for each collector.
     queues: Vec<SpanQueue>,
     sent: IntCounter,
     /// Spans that did not fit in the queue.
@@ -94,6 +95,7 @@ pub fn set_rate(rate: f64) {
     }
 }
 
+/// Queues a finished span for every collector, without waiting.
 pub(super) fn record(record: SpanRecord) {
     let Some(exporter) = EXPORTER.get() else {
         return;
@@ -101,6 +103,7 @@ pub(super) fn record(record: SpanRecord) {
     let Some((last, others)) = exporter.queues.split_last() else {
         return;
     };
+
     let add = |queue: &SpanQueue, record| {
         if queue.spans.try_send(record).is_err() {
             exporter.dropped.inc();
@@ -127,8 +130,8 @@ pub enum ExportStartError {
     AlreadyStarted,
 }
 
-/// Starts to record spans, if there is a collector. Fails if the process records them already. The
-/// metrics page shows the counters.
+/// Starts recording and exporting spans, if there is a collector, and registers the exporter's
+/// metrics.
 ///
 /// # Errors
 ///
@@ -153,6 +156,7 @@ pub fn start(
             tasks.clone(),
         ));
     }
+
     let counter = |name, help| metrics.register(IntCounter::new(name, help));
     let exporter = SpanExporter {
         rate: AtomicU64::new(rate.to_bits()),
@@ -170,6 +174,7 @@ pub fn start(
             "Spans that the collector did not take.",
         ),
     };
+
     if EXPORTER.set(exporter).is_err() {
         return Err(ExportStartError::AlreadyStarted);
     }
@@ -184,6 +189,7 @@ pub async fn flush(timeout: Duration) {
     let Some(exporter) = EXPORTER.get() else {
         return;
     };
+
     let flushes = exporter.queues.iter().map(|queue| async move {
         let (done, sent) = oneshot::channel();
         if queue.flushes.send(done).await.is_ok() {
@@ -217,6 +223,7 @@ async fn export_spans(
             Err(done) => Some(done),
             Ok(_) => fill_batch(&mut queue, &mut flush_requests, &mut batch).await,
         };
+
         loop {
             tokio::select! {
                 biased;
@@ -234,6 +241,7 @@ async fn export_spans(
                 batch.push(record);
             }
         }
+
         // The caller of `flush` may have given up.
         let _ = done.map(|done| done.send(()));
     }
@@ -258,7 +266,7 @@ async fn fill_batch(
     None
 }
 
-/// The collector, and how to reach it.
+/// A client for one collector.
 struct SpanCollector {
     connection: CollectorConnection,
     format: CollectorFormat,
@@ -315,6 +323,7 @@ impl SpanCollector {
             is_external: false,
         };
         let uri = path.parse().map_err(|_| ExportStartError::Path(path))?;
+
         let host = HeaderValue::try_from(address.authority())
             .map_err(|error| ExportStartError::Authority(error.into()))?;
         headers.insert(HOST, host);
@@ -324,6 +333,7 @@ impl SpanCollector {
             CollectorFormat::Zipkin => HeaderValue::from_static("application/json"),
         };
         headers.insert(CONTENT_TYPE, content_type);
+
         let connection = match format {
             CollectorFormat::Grpc => {
                 headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -336,6 +346,7 @@ impl SpanCollector {
                 CollectorConnection::Http1(Http1Pool::new(address, POOL_LIMITS))
             }
         };
+
         Ok(Self {
             connection,
             format,
@@ -357,6 +368,7 @@ impl SpanCollector {
         if count == 0 {
             return;
         }
+
         for attempt in 1..=MAX_ATTEMPTS {
             let result = tokio::time::timeout(self.timeout, self.send_batch(body.clone())).await;
             let error = match result {
@@ -373,6 +385,7 @@ impl SpanCollector {
                 Ok(Err(error)) => error,
                 Err(_) => "no answer in time".to_owned(),
             };
+
             if !std::mem::replace(&mut self.is_failing, true) {
                 tracing::warn!(
                     collector = self.name(),
@@ -385,10 +398,11 @@ impl SpanCollector {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
+
         exporter.refused.inc_by(count);
     }
 
-    /// Its host and port.
+    /// Returns the collector's host and port.
     fn name(&self) -> &str {
         self.headers
             .get(HOST)
@@ -408,10 +422,12 @@ impl SpanCollector {
         }
     }
 
+    /// Makes one attempt to send an encoded batch. The error is a text for the log.
     async fn send_batch(&self, body: Bytes) -> Result<(), String> {
         let mut request = Request::new(Body::full(body));
         (*request.method_mut(), *request.uri_mut()) = (Method::POST, self.uri.clone());
         *request.headers_mut() = self.headers.clone();
+
         match &self.connection {
             CollectorConnection::Http1(pool) => {
                 let (head, response) = pool
@@ -436,6 +452,9 @@ impl SpanCollector {
                 if head.status != StatusCode::OK {
                     return Err(head.status.to_string());
                 }
+
+                // The gRPC status is in the trailers, or in the headers of a trailers-only
+                // response.
                 let mut status = GrpcStatus::take(&mut head.headers);
                 let mut body = response.into_body(());
                 while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
@@ -446,6 +465,7 @@ impl SpanCollector {
                         .and_then(|mut trailers| GrpcStatus::take(&mut trailers))
                         .or(status);
                 }
+
                 match status {
                     Some(status) if status.code == Code::Ok => Ok(()),
                     Some(status) => Err(status.message),

@@ -1,4 +1,4 @@
-//! What a span records for the collectors.
+//! The data of a finished span, as it is queued for the collectors.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) struct SpanRecord {
 pub enum SpanKind {
     /// Work inside the node.
     Internal,
-    /// The node answers a request.
+    /// The node handles a request.
     Server,
     /// The node sends a request.
     Client,

@@ -1,5 +1,5 @@
-//! A log line that could repeat thousands of times a second. It appears at most every 10 s, with a
-//! count of the rest.
+//! Rate limiting for a log line that could repeat thousands of times a second. It appears at most
+//! every 10 s, with a count of the suppressed ones.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,16 +8,16 @@ use callboard_base::clock;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The state of one such line. It takes no lock, and can be a `static`.
+/// The rate limiter of one log line. It takes no lock, and can be a `static`.
 #[derive(Debug, Default)]
 pub struct RepeatedLine {
-    /// When the line may come again, in microseconds of the monotonic clock.
+    /// When the line may be logged again, in microseconds of the monotonic clock.
     next: AtomicU64,
     suppressed: AtomicU64,
 }
 
 impl RepeatedLine {
-    /// A line that has not appeared yet.
+    /// Creates the limiter for a line that has not appeared yet.
     pub const fn new() -> Self {
         Self {
             next: AtomicU64::new(0),
@@ -25,7 +25,10 @@ impl RepeatedLine {
         }
     }
 
-    /// How many lines were left out since the last one. `None`: leave out this one, too.
+    /// Records an occurrence, and decides whether to log it.
+    ///
+    /// Returns the number of lines suppressed since the last logged one, or `None` to suppress this
+    /// one, too.
     pub fn record(&self) -> Option<u64> {
         let (now, next) = (clock::monotonic(), self.next.load(Ordering::Relaxed));
         let should_log = now.0 >= next

@@ -1,7 +1,7 @@
 //! The settings of the span exporter, from a Configuration's `spec.tracing` or from the environment
 //! variables of OpenTelemetry.
 //!
-//! As in Dapr, the variables count only if the Configuration names no collector. Without a
+//! As in Dapr, the variables apply only if the Configuration names no collector. Without a
 //! collector no spans are recorded.
 //!
 //! Sources: OpenTelemetry's "Environment Variable Specification" and "OpenTelemetry Protocol
@@ -17,8 +17,7 @@ use percent_encoding::percent_decode_str;
 use super::encoding::TelemetryResource;
 use super::spec::TracingSpec;
 
-/// The share of new traces that is recorded if a Configuration does not say it. The same as in
-/// Dapr.
+/// The default share of new traces that is recorded, as in Dapr.
 const DEFAULT_RATE: f64 = 0.0001;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,13 +39,13 @@ pub struct ExportSettings {
     pub format: CollectorFormat,
     /// A host name or an IP address. An IPv6 address is in brackets.
     pub host: String,
-    /// If the user names none, the usual port of the format.
+    /// The port. Defaults to the standard port of the format.
     pub port: u16,
     /// The path of each request. Over gRPC, it is the method.
     pub path: String,
     /// Whether the connection uses TLS.
     pub is_secure: bool,
-    /// Sent with each request, for example to authenticate it.
+    /// Headers sent with each request, for example to authenticate it.
     pub headers: HeaderMap,
     /// The time limit for one attempt to send a batch. Default 10 s.
     pub timeout: Duration,
@@ -56,7 +55,7 @@ pub struct ExportSettings {
     pub resource: TelemetryResource,
 }
 
-/// Which setting of the export of traces is invalid.
+/// An invalid setting of the trace export.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidTraceSetting {
     /// A sampling rate: the name of the setting, and its value.
@@ -85,7 +84,8 @@ pub enum InvalidTraceSetting {
     TimeoutVariable,
 }
 
-/// Returns the settings for each collector, all with the same rate. None: no spans are recorded.
+/// Returns the settings for each collector, all with the same rate. If the list is empty, no spans
+/// are recorded.
 ///
 /// # Errors
 ///
@@ -97,7 +97,7 @@ pub fn resolve(
     node: &str,
 ) -> Result<Vec<ExportSettings>, InvalidTraceSetting> {
     let env = |name: &str| env(name).filter(|value| !value.trim().is_empty());
-    // A variable for traces comes before the general one.
+    // A variable for traces takes precedence over the general one.
     let otlp = |name: &str| {
         env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
             .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
@@ -213,6 +213,7 @@ fn parse_rate(text: &str, setting: &'static str) -> Result<f64, InvalidTraceSett
     rate.ok_or_else(|| InvalidTraceSetting::Rate(setting, text.to_owned()))
 }
 
+/// Returns the sampling rate for `OTEL_TRACES_SAMPLER` and its argument.
 fn sampler_rate(name: Option<&str>, argument: Option<&str>) -> Result<f64, InvalidTraceSetting> {
     match name.map(|name| name.trim().trim_start_matches("parentbased_")) {
         None | Some("always_on") => Ok(1.0),
@@ -224,7 +225,7 @@ fn sampler_rate(name: Option<&str>, argument: Option<&str>) -> Result<f64, Inval
     }
 }
 
-/// The format by the protocol's name, else by the usual port and path of each protocol.
+/// Chooses the format by the protocol's name, or else by the endpoint's port and path.
 fn detect_format(
     protocol: Option<&str>,
     endpoint: &str,
@@ -260,7 +261,7 @@ struct CollectorAddress {
 }
 
 impl CollectorAddress {
-    /// Parses `host`, `host:port` or a URL. The scheme of a URL counts more than `is_secure`.
+    /// Parses `host`, `host:port` or a URL. The scheme of a URL overrides `is_secure`.
     fn parse(
         endpoint: &str,
         format: CollectorFormat,
@@ -274,12 +275,14 @@ impl CollectorAddress {
             Some(_) => return Err(invalid()),
             None => (false, is_secure),
         };
+
         let url = if is_url {
             endpoint.to_owned()
         } else {
             format!("http://{endpoint}")
         };
         let url: Uri = url.parse().map_err(|_| invalid())?;
+
         let host = url
             .host()
             .filter(|host| !host.is_empty())
@@ -300,6 +303,7 @@ impl CollectorAddress {
             (CollectorFormat::Zipkin, "/" | "") => "/api/v2/spans",
             (CollectorFormat::Http | CollectorFormat::Zipkin, path) => path,
         };
+
         Ok(Self {
             host,
             port,

@@ -31,12 +31,12 @@ struct OpenSpan {
 }
 
 impl Span {
-    /// A span that is not recorded.
+    /// Returns a span that is not recorded.
     pub const fn none() -> Self {
         Self(None)
     }
 
-    /// The span of a request of the API. Its id is already in the trace context. As in Dapr, it is
+    /// Starts the span of an API request. Its id is already in the trace context. As in Dapr, it is
     /// on the client side, because the node acts for its app.
     pub fn request(trace: &TraceContext, name: impl FnOnce() -> String) -> Self {
         Self::begin(Some(trace.context), trace.parent, SpanKind::Client, name)
@@ -47,18 +47,18 @@ impl Span {
         self.0.is_some()
     }
 
-    /// A span below the one that the headers name. The headers then name the new span.
+    /// Starts a child of the span that the headers name. The headers then name the new span.
     pub fn child(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
         Self::begin_child(headers, kind, name, SpanContext::child)
     }
 
-    /// Like [`child`](Self::child), for the turn of an actor. Its id has a new mark.
+    /// Starts a [`child`](Self::child) span for the turn of an actor. Its id has a new mark.
     pub fn turn(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         Self::begin_child(headers, SpanKind::Internal, name, SpanContext::turn)
     }
 
-    /// Like [`child`](Self::child), for the delivery of an event. Its id has a new mark, because
-    /// the turn that has published the event does not wait for it.
+    /// Starts a [`child`](Self::child) span for the delivery of an event. Its id has a new mark,
+    /// because the turn that has published the event does not wait for it.
     pub fn delivery(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         Self::begin_child(headers, SpanKind::Server, name, SpanContext::turn)
     }
@@ -75,13 +75,14 @@ impl Span {
         let Some(parent) = SpanContext::from_headers(headers) else {
             return Self(None);
         };
+
         let context = derive(parent, rand::random());
         headers.insert(TRACEPARENT, context.to_header());
         Self::begin(Some(context), Some(parent.span), kind, name)
     }
 
-    /// The span of a request from outside: below the span that its headers name, or the first one
-    /// of a new trace. The headers then name it.
+    /// Starts the span of an external request: a child of the span that its headers name, or the
+    /// first one of a new trace. The headers then name it.
     pub fn received(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         match SpanContext::from_headers(headers) {
             Some(_) => Self::child(headers, SpanKind::Server, name),
@@ -89,14 +90,14 @@ impl Span {
         }
     }
 
-    /// The first span of a new trace, for work that no request has started. The headers then name
-    /// it.
+    /// Starts the first span of a new trace, for work that no request has started. The headers then
+    /// name it.
     pub fn root(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
         Self::begin_trace(headers, SpanKind::Internal, name)
     }
 
-    /// A span whose id was chosen at `start_time`, maybe on another node. It ends when it is dropped,
-    /// like all spans.
+    /// Resumes a span whose id was chosen at `start_time`, possibly on another node. It ends when
+    /// it is dropped, like all spans.
     pub fn resume(
         context: SpanContext,
         parent: Option<u64>,
@@ -116,14 +117,16 @@ impl Span {
         if !export::is_enabled() {
             return Self(None);
         }
+
         let trace = rand::random::<u128>().max(1);
         let context = SpanContext {
             trace,
             span: rand::random::<u64>().max(1),
             is_sampled: export::should_sample(trace),
         };
+
         headers.insert(TRACEPARENT, context.to_header());
-        // It belongs to another trace.
+        // Any `tracestate` belongs to another trace.
         headers.remove(TRACESTATE);
         Self::begin(Some(context), None, kind, name)
     }
@@ -177,10 +180,12 @@ impl Span {
         let Some(OpenSpan { record, .. }) = self.0.as_deref_mut() else {
             return;
         };
+
         record.attributes.push((
             "http.response.status_code".into(),
             AttributeValue::Number(status.as_u16().into()),
         ));
+
         let is_error = status.is_server_error()
             || (record.kind == SpanKind::Client && status.is_client_error());
         if is_error {

@@ -7,16 +7,17 @@ use serde::Deserialize;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ApiLoggingSpec {
-    /// `None`: it is off.
+    /// Whether API calls are logged. Off by default.
     pub enabled: Option<bool>,
-    /// The log shows operations instead of paths, which can contain personal data.
+    /// Whether the log shows operations instead of paths, which can contain personal data.
     #[serde(rename = "obfuscateURLs")]
     pub obfuscate_urls: bool,
-    /// Probes of the node's health are not logged.
+    /// Whether health probes are left out of the log.
     pub omit_health_checks: bool,
 }
 
-/// `spec.tracing` as the file has it. [`settings::resolve`](super::settings::resolve) checks it.
+/// The unvalidated `spec.tracing` section. [`settings::resolve`](super::settings::resolve)
+/// validates it.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TracingSpec {
@@ -90,7 +91,7 @@ impl TracingSpec {
         (&self.otel, &self.zipkin) == (&other.otel, &other.zipkin)
     }
 
-    /// The rate as text. The file may write it with or without quotes.
+    /// Returns the rate as text. The file may write it with or without quotes.
     pub(crate) fn sampling_rate(&self) -> Option<String> {
         match &self.sampling_rate {
             serde_yaml_ng::Value::String(text) => {
@@ -107,11 +108,13 @@ impl TracingSpec {
 }
 
 impl OtelSpec {
+    /// Returns the headers as name-value pairs, in whichever form the file has them.
     pub fn headers(&self) -> Vec<(String, String)> {
         let pair = |text: &str| {
             let (name, value) = text.split_once('=').unwrap_or((text, ""));
             (name.trim().to_owned(), value.trim().to_owned())
         };
+
         match &self.headers {
             OtelHeaders::Text(text) => text
                 .split(',')
@@ -128,7 +131,7 @@ impl OtelSpec {
         }
     }
 
-    /// A Go duration.
+    /// Returns the timeout as a Go duration.
     pub fn timeout(&self) -> Option<String> {
         self.timeout.as_ref().map(|timeout| match timeout {
             OtelTimeout::Milliseconds(millis) => format!("{millis}ms"),

@@ -1,5 +1,4 @@
-//! The time grammar: what a due time, a period, a ttl or a duration flag may look like, and what it
-//! means.
+//! Parses and formats due times, periods, TTLs and duration flags.
 //!
 //! The grammar is the union of what Dapr accepts on timers and on reminders and of what its SDKs
 //! send:
@@ -30,10 +29,10 @@ use std::time::Duration;
 use callboard_types::Timestamp;
 use chrono::{DateTime, Months};
 
-/// Longest text that is read, in bytes. Longer texts are refused.
+/// The maximum length of the input, in bytes. Longer texts are refused.
 pub const MAX_TIME_TEXT: usize = 256;
 
-/// How much of a refused text an error repeats, in characters.
+/// The maximum number of characters that an error quotes from the input.
 const MAX_EXCERPT_CHARS: usize = 64;
 
 const NANOS_PER_MICRO: i128 = 1_000;
@@ -44,19 +43,20 @@ const NANOS_PER_HOUR: i128 = 60 * NANOS_PER_MINUTE;
 const NANOS_PER_DAY: i128 = 24 * NANOS_PER_HOUR;
 const NANOS_PER_WEEK: i128 = 7 * NANOS_PER_DAY;
 
-/// Why a text is not in the grammar. The texts are Dapr's; callers put their context before them.
+/// An error from parsing a time or a duration. The messages are Dapr's; callers prefix their
+/// context.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Not a duration (of a period, a flag, a configuration field).
+    /// A period, a flag or a configuration field is not a duration.
     #[error("unsupported duration format: {0}")]
     Duration(String),
-    /// Neither an instant nor a duration (of a due time or ttl).
+    /// A due time or TTL is neither an instant nor a duration.
     #[error("unsupported time/duration format: {0}")]
     Time(String),
-    /// `Rn` where only one instant is allowed.
+    /// The text has `Rn` where only one instant is allowed.
     #[error("repetitions are not allowed")]
     Repetitions,
-    /// `R0`.
+    /// The text has `R0`.
     #[error("has zero repetitions")]
     ZeroRepetitions,
 }
@@ -76,7 +76,7 @@ impl Error {
 pub struct SignedNanos(pub i64);
 
 impl SignedNanos {
-    /// `None` when negative.
+    /// Converts to a `Duration`, or returns `None` if the value is negative.
     pub fn to_duration(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_nanos)
     }
@@ -86,12 +86,12 @@ impl SignedNanos {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CalendarInterval {
     months: u32,
-    /// Negative only when it comes from a Go duration; then `months` is 0.
+    /// The exact part. Negative only when it comes from a Go duration; then `months` is 0.
     nanos: i128,
 }
 
 impl CalendarInterval {
-    /// No months and no exact part. As a period it means "does not repeat".
+    /// The empty interval. As a period it means "does not repeat".
     pub const ZERO: CalendarInterval = CalendarInterval {
         months: 0,
         nanos: 0,
@@ -102,7 +102,7 @@ impl CalendarInterval {
         self == Self::ZERO
     }
 
-    /// Only a Go duration can be negative.
+    /// Whether the interval is negative, which only a Go duration can be.
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }
@@ -112,8 +112,8 @@ impl CalendarInterval {
         self.months != 0
     }
 
-    /// The same length in whole microseconds, rounded up, so that repeated addition never falls
-    /// below the text.
+    /// Rounds up to whole microseconds, so that repeated addition never falls short of the parsed
+    /// length.
     pub fn round_up(self) -> Self {
         Self {
             months: self.months,
@@ -121,7 +121,7 @@ impl CalendarInterval {
         }
     }
 
-    /// `count` times this length; `None` on overflow.
+    /// Multiplies the interval by `count`. Returns `None` on overflow.
     pub fn checked_mul(self, count: u64) -> Option<Self> {
         let months = u64::from(self.months)
             .checked_mul(count)
@@ -132,8 +132,9 @@ impl CalendarInterval {
         })
     }
 
-    /// `base` plus this: months first (the day is kept, or becomes the last of a shorter month),
-    /// then the exact part. `None` when the result is not a representable instant.
+    /// Adds this interval to `base`: months first (the day is kept, or becomes the last of a
+    /// shorter month), then the exact part. Returns `None` when the result is not a representable
+    /// instant.
     pub fn after(self, base: Timestamp) -> Option<Timestamp> {
         let moved = if self.months == 0 {
             base.as_micros()
@@ -142,11 +143,12 @@ impl CalendarInterval {
             date.checked_add_months(Months::new(self.months))?
                 .timestamp_micros()
         };
+
         let micros = i64::try_from(ceil_micros(self.nanos)).ok()?;
         moved.checked_add(micros).map(Timestamp)
     }
 
-    /// As Go prints it; `None` when it has months or is negative.
+    /// Formats the interval as Go does. Returns `None` if it has months or is negative.
     pub fn to_go_string(self) -> Option<String> {
         if self.is_calendar() {
             return None;
@@ -155,7 +157,7 @@ impl CalendarInterval {
     }
 }
 
-/// The meaning of a due time or ttl.
+/// A parsed due time or TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DueTime {
     /// An RFC 3339 instant.
@@ -165,7 +167,7 @@ pub enum DueTime {
 }
 
 impl DueTime {
-    /// The instant, counted from `base`; `None` when it is not representable.
+    /// Resolves the due time against `base`. Returns `None` if the instant is not representable.
     pub fn resolve(self, base: Timestamp) -> Option<Timestamp> {
         match self {
             DueTime::At(instant) => Some(instant),
@@ -174,12 +176,12 @@ impl DueTime {
     }
 }
 
-/// The meaning of a period.
+/// A parsed period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepeatPeriod {
     /// The time between two firings; zero for `Rn` alone.
     pub interval: CalendarInterval,
-    /// Total number of firings, at least 1; `None`: no limit.
+    /// The total number of firings, at least 1, or `None` for no limit.
     pub repeats: Option<u64>,
 }
 
@@ -195,6 +197,7 @@ pub fn parse_due_time(text: &str) -> Result<Option<DueTime>, Error> {
     if text.len() > MAX_TIME_TEXT {
         return Err(Error::time(text));
     }
+
     if let Some(instant) = parse_instant(text) {
         return Ok(Some(DueTime::At(instant)));
     }
@@ -231,6 +234,7 @@ pub fn parse_period(text: &str) -> Result<Option<RepeatPeriod>, Error> {
             })
         });
     }
+
     let (count, rest) = text[1..].split_once('/').unwrap_or((&text[1..], ""));
     if count.is_empty() || !count.bytes().all(|b| b.is_ascii_digit()) {
         return Err(Error::duration(text));
@@ -244,6 +248,7 @@ pub fn parse_period(text: &str) -> Result<Option<RepeatPeriod>, Error> {
     if repeats == 0 {
         return Err(Error::ZeroRepetitions);
     }
+
     Ok(Some(RepeatPeriod {
         interval,
         repeats: Some(repeats),
@@ -259,6 +264,7 @@ pub fn parse_interval(text: &str) -> Result<CalendarInterval, Error> {
     if text.len() > MAX_TIME_TEXT {
         return Err(Error::duration(text));
     }
+
     if text.starts_with(['P', 'p']) {
         return parse_iso(text).ok_or_else(|| Error::duration(text));
     }
@@ -273,14 +279,15 @@ pub fn parse_interval(text: &str) -> Result<CalendarInterval, Error> {
 ///
 /// # Errors
 ///
-/// `Duration`: the text is none, is longer than 256 bytes, or means more than about 292 years.
+/// `Duration`: the text is not a Go duration, is longer than 256 bytes, or means more than about
+/// 292 years.
 pub fn parse_go(text: &str) -> Result<SignedNanos, Error> {
     parse_go_nanos(text, NANOS_PER_HOUR)
         .map(SignedNanos)
         .ok_or_else(|| Error::duration(text))
 }
 
-/// As [`parse_go`], with the unit `d` for 24 hours.
+/// Parses a duration like [`parse_go`], with the additional unit `d` for 24 hours.
 ///
 /// # Errors
 ///
@@ -291,7 +298,7 @@ pub fn parse_go_with_days(text: &str) -> Result<SignedNanos, Error> {
         .ok_or_else(|| Error::duration(text))
 }
 
-/// As [`parse_go`], refusing negative lengths: flags and configuration.
+/// Parses a non-negative Go duration, for flags and configuration.
 ///
 /// # Errors
 ///
@@ -302,7 +309,8 @@ pub fn parse_go_duration(text: &str) -> Result<Duration, Error> {
         .ok_or_else(|| Error::duration(text))
 }
 
-/// A duration exactly as Go prints it: `1h0m0s`, `1m30s`, `1.5s`, `500ms`, `100µs`, `1ns`, `0s`.
+/// Formats a duration exactly as Go prints it: `1h0m0s`, `1m30s`, `1.5s`, `500ms`, `100µs`, `1ns`,
+/// `0s`.
 pub fn format_go(span: Duration) -> String {
     format_nanos(span.as_nanos())
 }
@@ -326,12 +334,13 @@ fn format_nanos(nanos: u128) -> String {
     }
 }
 
-/// `value / unit` without trailing zeros; `unit` is a power of ten.
+/// Formats `value / unit` without trailing zeros; `unit` is a power of ten.
 fn format_decimal(value: u128, unit: u128) -> String {
     let (whole, fraction) = (value / unit, value % unit);
     if fraction == 0 {
         return whole.to_string();
     }
+
     let width = unit.ilog10() as usize;
     format!(
         "{whole}.{}",
@@ -339,6 +348,7 @@ fn format_decimal(value: u128, unit: u128) -> String {
     )
 }
 
+/// Parses an RFC 3339 instant, rounding up to whole microseconds.
 fn parse_instant(text: &str) -> Option<Timestamp> {
     let date = DateTime::parse_from_rfc3339(text).ok()?;
     let micros = date.timestamp().checked_mul(1_000_000)?;
@@ -347,10 +357,12 @@ fn parse_instant(text: &str) -> Option<Timestamp> {
         .map(Timestamp)
 }
 
+/// Parses a Go duration into nanoseconds. Accepts `d` only if `largest_unit` is at least a day.
 fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
     if text.len() > MAX_TIME_TEXT {
         return None;
     }
+
     let (negative, mut rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -362,6 +374,7 @@ fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
     if rest.is_empty() {
         return None;
     }
+
     let mut total: i128 = 0;
     while !rest.is_empty() {
         let (number, after) = DecimalNumber::split(rest, &['.'])?;
@@ -381,6 +394,7 @@ fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
         total = total.checked_add(number.scaled(unit)?)?;
         rest = &after[end..];
     }
+
     i64::try_from(if negative {
         total.checked_neg()?
     } else {
@@ -389,7 +403,7 @@ fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
     .ok()
 }
 
-/// `P…` without repetitions; `None` when it is not one.
+/// Parses an ISO 8601 duration (`P…`) without repetitions.
 fn parse_iso(text: &str) -> Option<CalendarInterval> {
     let mut rest = text.strip_prefix(['P', 'p'])?;
     let mut in_time = false;
@@ -403,6 +417,7 @@ fn parse_iso(text: &str) -> Option<CalendarInterval> {
             rest = after;
             continue;
         }
+
         let (number, after) = DecimalNumber::split(rest, &['.', ','])?;
         let unit = after.chars().next()?.to_ascii_uppercase();
         match (in_time, unit) {
@@ -417,6 +432,7 @@ fn parse_iso(text: &str) -> Option<CalendarInterval> {
         }
         rest = &after[1..];
     }
+
     Some(CalendarInterval {
         months: u32::try_from(months).ok()?,
         nanos,
@@ -449,6 +465,7 @@ impl DecimalNumber {
         if whole_text.is_empty() && fraction_text.is_empty() {
             return None;
         }
+
         let whole = if whole_text.is_empty() {
             0
         } else {
@@ -460,6 +477,7 @@ impl DecimalNumber {
         } else {
             significant.parse().ok()?
         };
+
         Some((
             DecimalNumber {
                 whole,
@@ -470,13 +488,13 @@ impl DecimalNumber {
         ))
     }
 
-    /// The number times `unit`, rounded down to a whole number.
+    /// Multiplies the number by `unit`, rounding down.
     fn scaled(&self, unit: i128) -> Option<i128> {
         let fraction = self.fraction.checked_mul(unit)? / 10_i128.pow(self.digits);
         self.whole.checked_mul(unit)?.checked_add(fraction)
     }
 
-    /// The number times `unit`; `None` when that is not whole.
+    /// Multiplies the number by `unit`. Returns `None` if the product is not whole.
     fn scaled_exactly(&self, unit: i128) -> Option<i128> {
         let product = self.fraction.checked_mul(unit)?;
         if product % 10_i128.pow(self.digits) != 0 {
@@ -496,7 +514,7 @@ fn ceil_micros(nanos: i128) -> i128 {
     nanos.div_euclid(NANOS_PER_MICRO) + i128::from(nanos.rem_euclid(NANOS_PER_MICRO) != 0)
 }
 
-/// A refused text, cut to a length that fits into a log line.
+/// Truncates a refused text to a length that fits into a log line.
 pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(MAX_EXCERPT_CHARS) {
         None => text.to_owned(),

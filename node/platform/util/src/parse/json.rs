@@ -19,8 +19,9 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Why a body is not the expected object. The text follows Dapr's "failed deserializing HTTP body:
-/// ".
+/// Why a body is not the expected object.
+///
+/// The message is appended to Dapr's prefix "failed deserializing HTTP body:".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The body is not JSON, or is neither an object nor `null`. The text is the parser's.
@@ -29,7 +30,7 @@ pub enum Error {
     /// A known member has the wrong type.
     #[error("field {field}: expected {expected}")]
     Field {
-        /// Its name, as the API documents it.
+        /// The member's name, as the API documents it.
         field: &'static str,
         /// The type in words, such as "a string".
         expected: &'static str,
@@ -42,7 +43,7 @@ pub struct JsonFields<'a> {
     members: Vec<(JsonText<'a>, &'a RawValue)>,
 }
 
-/// Only a string with an escape is a copy.
+/// A JSON string that borrows from the input unless it contains an escape.
 #[derive(Debug, Deserialize)]
 struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -56,6 +57,8 @@ impl<'de> Deserialize<'de> for JsonFields<'de> {
 }
 
 impl<'a> JsonFields<'a> {
+    /// Parses a JSON object into its members.
+    ///
     /// # Errors
     ///
     /// `body` is neither a JSON object nor `null` (which has no members).
@@ -63,7 +66,7 @@ impl<'a> JsonFields<'a> {
         serde_json::from_slice(body).map_err(|error| Error::Syntax(error.to_string()))
     }
 
-    /// The JSON text of a member; `Some("null")` when it is there and null.
+    /// Returns the JSON text of a member, which is `Some("null")` for an explicit null.
     pub fn raw(&self, name: &str) -> Option<&'a str> {
         self.members
             .iter()
@@ -77,12 +80,12 @@ impl<'a> JsonFields<'a> {
         self.members.is_empty()
     }
 
-    /// The JSON text of a member that is there and not null.
+    /// Returns the JSON text of a member that is present and not null.
     pub fn non_null(&self, name: &str) -> Option<&'a str> {
         self.raw(name).filter(|text| *text != "null")
     }
 
-    /// A string member; absent and null are `None`.
+    /// Reads a string member; absent and null are `None`.
     ///
     /// # Errors
     ///
@@ -91,7 +94,7 @@ impl<'a> JsonFields<'a> {
         self.parse_member(field, "a string")
     }
 
-    /// As [`JsonFields::string`], but only a string with an escape is a copy.
+    /// Reads a member like [`JsonFields::string`], but allocates only if it contains an escape.
     ///
     /// # Errors
     ///
@@ -102,7 +105,7 @@ impl<'a> JsonFields<'a> {
             .map(|text| text.0))
     }
 
-    /// A boolean member; absent and null are `None`.
+    /// Reads a boolean member; absent and null are `None`.
     ///
     /// # Errors
     ///
@@ -111,7 +114,7 @@ impl<'a> JsonFields<'a> {
         self.parse_member(field, "a boolean")
     }
 
-    /// A whole number; absent and null are `None`.
+    /// Reads an integer member; absent and null are `None`.
     ///
     /// # Errors
     ///
@@ -120,7 +123,7 @@ impl<'a> JsonFields<'a> {
         self.parse_member(field, "a whole number")
     }
 
-    /// An array of strings; absent and null are empty.
+    /// Reads an array of strings; absent and null are empty.
     ///
     /// # Errors
     ///
@@ -131,7 +134,7 @@ impl<'a> JsonFields<'a> {
             .unwrap_or_default())
     }
 
-    /// An array of objects; absent and null are empty.
+    /// Reads an array of objects; absent and null are empty.
     ///
     /// # Errors
     ///
@@ -142,7 +145,7 @@ impl<'a> JsonFields<'a> {
             .unwrap_or_default())
     }
 
-    /// An object member; absent and null are `None`.
+    /// Reads an object member; absent and null are `None`.
     ///
     /// # Errors
     ///
@@ -165,6 +168,7 @@ impl<'a> JsonFields<'a> {
     }
 }
 
+/// A visitor that collects the members of an object without parsing their values.
 struct JsonMembers;
 
 impl<'de> Visitor<'de> for JsonMembers {
@@ -195,11 +199,11 @@ impl<'de> Visitor<'de> for JsonMembers {
     }
 }
 
-/// JSON text without white space between its tokens; nothing else changes. `text` must be valid
+/// Removes the white space between JSON tokens; nothing else changes. `text` must be valid
 /// JSON.
 pub fn compact(text: &str) -> Cow<'_, str> {
-    // Programs mostly write no white space at all. Without an early end, the compiler checks many
-    // bytes at once.
+    // Most programs write no white space. A fold has no early exit, so the compiler can vectorise
+    // it.
     if !text
         .bytes()
         .fold(false, |found, byte| found | (byte <= b' '))
@@ -219,10 +223,11 @@ pub fn compact(text: &str) -> Cow<'_, str> {
             in_string = byte == b'"';
         }
     }
+
     (out + &text[copied..]).into()
 }
 
-/// `text` as a JSON string, quotes included.
+/// Encodes `text` as a JSON string, quotes included.
 pub fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

@@ -1,8 +1,9 @@
-//! The header `Location`, in which a server may name an address that only its proxy reaches.
+//! Rewrites the `Location` header, in which a server may name an address that only its proxy
+//! reaches.
 //!
 //! Sources: RFC 9110, section 10.2.2; the URL Standard of the WHATWG, for how browsers read it.
 
-/// The location without scheme and host, if it is at this `server`: a host with its port.
+/// Strips the scheme and host from a location that points to `server`, a host with its port.
 pub fn strip_origin(location: &str, server: &str) -> Option<String> {
     let (scheme, rest) = location.split_once("://")?;
     let default_port = match &*scheme.to_ascii_lowercase() {
@@ -10,6 +11,7 @@ pub fn strip_origin(location: &str, server: &str) -> Option<String> {
         "https" | "wss" => ":443",
         _ => return None,
     };
+
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let mut spellings = [Some(server), server.strip_suffix(default_port)]
         .into_iter()
@@ -19,8 +21,8 @@ pub fn strip_origin(location: &str, server: &str) -> Option<String> {
         .then(|| on_same_host(path))
 }
 
-/// Whether this begins with one slash. Browsers read a host after two; they take `\` for a slash,
-/// and skip tabs.
+/// Whether the location begins with exactly one slash. Browsers read a host after two; they take
+/// `\` for a slash, and skip tabs.
 pub fn is_absolute_path(location: &str) -> bool {
     location
         .strip_prefix('/')
@@ -37,7 +39,7 @@ pub fn on_same_host(path: &str) -> String {
     }
 }
 
-/// The rest of a location that begins with these whole segments.
+/// Strips a prefix of whole path segments from a location.
 pub fn strip_segments<'a>(location: &'a str, segments: &str) -> Option<&'a str> {
     location
         .strip_prefix(segments)

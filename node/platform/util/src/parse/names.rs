@@ -1,4 +1,4 @@
-//! Which texts may name an actor type, an actor, a reminder or a timer.
+//! Validates the names of actor types, actors, reminders and timers.
 //!
 //! Names are parts of URL paths, to the app and back, and some SDKs do not escape them. So texts
 //! that would change the meaning of a path are refused: those with `# ? NUL / \` or control
@@ -10,13 +10,13 @@
 
 use callboard_types::{ErrorClass, RESERVED_TYPE_PREFIX};
 
-/// Longest name or id, in characters.
+/// The maximum length of a name or id, in characters.
 pub const MAX_NAME: usize = 500;
 
-/// How much of a refused name an error repeats, in characters.
+/// The maximum number of characters that an error quotes from a name.
 const MAX_EXCERPT_CHARS: usize = 64;
 
-/// What a text is to name. It decides how the error begins.
+/// The kind of name that is checked. It determines the prefix of the error message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameKind {
     /// The type of an actor, such as `Cat`.
@@ -57,17 +57,17 @@ pub enum Error {
     /// The text contains one of `# ? NUL / \`.
     #[error("{} contains forbidden character: {name:?}", kind.prefix())]
     Forbidden {
-        /// What it was to name.
+        /// The kind of name.
         kind: NameKind,
-        /// Its first 64 characters.
+        /// The first 64 characters of the text.
         name: String,
     },
     /// The text contains an ASCII control character.
     #[error("{} contains control character at position {position}: {name:?}", kind.prefix())]
     Control {
-        /// What it was to name.
+        /// The kind of name.
         kind: NameKind,
-        /// Of the first such character, in bytes from 0.
+        /// The byte offset of the first control character.
         position: usize,
         /// The first 64 characters of the text.
         name: String,
@@ -75,18 +75,18 @@ pub enum Error {
     /// The text would be a relative step of a path.
     #[error("{} must not be {name:?}", kind.prefix())]
     Relative {
-        /// What it was to name.
+        /// The kind of name.
         kind: NameKind,
         /// `.` or `..`.
         name: String,
     },
-    /// An app may take this id from outside for another one.
+    /// An app could confuse this external id with another one.
     #[error(
         "invalid actorId: apps may read it as another id: it has an escape such as %61, a ; or a \
          blank at one end"
     )]
     Ambiguous,
-    /// The type belongs to the node itself. This has its first 64 characters.
+    /// The type belongs to the node itself. Holds its first 64 characters.
     #[error("the actor type {0:?} is reserved for jobs and workflows")]
     Reserved(String),
     /// The text has more than [`MAX_NAME`] characters.
@@ -95,7 +95,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The same name is never valid later.
+    /// Returns the error class. A retry with the same name cannot succeed.
     pub fn class(&self) -> ErrorClass {
         ErrorClass::Rejected
     }
@@ -151,6 +151,8 @@ pub fn check_timer_name(name: &str) -> Result<(), Error> {
     check(NameKind::Timer, name)
 }
 
+/// Checks a name of the given kind.
+///
 /// # Errors
 ///
 /// The first rule that `name` breaks.
@@ -165,6 +167,7 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
             name: excerpt(),
         });
     }
+
     if name.contains(['#', '?', '\0', '/', '\\']) {
         return Err(Error::Forbidden {
             kind,
@@ -178,6 +181,7 @@ pub fn check(kind: NameKind, name: &str) -> Result<(), Error> {
             name: excerpt(),
         });
     }
+
     // A character has at most four bytes, so the characters of a longer text need not be counted.
     if name.len() > MAX_NAME && (name.len() > 4 * MAX_NAME || name.chars().count() > MAX_NAME) {
         return Err(Error::TooLong(kind));

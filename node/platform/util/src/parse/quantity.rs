@@ -1,4 +1,5 @@
-//! Sizes as Kubernetes writes them: `4Mi`, `1k` = 1000, `1Ki` = 1024, `1.5Gi`, `1e3`, `500m`.
+//! Parses sizes as Kubernetes writes them: `4Mi`, `1k` = 1000, `1Ki` = 1024, `1.5Gi`, `1e3`,
+//! `500m`.
 //!
 //! A number, then one suffix: binary (`Ki Mi Gi Ti Pi Ei`), decimal (`n u m k M G T P E`) or an
 //! exponent (`e3`, `E3`). The result is whole bytes, rounded up, since a size of half a byte is a
@@ -8,7 +9,7 @@
 //!
 //! Source: "Quantity" in the common definitions of the Kubernetes API reference.
 
-/// Longest text that is read, in bytes.
+/// The maximum length of the input, in bytes.
 const MAX_TEXT: usize = 64;
 
 /// Digits of a fraction that can matter: one unit of `Ei` is below 10^19.
@@ -41,6 +42,7 @@ pub fn parse(text: &str) -> Result<u64, Error> {
     if text.len() > MAX_TEXT {
         return Err(Error::Format(excerpt()));
     }
+
     let (negative, unsigned) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -50,6 +52,7 @@ pub fn parse(text: &str) -> Result<u64, Error> {
         .unwrap_or(unsigned.len());
     let (number, suffix) = unsigned.split_at(end);
     let scale = QuantityScale::parse(suffix).ok_or_else(|| Error::Format(excerpt()))?;
+
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return Err(Error::Format(excerpt()));
@@ -57,11 +60,13 @@ pub fn parse(text: &str) -> Result<u64, Error> {
     if negative && number.bytes().any(|b| b.is_ascii_digit() && b != b'0') {
         return Err(Error::Negative(excerpt()));
     }
+
     scale
         .apply(whole, fraction)
         .ok_or_else(|| Error::TooLarge(excerpt()))
 }
 
+/// The multiplier that a suffix stands for.
 #[derive(Clone, Copy)]
 enum QuantityScale {
     /// Times 2^n.
@@ -100,7 +105,7 @@ impl QuantityScale {
         })
     }
 
-    /// `whole.fraction` times the scale, rounded up; `None` when it does not fit.
+    /// Multiplies `whole.fraction` by the scale, rounding up. Returns `None` on overflow.
     fn apply(self, whole: &str, fraction: &str) -> Option<u64> {
         let excess = fraction.get(FRACTION_DIGITS..).unwrap_or("");
         let significant = &fraction[..fraction.len() - excess.len()];
@@ -111,12 +116,14 @@ impl QuantityScale {
         } else {
             digits.parse().ok()?
         };
+
         // Digits that are left out count as one unit of the last kept digit, which is enough to
         // round up.
         let mantissa = mantissa.checked_add(u128::from(excess.bytes().any(|b| b != b'0')))?;
         if mantissa == 0 {
             return Some(0);
         }
+
         let places = i32::try_from(significant.len()).ok()?;
         let (mantissa, exponent) = match self {
             QuantityScale::Binary(bits) => (mantissa.checked_mul(1 << bits)?, -places),

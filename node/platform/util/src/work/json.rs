@@ -5,32 +5,34 @@ use serde::de::{DeserializeOwned, Error};
 
 use super::OverBudget;
 
+/// A member name that serde_json treats specially.
+///
 /// When serde_json builds a `Value`, it parses the string of a member with this name as JSON, with
 /// a new limit of depth. So a string could hide a large tree, and 32 KB of nested ones overflow the
 /// stack.
 pub const RESERVED_MEMBER: &str = "$serde_json::private::RawValue";
 
 const MAX_VALUES: u64 = 1_000_000;
-/// serde_json refuses one level more, but as a syntax error.
+/// The maximum nesting depth. serde_json refuses a deeper text, too, but as a syntax error.
 const MAX_DEPTH: u64 = 127;
 /// Bytes of a `serde_json::Value` in a vector that has just doubled its capacity.
 const VALUE_BYTES: u64 = 144;
-/// What a member of an object needs in addition: name, hash and index.
+/// The additional bytes of an object member: name, hash and index.
 const MEMBER_BYTES: u64 = 96;
-/// An array or an object begins with room for four values.
+/// The additional bytes of an array or an object, which starts with capacity for four values.
 const CONTAINER_BYTES: u64 = 160;
 
 /// The size of a JSON document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JsonShape {
-    /// Scalars, arrays and objects. An empty array or object counts twice.
+    /// The number of scalars, arrays and objects. An empty array or object counts twice.
     pub values: u64,
-    /// The most bytes that its `serde_json::Value` needs.
+    /// An upper bound on the bytes that its `serde_json::Value` needs.
     pub tree_bytes: u64,
 }
 
 impl JsonShape {
-    /// Reads the first value of `text`. It does not check the syntax: the result covers what a
+    /// Measures the first value of `text`. It does not check the syntax: the result covers what a
     /// parser builds before it finds an error.
     ///
     /// # Errors
@@ -45,6 +47,7 @@ impl JsonShape {
         let mut depth = 0;
         let mut last_string: &[u8] = &[];
         let mut bytes = text.trim_ascii_start().iter();
+
         while let Some(byte) = bytes.next() {
             match byte {
                 b'[' | b'{' => {
@@ -74,6 +77,7 @@ impl JsonShape {
                 _ => {}
             }
         }
+
         OverBudget::check_limit(shape.values, MAX_VALUES, "JSON values")?;
         shape.tree_bytes += shape.values * VALUE_BYTES;
         Ok(shape)
@@ -91,8 +95,8 @@ pub fn parse_json<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(text)
 }
 
-/// Moves `bytes` from behind the opening quote of a string to behind its end. Returns the content
-/// with its escapes, which is empty if the string does not end.
+/// Advances `bytes` from just after a string's opening quote to just after its closing quote.
+/// Returns the content with its escapes, which is empty if the string does not end.
 pub fn take_json_string<'a>(bytes: &mut std::slice::Iter<'a, u8>) -> &'a [u8] {
     let rest = bytes.as_slice();
     while let Some(byte) = bytes.find(|byte| matches!(byte, b'"' | b'\\')) {
@@ -104,7 +108,7 @@ pub fn take_json_string<'a>(bytes: &mut std::slice::Iter<'a, u8>) -> &'a [u8] {
     &[]
 }
 
-/// `name` has its quotes, and may have escapes.
+/// Whether `name`, with its quotes and possibly escapes, is the reserved member name.
 fn is_reserved(name: &[u8]) -> bool {
     name.len() > RESERVED_MEMBER.len()
         && matches!(name, [_, b'$' | b'\\', ..])

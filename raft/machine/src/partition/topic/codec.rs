@@ -1,9 +1,10 @@
-//! The bytes of a shard's rows. The machine reads these rows itself, so it has their encoding.
+//! The encoding of a shard's rows. It is defined here because the state machine reads these rows
+//! itself.
 //!
-//! A row is a version byte, and then its fields in order. Numbers are big-endian. Texts, bytes and
-//! lists follow their length (u32), and an optional field follows a 0 or a 1. These bytes are part
-//! of the disk and backup formats. A field that early rows lack follows a tag byte, and is left out
-//! if it has its default value.
+//! A row is a version byte, and then its fields in order. Numbers are big-endian. Strings, bytes
+//! and lists are prefixed with their length (u32), and an optional field with a 0 or a 1. These
+//! bytes are part of the disk and backup formats. A field that is missing from early rows is
+//! prefixed with a tag byte, and is omitted if it has its default value.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,21 +22,22 @@ use super::row::{
 use super::terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};
 
 const VERSION: u8 = 1;
-/// This bit of a position says that a revision follows. Early backups have events and marks without
-/// one.
+/// The bit of an encoded position that signals that a revision follows. Early backups have events
+/// and marks without one.
 const HAS_REVISION: u64 = 1 << 63;
-/// This byte before the `only_group` of an event says that a [`StoredOrigin`] comes first.
+/// The tag of an event's [`StoredOrigin`], which is encoded just before `only_group`.
 const ORIGIN_TAG: u8 = 30;
 
-/// A row of a shard, or a field of one.
+/// A value that can be encoded as a row of a shard, or as a field of one.
 pub trait TopicRow: Sized {
-    /// Appends the fields.
+    /// Appends the encoded fields to `out`.
     fn write_fields(&self, out: &mut Vec<u8>);
 
-    /// Takes the fields from the beginning of `rest`. `None`: they are damaged.
+    /// Decodes the fields from the front of `rest` and advances it. Returns `None` if they are
+    /// corrupt.
     fn read_fields(rest: &mut Bytes) -> Option<Self>;
 
-    /// The value of its state row.
+    /// Encodes `self` as the value of a state row.
     fn to_row(&self) -> Bytes {
         let mut out = Vec::with_capacity(128);
         out.push(VERSION);
@@ -43,7 +45,8 @@ pub trait TopicRow: Sized {
         out.into()
     }
 
-    /// The inverse of [`TopicRow::to_row`]. `None`: the row is damaged, or has a later version.
+    /// Decodes a row written by [`TopicRow::to_row`]. Returns `None` if it is corrupt or has a
+    /// later version.
     fn from_row(row: &Bytes) -> Option<Self> {
         let mut rest = row.clone();
         if u8::read_fields(&mut rest)? != VERSION {
@@ -86,6 +89,8 @@ macro_rules! field {
     };
 }
 
+/// Implements `TopicRow` for structs by encoding their fields in the listed order.
+///
 /// `name = tag` is a tagged field. Only the end of the row, another tag or an optional field may
 /// follow it.
 macro_rules! records {
@@ -121,6 +126,7 @@ records! {
     CursorTerms { is_ephemeral, skips_expired_by }
 }
 
+/// Writes `tag` and `value`, or nothing if `value` is the default.
 fn write_tagged<T: TopicRow + Default + PartialEq>(value: &T, tag: u8, out: &mut Vec<u8>) {
     if *value != T::default() {
         out.push(tag);
@@ -128,10 +134,12 @@ fn write_tagged<T: TopicRow + Default + PartialEq>(value: &T, tag: u8, out: &mut
     }
 }
 
+/// Reads a value that follows `tag`, or returns the default if the next byte is not `tag`.
 fn read_tagged<T: TopicRow + Default>(rest: &mut Bytes, tag: u8) -> Option<T> {
     if rest.first() != Some(&tag) {
         return Some(T::default());
     }
+
     bytes::Buf::advance(rest, 1);
     T::read_fields(rest)
 }
@@ -148,7 +156,7 @@ impl TopicRow for bool {
     }
 }
 
-/// In milliseconds.
+/// Encodes a duration in milliseconds.
 impl TopicRow for Duration {
     fn write_fields(&self, out: &mut Vec<u8>) {
         u64::try_from(self.as_millis())
@@ -179,6 +187,7 @@ impl TopicRow for EventStamp {
         if self.revision == 0 {
             return self.position.write_fields(out);
         }
+
         (self.position | HAS_REVISION).write_fields(out);
         self.revision.write_fields(out);
     }
@@ -190,6 +199,7 @@ impl TopicRow for EventStamp {
         } else {
             u64::read_fields(rest)?
         };
+
         Some(Self {
             revision,
             position: flagged_position & !HAS_REVISION,
@@ -244,12 +254,13 @@ impl TopicRow for StoredEvent {
     }
 }
 
-/// No command has 4 GiB, so a length always fits.
+/// Writes a length prefix. Commands are smaller than 4 GiB, so it always fits in a `u32`.
 fn write_length(length: usize, out: &mut Vec<u8>) {
     u32::try_from(length).unwrap_or(u32::MAX).write_fields(out);
 }
 
-/// Memory grows only with the items that are there, whatever the length says.
+/// Reads a length-prefixed list. Allocates only for the items actually present, whatever the prefix
+/// claims.
 fn read_items<T: TopicRow, C: FromIterator<T>>(rest: &mut Bytes) -> Option<C> {
     (0..u32::read_fields(rest)?)
         .map(|_| T::read_fields(rest))

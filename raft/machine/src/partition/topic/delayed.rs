@@ -1,7 +1,7 @@
 //! The rows of delayed events. Such an event has no position until the owner releases it.
 //!
-//! With a position from its publish, it would hold back every cursor, and the marks of actors would
-//! skip it.
+//! If it got its position when it was published, it would hold back every cursor, and the marks of
+//! actors would skip it.
 
 use std::ops::Range;
 
@@ -12,12 +12,12 @@ use super::op::EventRecord;
 /// The key of an empty row before all delayed events. A seek for the first row of the shard ends
 /// there, so it does not pass the tombstones of released events.
 pub const DELAYED_SENTINEL_KEY: &str = "d";
-/// The most events of one release.
+/// The maximum number of events in one release.
 pub const RELEASE_EVENTS: usize = 256;
-/// A release ends with the event that reaches this many bytes.
+/// The byte budget of one release. The release ends with the event that reaches it.
 pub const RELEASE_BYTES: u64 = 1 << 20;
 
-/// Names a delayed event in its shard. Events are released in this order.
+/// Identifies a delayed event in its shard. Events are released in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DelayedId {
     /// The event is not released before this instant.
@@ -27,14 +27,14 @@ pub struct DelayedId {
 }
 
 impl DelayedId {
-    /// No id is lower.
+    /// The lowest possible id.
     pub const MIN: Self = Self {
         due_at: Timestamp::MIN,
         sequence: 0,
     };
 
-    /// The key of the [`DelayedRecord`]. The sign bit of the time is inverted, so keys sort as ids
-    /// do.
+    /// Returns the key of the [`DelayedRecord`]. The sign bit of the time is inverted, so keys sort
+    /// as ids do.
     pub fn key(self) -> String {
         format!(
             "d{:016x}{:016x}",
@@ -43,7 +43,7 @@ impl DelayedId {
         )
     }
 
-    /// The inverse of [`Self::key`]. `None`: it is the key of another row.
+    /// Parses a key made by [`Self::key`]. Returns `None` for the key of any other row.
     pub fn from_key(key: &str) -> Option<Self> {
         let (time, sequence) = key.strip_prefix('d')?.split_at_checked(16)?;
         let micros = u64::from_str_radix(time, 16).ok()?.cast_signed() ^ i64::MIN;
@@ -53,9 +53,9 @@ impl DelayedId {
         })
     }
 
-    /// The keys of this event and all later ones.
+    /// Returns the key range of this event and all later ones.
     pub fn keys_from(self) -> Range<String> {
-        // `g` follows all digits.
+        // `g` sorts after all hexadecimal digits.
         self.key().."dg".to_owned()
     }
 
@@ -68,32 +68,32 @@ impl DelayedId {
     }
 }
 
-/// An event that waits for its time.
+/// A delayed event that has not been released yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelayedRecord {
-    /// Its place among the delayed events.
+    /// The id, which orders the delayed events.
     pub id: DelayedId,
     /// Wall clock of the proposer of its publish.
     pub accepted_at: Timestamp,
-    /// As the release appends it.
+    /// The event that the release will append.
     pub event: EventRecord,
 }
 
-/// What the head of a shard says of its delayed events.
+/// The summary of a shard's delayed events, stored in its head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DelayedSummary {
-    /// How many there are.
+    /// The number of delayed events.
     pub events: u64,
-    /// Their size, in bytes.
+    /// The total size of the delayed events, in bytes.
     pub bytes: u64,
-    /// The one that is due first. Each scan begins there, behind the tombstones of released events.
+    /// The event that is due first. Scans start here, past the tombstones of released events.
     pub first: Option<DelayedId>,
-    /// The sequence number that the next one gets.
+    /// The sequence number of the next delayed event.
     pub next_sequence: u64,
 }
 
 impl DelayedSummary {
-    /// The summary after the last event has gone.
+    /// Returns a summary without events that continues the sequence numbers.
     pub fn emptied(self) -> Self {
         Self {
             next_sequence: self.next_sequence,

@@ -1,31 +1,30 @@
-//! What a shard remembers beside events and cursors: seeks, the names of a subscription for actors,
-//! and the origin of copies and dead letters.
+//! The history that a shard stores besides events and cursors: seeks, the names of a subscription
+//! for actors, and the origin of copies and dead letters.
 
 use callboard_types::Timestamp;
 
-/// What seeks and renames have made of a group in one shard.
+/// The state that seeks and renames have left for a group in one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupHistory {
-    /// The revision of its last seek; 0 without one. Outcomes of an earlier generation do not
-    /// count.
+    /// The revision of the group's last seek, or 0 if there was none. Outcomes of an earlier
+    /// generation are ignored.
     pub generation: u64,
-    /// Of the last seek that has reset its acknowledgements.
+    /// The replay of the last seek that reset the group's acknowledgements.
     pub replay: Option<GroupReplay>,
-    /// Set if its events go to actors.
+    /// The group's binding, if its events go to actors.
     pub actors: Option<ActorBinding>,
 }
 
-/// The events that a seek gives to a group again.
+/// The range of events that a seek redelivers to a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupReplay {
     /// The first position.
     pub from: u64,
-    /// The first position that was given out after the seek.
+    /// The first position that was assigned after the seek.
     pub end: u64,
     /// Wall clock of the proposer.
     pub began_at: Timestamp,
-    /// Set if actors apply these events again: the revision of the seek, which names their new
-    /// marks.
+    /// The revision of the seek, if actors apply these events again. It names their new marks.
     pub marks: Option<u64>,
 }
 
@@ -35,7 +34,8 @@ pub struct GroupReplay {
 pub struct ActorBinding {
     /// The hash of the actors' type, their method, and the expression for their id.
     pub target: u64,
-    /// Stands for the group in the name of the marks. Mostly it is the name of the first group.
+    /// The name that replaces the group's name in the keys of marks. Usually the name of the first
+    /// group.
     pub marks: String,
     /// Each group that is or was bound to it, with the end of the shard when it left, or
     /// [`Self::STILL_BOUND`].
@@ -47,9 +47,9 @@ pub struct ActorBinding {
 pub struct StoredOrigin {
     /// The position and the expiry of the event of the same shard that an operator has sent again.
     pub copy_of: Option<(u64, Option<Timestamp>)>,
-    /// Set if the event is a dead letter.
+    /// The failure details, if the event is a dead letter.
     pub letter: Option<DeadLetterRecord>,
-    /// When an operator has sent the dead letter back.
+    /// When an operator sent the dead letter back.
     pub sent_back_at: Option<Timestamp>,
 }
 
@@ -59,18 +59,18 @@ pub struct DeadLetterRecord {
     /// The stored name of its topic. The component and the number of the shard are those of the
     /// dead letter.
     pub topic: String,
-    /// The group that has given it up.
+    /// The group that gave up on the event.
     pub group: String,
-    /// Its position in that topic's shard.
+    /// The event's position in that topic's shard.
     pub position: u64,
     /// How many attempts have failed.
     pub attempts: u32,
-    /// Why the last one has failed; at most 1 KiB in a row.
+    /// Why the last attempt failed. At most 1 KiB is stored.
     pub reason: String,
 }
 
 impl ActorBinding {
-    /// The end of a group that has not left.
+    /// The end position of a group that has not left.
     pub const STILL_BOUND: u64 = u64::MAX;
 
     /// Whether several groups are bound to it.
@@ -82,20 +82,20 @@ impl ActorBinding {
             > 1
     }
 
-    /// A name for marks that no actor has yet, because no revision is given out twice.
+    /// Returns a name for marks that no actor has yet, because revisions are never reused.
     pub(crate) fn new_marks(name: &str, revision: u64) -> String {
         format!("{name}\0{revision:x}")
     }
 }
 
 impl GroupHistory {
-    /// See [`ActorBinding::target`].
+    /// Returns the [`ActorBinding::target`], if the group is bound to actors.
     pub fn target(&self) -> Option<u64> {
         self.actors.as_ref().map(|actors| actors.target)
     }
 
-    /// Whether `group` was a name of the same subscription for actors when this position was given
-    /// out.
+    /// Whether `group` was a name of the same subscription for actors when this position was
+    /// assigned.
     pub fn had_name(&self, group: &str, position: u64) -> bool {
         self.actors
             .iter()
@@ -103,8 +103,8 @@ impl GroupHistory {
             .any(|(name, end)| name == group && position < *end)
     }
 
-    /// What stands for the group in the name of this event's mark. `None`: its events do not go to
-    /// actors.
+    /// Returns the name that replaces the group's name in the key of this event's mark, or `None`
+    /// if the group's events do not go to actors.
     ///
     /// Only the events of a replay get new marks. So a later event has one mark, also in a window
     /// from before the seek.
@@ -136,6 +136,7 @@ impl GroupHistory {
         let Some((original, expires_at)) = origin.and_then(|origin| origin.copy_of) else {
             return false;
         };
+
         self.replay.is_some_and(|replay| {
             replay.from <= original
                 && position < replay.end

@@ -8,25 +8,26 @@ use callboard_types::Timestamp;
 use super::history::DeadLetterRecord;
 use super::terms::{CursorTerms, GroupTerms};
 
-/// An event as its publisher gave it.
+/// An event as its publisher sent it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EventRecord {
     /// The CloudEvent, or the raw payload. The machine does not interpret it.
     pub data: Bytes,
-    /// Events with the same key are delivered in order.
+    /// The ordering key. Events with the same key are delivered in order.
     pub key: Option<String>,
     /// The metadata of the request, by name.
     pub metadata: Vec<(String, String)>,
-    /// The event is not delivered from this instant on. The owner decides that; the machine keeps
-    /// the event.
+    /// The instant from which the event is not delivered. The owner enforces that; the machine
+    /// keeps the event.
     pub expires_at: Option<Timestamp>,
-    /// The event gets no position before this instant. Only a publish has it: no row stores this
-    /// field, so a dead letter or a redelivery is not delayed again.
+    /// The earliest instant at which the event gets a position. Only a publish has it: no row
+    /// stores this field, so a dead letter or a redelivery is not delayed again.
     pub due_at: Option<Timestamp>,
 }
 
 impl EventRecord {
-    /// What the event counts in a [`BacklogLimit`], in bytes: its content, and 64 for its row.
+    /// Returns the bytes that the event counts against a [`BacklogLimit`]: its content, plus 64 for
+    /// its row.
     pub fn size(&self) -> usize {
         let metadata: usize = self
             .metadata
@@ -37,15 +38,15 @@ impl EventRecord {
     }
 }
 
-/// How much one shard may keep, with its parked and delayed events. The command has it, so all
-/// replicas use the same.
+/// The capacity of one shard, including its parked and delayed events. The command carries it, so
+/// that all replicas apply the same limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BacklogLimit {
-    /// The most events.
+    /// The maximum number of events.
     pub events: u64,
-    /// The most bytes, by [`EventRecord::size`].
+    /// The maximum total size in bytes, as measured by [`EventRecord::size`].
     pub bytes: u64,
-    /// What a publish does that would exceed one of the two.
+    /// How to handle a publish that would exceed either limit.
     pub overflow: BacklogOverflow,
 }
 
@@ -54,11 +55,11 @@ pub struct BacklogLimit {
 pub enum BacklogOverflow {
     /// The command is rejected.
     Refuse,
-    /// The shard exceeds its limit. The owner has checked it before, and the command of a turn must
-    /// not fail by it.
+    /// The events are accepted above the limit. The owner has already checked the limit, and the
+    /// command of a turn must not fail because of it.
     Admit,
-    /// The oldest events are removed and counted. Parked and delayed events stay: if they leave no
-    /// room, the command is rejected.
+    /// The oldest events are removed and counted. Parked and delayed events stay: if they leave too
+    /// little capacity, the command is rejected.
     DropOldest,
 }
 
@@ -69,9 +70,9 @@ pub enum TopicOp {
     /// Appends events, all or none. They get the next positions; the first position of a shard
     /// is 0. Those that are not [due](EventRecord::due_at) wait for a `Release`.
     Publish {
-        /// In the order of their positions.
+        /// The events, in the order of their positions.
         events: Vec<EventRecord>,
-        /// See [`TopicRejection::BacklogFull`].
+        /// The capacity of the shard. See [`TopicRejection::BacklogFull`].
         limit: BacklogLimit,
     },
     /// Appends the first delayed events that are due, up to
@@ -83,14 +84,14 @@ pub enum TopicOp {
     },
     /// Deletes all delayed events, and counts them as dropped.
     PurgeDelayed,
-    /// Gives a group a cursor at the kept position that is nearest to `position`, unless it has
+    /// Gives a group a cursor at the stored position that is nearest to `position`, unless it has
     /// one.
     Join {
         /// The name of the consumer group.
         group: String,
         /// The first event that it wants.
         position: u64,
-        /// They stay with the cursor.
+        /// The terms to store with the cursor.
         terms: CursorTerms,
     },
     /// Removes the cursor, the attempts and the parked events of a group. Its waiting and parked
@@ -99,28 +100,28 @@ pub enum TopicOp {
         /// The name of the consumer group.
         group: String,
     },
-    /// The group is done with these events. Their attempts are forgotten.
+    /// Marks events as done for a group, and forgets their failed attempts.
     Acknowledge {
         /// The name of the consumer group.
         group: String,
-        /// In any order.
+        /// The positions of the events, in any order.
         positions: Vec<u64>,
     },
-    /// Like `Acknowledge`, for events that the group has not handled. Each counts as dropped, once.
+    /// Acknowledges events that the group has not handled. Each counts as dropped, once.
     Drop {
         /// The name of the consumer group.
         group: String,
-        /// In any order.
+        /// The positions of the events, in any order.
         positions: Vec<u64>,
     },
-    /// An attempt has failed. It is ignored if the event is acknowledged, or has more attempts
-    /// already.
+    /// Records a failed delivery attempt. It is ignored if the event is acknowledged, or has more
+    /// attempts already.
     Attempt {
         /// The name of the consumer group.
         group: String,
-        /// The event.
+        /// The position of the event.
         position: u64,
-        /// How many attempts have failed, with this one.
+        /// The number of failed attempts, including this one.
         attempts: u32,
         /// When the next attempt is due.
         next_at: Timestamp,
@@ -129,11 +130,11 @@ pub enum TopicOp {
     Park {
         /// The name of the consumer group.
         group: String,
-        /// The event.
+        /// The position of the event.
         position: u64,
         /// How many attempts have failed.
         attempts: u32,
-        /// Why the last one has failed. A long text is cut.
+        /// Why the last attempt failed. A long text is truncated.
         reason: String,
     },
     /// Turns a parked event into a later event of the shard, for this group only and without an
@@ -144,65 +145,66 @@ pub enum TopicOp {
         /// The position that the parked event had.
         position: u64,
     },
-    /// Makes a dead letter of the event that the `Publish` before it has appended.
+    /// Marks the event that the preceding `Publish` appended as a dead letter.
     Label(Box<DeadLetterRecord>),
-    /// Appends a copy of a dead letter to the shard where it has failed, for the group that has
-    /// given it up.
+    /// Appends a copy of a dead letter to the shard where it failed, for the group that gave up on
+    /// it.
     SendBack {
-        /// The dead letter.
+        /// The position of the dead letter.
         position: u64,
     },
-    /// Moves a group. The waiting events that it passes are counted as dropped.
+    /// Moves a group's cursor. The waiting events that it passes are counted as dropped.
     Seek {
         /// The name of the consumer group.
         group: String,
         /// The first event that it gets afterwards.
         position: u64,
-        /// Actors apply the events again. Without this, a group whose events go to actors only
-        /// moves forward.
+        /// Whether actors apply the events again. Without this, a group whose events go to actors
+        /// only moves forward.
         applies_again: bool,
     },
-    /// If a seek has moved the group since, the command's operations on shards are left out up to
-    /// the next `Guard`.
+    /// Skips the command's shard operations up to the next `Guard` if a seek has moved the group
+    /// since `generation`.
     Guard {
         /// The name of the consumer group.
         group: String,
         /// The [`GroupHistory::generation`](super::GroupHistory::generation) that the proposer
         /// knows.
         generation: u64,
-        /// They are also left out if the group is done with this event.
+        /// An event that must still be pending. The operations are also skipped if the group is
+        /// done with it.
         position: Option<u64>,
     },
-    /// Says where the events of a group go. It continues where other groups with the same target
-    /// are, or were.
+    /// Sets where the events of a group go. The group continues where other groups with the same
+    /// target are, or were.
     Bind {
         /// The name of the consumer group.
         group: String,
-        /// See [`ActorBinding::target`](super::ActorBinding::target). `None`: not to actors.
+        /// The [target](super::ActorBinding::target), or `None` if the events do not go to actors.
         target: Option<u64>,
     },
-    /// Lets a registered group begin where the first one with its target has. The shard is
+    /// Lets a registered group begin where the first group with the same target began. The shard is
     /// `ShardKey::for_groups`.
     ShareStart {
-        /// As it was registered.
+        /// The topic name under which the group was registered.
         topic: String,
         /// The name of the consumer group.
         group: String,
-        /// See [`ActorBinding::target`](super::ActorBinding::target).
+        /// The [target](super::ActorBinding::target) of the group's events.
         target: u64,
     },
     /// Deletes parked events, and counts them as dropped.
     Discard {
         /// The name of the consumer group.
         group: String,
-        /// `None`: all of the group.
+        /// The position of the parked event, or `None` for all of the group's parked events.
         position: Option<u64>,
     },
     /// Marks as retained the events that a `Trim` would delete.
     Retain {
         /// The first position that this operation does not mark.
         before: u64,
-        /// See [`RetainedEvents::time`](super::RetainedEvents::time).
+        /// The [retention time](super::RetainedEvents::time) to store.
         time: Duration,
     },
     /// Deletes the events before a position, but none that a group still needs. Without a group,
@@ -214,34 +216,37 @@ pub enum TopicOp {
     /// Deletes the events before a position, even if groups still need them. Those are counted as
     /// dropped.
     Purge {
-        /// The first position that stays; `u64::MAX`: none stays.
+        /// The first position to keep. `u64::MAX` deletes all events.
         before: u64,
     },
-    /// The actor of the command has had its turn for this event. The shard may be in any partition:
-    /// this operation changes only the actor's mark. See [`TopicRejection::AlreadySeen`].
+    /// Records that the command's actor has had its turn for this event. The shard may be in any
+    /// partition: this operation changes only the actor's mark. See
+    /// [`TopicRejection::AlreadySeen`].
     Seen {
         /// The name of the consumer group.
         group: String,
-        /// The event.
+        /// The position of the event.
         position: u64,
-        /// With the position, its [`EventStamp`](super::EventStamp).
+        /// The event's revision, which forms its [`EventStamp`](super::EventStamp) together with
+        /// the position.
         revision: u64,
     },
-    /// Records a consumer group, or that it still runs. The shard is `ShardKey::for_groups`.
+    /// Registers a consumer group, or records that it is still running. The shard is
+    /// `ShardKey::for_groups`.
     Register {
-        /// See [`GroupRecord::topic`](super::GroupRecord::topic).
+        /// The [topic name or pattern](super::GroupRecord::topic).
         topic: String,
         /// The name of the consumer group.
         group: String,
-        /// See [`GroupRecord::since`](super::GroupRecord::since). The value of the first
-        /// registration stays.
+        /// The group's [start time](super::GroupRecord::since). Later registrations do not change
+        /// it.
         since: Option<Timestamp>,
-        /// They replace those of an earlier registration.
+        /// The group's terms, which replace those of an earlier registration.
         terms: GroupTerms,
     },
     /// Forgets a consumer group. The shard is `ShardKey::for_groups`.
     Unregister {
-        /// As it was registered.
+        /// The topic name under which the group was registered.
         topic: String,
         /// The name of the consumer group.
         group: String,
@@ -249,7 +254,7 @@ pub enum TopicOp {
 }
 
 impl TopicOp {
-    /// The `Join` of a durable group that wants all kept events.
+    /// Returns the `Join` of a durable group that starts at the oldest stored event.
     pub fn join_at_oldest(group: String) -> Self {
         Self::Join {
             group,

@@ -1,4 +1,4 @@
-//! The rows of a shard, and their keys within its place. Numbers in keys are 16 hexadecimal digits.
+//! The rows of a shard, and their state keys. Numbers in keys are 16 hexadecimal digits.
 //!
 //! | key | row |
 //! |---|---|
@@ -25,7 +25,7 @@ use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, StoredOrigin}
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
-/// A mark is kept this long after its last change. An event comes again only until its
+/// How long an actor's mark is kept after its last change. An event is only redelivered until its
 /// acknowledgement is committed.
 pub const MARK_TTL: Duration = Duration::from_secs(30 * 24 * 3_600);
 
@@ -36,43 +36,43 @@ pub const JOINED_KEY: &str = "g";
 /// The key of the [`GroupRecord`]s of a component.
 pub const GROUPS_KEY: &str = "r";
 
-/// The key of a [`GroupProgress`].
+/// Returns the key of a [`GroupProgress`].
 pub fn progress_key(group: &str) -> String {
     format!("c{group}")
 }
 
-/// The most events of an [`EventBatch`].
+/// The maximum number of events in an [`EventBatch`].
 pub const BATCH_EVENTS: u64 = 16;
 
-/// The key of the [`EventBatch`] that ends with this event.
+/// Returns the key of the [`EventBatch`] that ends with this event.
 pub fn event_key(position: u64) -> String {
     format!("e{position:016x}")
 }
 
-/// Where a batch ends if it has this event and others.
+/// Returns the last position of a batch that contains this event along with others.
 pub const fn batch_end(position: u64) -> u64 {
     position | (BATCH_EVENTS - 1)
 }
 
-/// The keys of the one or two rows that may have this event.
+/// Returns the keys of the one or two rows that may contain this event.
 pub fn candidate_event_keys(position: u64) -> impl Iterator<Item = String> {
     let shared = Some(batch_end(position)).filter(|end| *end != position);
     std::iter::once(position).chain(shared).map(event_key)
 }
 
-/// The key of a [`ParkedRecord`].
+/// Returns the key of a [`ParkedRecord`].
 pub fn parked_key(group: &str, position: u64) -> String {
     format!("p{:04x}{group}{position:016x}", group.len())
 }
 
-/// The keys of all parked events of a group.
+/// Returns the key range of all parked events of a group.
 pub fn parked_keys(group: &str) -> Range<String> {
-    // `g` follows all digits.
+    // `g` sorts after all hexadecimal digits.
     format!("p{:04x}{group}", group.len())..format!("p{:04x}{group}g", group.len())
 }
 
-/// The key of an actor's mark within its `marks_storage_key`. The row is the highest [`EventStamp`] that
-/// it has seen.
+/// Returns the key of an actor's mark within its `marks_storage_key`. The row is the highest
+/// [`EventStamp`] that it has seen.
 pub fn mark_key(shard: &ShardKey, group: &str) -> String {
     format!(
         "{}\0{}\0{}\0{group}",
@@ -80,10 +80,11 @@ pub fn mark_key(shard: &ShardKey, group: &str) -> String {
     )
 }
 
-/// What a shard has. The row is never deleted, so no position is given out twice.
+/// The position range and the counters of a shard. The row is never deleted, so no position is
+/// assigned twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShardHead {
-    /// The position of the oldest kept event. All events of `first..next` are kept.
+    /// The position of the oldest stored event. All events in `first..next` are stored.
     pub first: u64,
     /// The position that the next event gets.
     pub next: u64,
@@ -91,11 +92,11 @@ pub struct ShardHead {
     pub first_offset: u64,
     /// The size of all events before `next`, in bytes.
     pub next_offset: u64,
-    /// The part of the kept events that no group needs.
+    /// The stored events that no group needs.
     pub retained: RetainedEvents,
-    /// Parked events of all groups.
+    /// The number of parked events across all groups.
     pub parked: u64,
-    /// Their size, in bytes.
+    /// The size of the parked events, in bytes.
     pub parked_bytes: u64,
     /// The events that have no position yet.
     pub delayed: DelayedSummary,
@@ -106,12 +107,12 @@ pub struct ShardHead {
 }
 
 impl ShardHead {
-    /// How many events are kept, without parked ones.
+    /// The number of stored events, excluding parked ones.
     pub fn events(&self) -> u64 {
         self.next.saturating_sub(self.first)
     }
 
-    /// Their size, in bytes.
+    /// The size of the stored events, excluding parked ones, in bytes.
     pub fn bytes(&self) -> u64 {
         self.next_offset.saturating_sub(self.first_offset)
     }
@@ -121,12 +122,12 @@ impl ShardHead {
         self.first.saturating_add(self.retained.events)
     }
 
-    /// How many kept events are not retained: they wait for a group.
+    /// The number of stored events that wait for a group, which excludes the retained ones.
     pub fn waiting(&self) -> u64 {
         self.events().saturating_sub(self.retained.events)
     }
 
-    /// Their size, in bytes.
+    /// The size of the waiting events, in bytes.
     pub fn waiting_bytes(&self) -> u64 {
         self.bytes().saturating_sub(self.retained.bytes)
     }
@@ -136,38 +137,38 @@ impl ShardHead {
         self.all_bytes().saturating_sub(self.retained.bytes)
     }
 
-    /// How many events count against the limit, but cannot be removed to make room: the parked and
-    /// the delayed ones.
+    /// The number of parked and delayed events. They count against the limit, but cannot be
+    /// evicted.
     pub fn pinned(&self) -> u64 {
         self.parked.saturating_add(self.delayed.events)
     }
 
-    /// Their size, in bytes.
+    /// The size of the parked and delayed events, in bytes.
     pub fn pinned_bytes(&self) -> u64 {
         self.parked_bytes.saturating_add(self.delayed.bytes)
     }
 
-    /// The size of the kept, parked and delayed events, in bytes.
+    /// The size of the stored, parked and delayed events, in bytes.
     pub fn all_bytes(&self) -> u64 {
         self.bytes().saturating_add(self.pinned_bytes())
     }
 }
 
-/// Orders the events of a shard for the marks of actors. A shard whose log has lost its end gives
-/// out positions again, but no revision ([`crate::revision`]). So its later events still have
-/// higher stamps than the lost ones.
+/// Orders the events of a shard for the marks of actors. A shard whose log has lost its end reuses
+/// positions, but never revisions ([`crate::revision`]). So its later events still have higher
+/// stamps than the lost ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct EventStamp {
-    /// See [`StoredEvent::revision`].
+    /// The event's [`StoredEvent::revision`].
     pub revision: u64,
-    /// See [`StoredEvent::position`].
+    /// The event's [`StoredEvent::position`].
     pub position: u64,
 }
 
 /// An event in its shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StoredEvent {
-    /// Its number in the shard, from 0 and without gaps.
+    /// The event's number in the shard, from 0 and without gaps.
     pub position: u64,
     /// The revision of the entry that has appended it; 0 in early backups. A restore does not
     /// change it.
@@ -176,18 +177,18 @@ pub struct StoredEvent {
     pub offset: u64,
     /// Wall clock of the proposer of that entry. For a delayed event, the entry is its release.
     pub published_at: Timestamp,
-    /// Set if an operator has sent a parked event again. All other groups acknowledge it without a
-    /// delivery.
+    /// The only group that receives the event, if an operator has sent a parked event again. All
+    /// other groups acknowledge it without a delivery.
     pub only_group: Option<String>,
-    /// Set for such a copy, and for a dead letter.
+    /// The origin of a redelivered copy or a dead letter.
     pub origin: Option<Box<StoredOrigin>>,
-    /// As it was published.
+    /// The event as it was published.
     pub event: EventRecord,
 }
 
 impl StoredEvent {
-    /// Its origin, if it is a dead letter that can still be sent back. A copy of a dead letter
-    /// cannot.
+    /// Returns the failure details if this is a dead letter that can still be sent back. A copy of
+    /// a dead letter cannot.
     pub fn unsent_letter(&self) -> Option<&DeadLetterRecord> {
         let origin = self
             .origin
@@ -209,11 +210,12 @@ impl StoredEvent {
 pub struct EventBatch(pub Vec<StoredEvent>);
 
 impl EventBatch {
-    /// Events with more bytes together get a row each, because a delivery reads the whole row of
-    /// its event.
+    /// The maximum size of a batch. Events that exceed it together get a row each, because a
+    /// delivery reads the whole row of its event.
     pub const MAX_BYTES: usize = 16 << 10;
 
-    /// Takes the event at this position out. It does not keep the bytes of the others in memory.
+    /// Removes and returns the event at this position. The result does not keep the bytes of the
+    /// other events in memory.
     pub fn take(&mut self, position: u64) -> Option<StoredEvent> {
         let mut stored = self.0.remove(
             self.0
@@ -227,10 +229,10 @@ impl EventBatch {
     }
 }
 
-/// An event that a group has given up.
+/// An event that a group has given up on, kept for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParkedRecord {
-    /// A copy, so that the shard can be trimmed.
+    /// A copy of the event, so that the shard can be trimmed.
     pub stored: StoredEvent,
     /// How many attempts have failed.
     pub attempts: u32,
@@ -243,35 +245,35 @@ pub struct ParkedRecord {
 /// The failed attempts of one event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailedAttempts {
-    /// How many have failed.
+    /// The number of failed attempts.
     pub attempts: u32,
-    /// When the next one is due.
+    /// When the next attempt is due.
     pub next_at: Timestamp,
 }
 
 impl FailedAttempts {
-    /// The `next_at` of an event that was at work when its app crashed. It is due at once, and is
+    /// The `next_at` of an event that was in flight when its app crashed. It is due at once, and is
     /// tried alone.
     pub const INTERRUPTED: Timestamp = Timestamp(0);
 }
 
-/// How far one group has come in one shard. The owner's window limits the size of its maps.
+/// The progress of one group in one shard. The owner's window limits the size of its maps.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupProgress {
     /// The first position that is not acknowledged.
     pub cursor: u64,
-    /// As the group has joined.
+    /// The terms with which the group joined.
     pub terms: CursorTerms,
-    /// The acknowledged ranges above the cursor: start to end, without the end. They do not touch
-    /// each other.
+    /// The acknowledged ranges above the cursor, as a map from start to exclusive end. No two
+    /// ranges are adjacent.
     pub acknowledged: BTreeMap<u64, u64>,
-    /// By position. None of these events is acknowledged.
+    /// The failed attempts by position. None of these events is acknowledged.
     pub attempts: BTreeMap<u64, FailedAttempts>,
-    /// Its seeks, and its subscription for actors.
+    /// The group's seeks, and its subscription for actors.
     pub history: GroupHistory,
-    /// Its parked events.
+    /// The number of the group's parked events.
     pub parked: u64,
-    /// Their size, in bytes.
+    /// The size of the group's parked events, in bytes.
     pub parked_bytes: u64,
 }
 
@@ -282,7 +284,7 @@ impl GroupProgress {
         position < self.cursor || range.is_some_and(|(_, end)| position < *end)
     }
 
-    /// How many events before `next` are not acknowledged.
+    /// Returns the number of unacknowledged events before `next`.
     pub fn lag(&self, next: u64) -> u64 {
         let range_lengths = self
             .acknowledged
@@ -291,8 +293,8 @@ impl GroupProgress {
         range_lengths.fold(next.saturating_sub(self.cursor), u64::saturating_sub)
     }
 
-    /// How many of them are lost if the group leaves. An ephemeral group loses none, nor does one
-    /// with another name.
+    /// Returns the number of unacknowledged events that are lost if the group leaves. An ephemeral
+    /// group loses none, nor does one that shares its subscription for actors with another group.
     pub fn lost_by_leaving(&self, next: u64) -> u64 {
         let has_other_name = self
             .history
@@ -311,13 +313,16 @@ impl GroupProgress {
         if self.is_acknowledged(position) {
             return;
         }
+
         self.attempts.remove(&position);
+        // Merge with the adjacent ranges, so that no two ranges touch.
         let after = position.saturating_add(1);
         let end = self.acknowledged.remove(&after).unwrap_or(after);
         if position == self.cursor {
             self.cursor = end;
             return;
         }
+
         let preceding_range = self
             .acknowledged
             .range(..position)
@@ -332,12 +337,14 @@ impl GroupProgress {
         if self.cursor >= first {
             return;
         }
+
         self.cursor = first;
         while let Some(range) = self.acknowledged.first_entry()
             && *range.key() <= self.cursor
         {
             self.cursor = self.cursor.max(range.remove());
         }
+
         self.attempts = self.attempts.split_off(&first);
     }
 }
@@ -349,15 +356,15 @@ pub struct GroupRecord {
     pub topic: String,
     /// The name of the group.
     pub group: String,
-    /// The group wants no event that was published before this instant. `None`: it wants all that
-    /// are kept.
+    /// The earliest publish time of the events that the group receives, or `None` for all stored
+    /// events.
     pub since: Option<Timestamp>,
     /// Wall clock of the proposer of its last registration.
     pub seen_at: Timestamp,
-    /// Higher than that of each group that the component had at its first registration. 0 in early
-    /// backups.
+    /// The registration order: higher than that of every group that the component had when this one
+    /// first registered. 0 in early backups.
     pub order: u64,
-    /// What it has asked for.
+    /// The terms that the group has requested.
     pub terms: GroupTerms,
 }
 
@@ -371,8 +378,8 @@ impl GroupRecord {
 /// A shard without its events, as one entry of the log has left it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardProgress {
-    /// What it has.
+    /// The shard's position range and counters.
     pub head: ShardHead,
-    /// By the name of the group. No cursor is below `head.first`.
+    /// The progress of each group, by name. No cursor is below `head.first`.
     pub groups: BTreeMap<String, GroupProgress>,
 }

@@ -1,5 +1,4 @@
-//! What rows and operations say about retained events, and about the start and the end of a
-//! consumer group.
+//! Retention of events, and the terms that govern where a consumer group starts and when it ends.
 
 use std::time::Duration;
 
@@ -9,40 +8,40 @@ use callboard_types::{NodeId, Timestamp};
 /// and replays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RetainedEvents {
-    /// How many there are.
+    /// The number of retained events.
     pub events: u64,
-    /// Their size, in bytes.
+    /// The size of the retained events, in bytes.
     pub bytes: u64,
-    /// The last retention time that the owner has committed. It counts when the topic has no group
+    /// The last retention time that the owner has committed. It applies when the topic has no group
     /// any more.
     pub time: Option<Duration>,
 }
 
-/// A node from one start to its next stop.
+/// One run of a node, from a start to the next stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeRun {
     /// The node.
     pub node: NodeId,
-    /// Rises with every start of the node.
+    /// A number that rises with every start of the node.
     pub node_start: u64,
 }
 
-/// What a consumer group asks for when it registers.
+/// The options that a consumer group requests when it registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GroupTerms {
-    /// How long after its publish a delivered event stays. `None`: the default.
+    /// How long a delivered event is kept after it was published, or `None` for the default.
     pub retention: Option<Duration>,
-    /// The group is ephemeral, and ends with this run. `None`: it is durable.
+    /// The node run with which an ephemeral group ends, or `None` for a durable group.
     pub ends_with: Option<NodeRun>,
-    /// As the first durable group of a topic, it also wants the events before its `since`. The
-    /// first value stays.
+    /// Whether the group also receives the events before its `since` if it is the topic's first
+    /// durable group. Later registrations do not change this.
     pub gets_all_if_first: bool,
 }
 
-/// What a shard remembers of the registration of a group.
+/// The part of a group's registration that a shard stores with its cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CursorTerms {
-    /// The cursor ends as soon as its group does, and that is no loss.
+    /// Whether the cursor is removed as soon as its group ends, which does not count as a loss.
     pub is_ephemeral: bool,
     /// Events that had expired by this instant are not meant for the group, so they make no dead
     /// letters.

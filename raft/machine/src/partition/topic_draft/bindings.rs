@@ -1,8 +1,9 @@
-//! A subscription for actors keeps its place and its marks when its group gets another name.
+//! Binds groups to subscriptions for actors, so that a subscription keeps its position and its
+//! marks when its group is renamed.
 //!
 //! Groups with the same [`ActorBinding::target`] are names of one subscription. Each has a cursor
 //! and its own parked events, but an acknowledgement or a seek of one counts for all. When the last
-//! one leaves, the shard keeps its place.
+//! one leaves, the shard keeps the subscription's position.
 //!
 //! Two subscriptions of a shard never have the same marks: the faster one would hide events of the
 //! other.
@@ -13,13 +14,13 @@ use crate::partition::topic::{ActorBinding, GROUPS_KEY, GroupProgress, GroupReco
 
 /// The key of the subscriptions that have no group, oldest first.
 const UNBOUND_KEY: &str = "a";
-/// The most entries of that row.
+/// The maximum number of entries in the `UNBOUND_KEY` row.
 const MAX_UNBOUND: usize = 64;
-/// The most former groups that a subscription remembers.
+/// The maximum number of former groups that a subscription remembers.
 const MAX_FORMER_GROUPS: usize = 16;
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
-    /// The group, and all others that are bound to its target.
+    /// Returns the group, and all others that are bound to its target.
     pub(super) fn subscription_names(&mut self, group: &str) -> Result<Vec<String>, T::Error> {
         let actors = self
             .progress_mut(group)?
@@ -27,7 +28,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(actors.map_or_else(|| vec![group.to_owned()], bound_groups))
     }
 
-    /// The rule "a renamed group continues where its former name is".
+    /// Binds `group` to `target`, so that a renamed group continues where its former name left off.
     pub(super) fn bind(&mut self, group: &str, target: Option<u64>) -> Result<(), T::Error> {
         if self
             .progress_mut(group)?
@@ -35,6 +36,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         {
             return Ok(());
         }
+
         let former = self
             .read_progress(group)?
             .history
@@ -42,6 +44,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .filter(|actors| !actors.is_shared());
         self.unbind(group)?;
         let Some(target) = target else { return Ok(()) };
+
         let current = self.read_progress(group)?;
         let joined: Vec<GroupProgress> = self
             .joined_groups()?
@@ -51,17 +54,20 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let mut unbound = self
             .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
             .unwrap_or_default();
+
         let has_target = |other: &GroupProgress| other.history.target() == Some(target);
         let vacated = unbound
             .iter()
             .position(has_target)
             .map(|index| unbound.remove(index));
-        // After a rollback, the group knows more than the place that it has left.
+        // After a rollback, the group's progress is more recent than what it saved when it left
+        // this target.
         let is_outdated = |vacated: &GroupProgress| {
             former.is_some()
                 && vacated.cursor <= current.cursor
                 && vacated.history.had_name(group, 0)
         };
+
         let mut progress = current.clone();
         if let Some(index) = joined.iter().position(has_target) {
             progress.clone_from(&joined[index]);
@@ -108,6 +114,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         actors
             .groups
             .push((group.to_owned(), ActorBinding::STILL_BOUND));
+
         let progress = GroupProgress {
             terms: current.terms,
             parked: current.parked,
@@ -118,6 +125,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         self.put_binding(&actors)
     }
 
+    /// Removes `group` from its subscription. If it was the last group, saves the subscription's
+    /// progress for a later one.
     pub(super) fn unbind(&mut self, group: &str) -> Result<(), T::Error> {
         let actors = self
             .progress_mut(group)?
@@ -125,6 +134,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let Some(mut actors) = actors else {
             return Ok(());
         };
+
         actors.groups.retain(|(name, _)| name != group);
         let bound_count = bound_groups(&actors).len();
         actors
@@ -137,9 +147,11 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         if bound_count > 0 {
             return self.put_binding(&actors);
         }
+
         let mut vacated = self.read_progress(group)?;
         vacated.attempts.clear();
         vacated.history.actors = Some(actors);
+
         let mut unbound = self
             .get::<Vec<GroupProgress>>(UNBOUND_KEY)?
             .unwrap_or_default();
@@ -151,6 +163,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(())
     }
 
+    /// Gives `group` the start of the first group that had this target.
+    ///
     /// Events may wait in a shard where the former name was never bound. The new name must not
     /// begin after them.
     pub(super) fn share_start(
@@ -166,6 +180,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .iter_mut()
             .find(|entry| entry.topic == topic && entry.group == group);
         let Some(record) = record else { return Ok(()) };
+
         let key = format!("a{target:016x}{topic}");
         match self.get::<GroupRecord>(&key)? {
             None => self.put(key, &*record),
@@ -179,6 +194,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(())
     }
 
+    /// Stores the binding in every group that is bound to it.
     fn put_binding(&mut self, actors: &ActorBinding) -> Result<(), T::Error> {
         self.writes.groups_changed = true;
         for name in bound_groups(actors) {

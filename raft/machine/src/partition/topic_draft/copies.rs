@@ -9,7 +9,8 @@ use crate::partition::table::PartitionRows;
 use crate::partition::topic::{DeadLetterRecord, EventBatch, EventRecord, StoredOrigin};
 
 impl TopicDraft {
-    /// The rule "a dead letter goes back once, and only to the group that has given it up".
+    /// Sends a dead letter back to its source shard: at most once, and only to the group that gave
+    /// up on it.
     pub(super) fn send_back<T: PartitionRows>(
         &mut self,
         tables: &T,
@@ -33,6 +34,7 @@ impl TopicDraft {
         let Some(group) = source.find_receiver(&letter)? else {
             return Ok(());
         };
+
         // A replay has handled the event, or has made a later dead letter of it.
         let is_replayed = source
             .read_progress(&group)?
@@ -41,6 +43,7 @@ impl TopicDraft {
         if !(is_replayed && source.is_deliverable(letter.position)?) {
             source.append_copy(&group, letter.position, stored.event, None)?;
         }
+
         let origin = StoredOrigin {
             copy_of: None,
             letter: Some(letter),
@@ -52,6 +55,7 @@ impl TopicDraft {
 }
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
+    /// Marks the most recently appended event as a dead letter.
     pub(super) fn label(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
         let reason = limits::truncate(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
         let letter = Some(DeadLetterRecord {
@@ -68,7 +72,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     /// Appends the event of this position again, for one group and without an expiry. If a replay
-    /// is going to bring the original, the group needs no copy.
+    /// is going to deliver the original, the group needs no copy.
     pub(super) fn append_copy(
         &mut self,
         group: &str,
@@ -79,6 +83,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         if self.is_waiting(group, position)? && self.is_deliverable(position)? {
             return Ok(());
         }
+
         let copy_of = self
             .event(position)?
             .map(|original| (position, original.event.expires_at));
@@ -100,19 +105,20 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         )
     }
 
-    /// Whether the event is kept, and has not expired.
+    /// Whether the event is stored and has not expired.
     fn is_deliverable(&self, position: u64) -> Result<bool, T::Error> {
         Ok(self
             .event(position)?
             .is_some_and(|stored| stored.event.expires_at.is_none_or(|end| self.now < end)))
     }
 
-    /// The group of the dead letter, or its new name. `None`: it is removed.
+    /// Returns the dead letter's group under its current name, or `None` if the group was removed.
     fn find_receiver(&self, letter: &DeadLetterRecord) -> Result<Option<String>, T::Error> {
         let joined = self.joined_groups()?;
         if joined.contains(&letter.group) {
             return Ok(Some(letter.group.clone()));
         }
+
         for name in joined {
             if self
                 .read_progress(&name)?
@@ -129,6 +135,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let Some(EventBatch(mut events)) = self.read_batch(position)? else {
             return Ok(());
         };
+
         if let Some(stored) = events.iter_mut().find(|stored| stored.position == position) {
             stored.origin = Some(Box::new(origin));
         }

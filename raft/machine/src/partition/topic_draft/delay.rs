@@ -1,5 +1,5 @@
-//! The changes of a shard's delayed events. They count against its limit from their publish on, so
-//! a release only moves them.
+//! Stores, releases and purges a shard's delayed events. They count against its limit from their
+//! publish on, so a release only moves them.
 
 use callboard_types::Timestamp;
 
@@ -10,11 +10,12 @@ use crate::partition::topic::{
 };
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
-    /// Stores the events of a publish that has passed the limit.
+    /// Stores the events of a publish that has passed the limit check.
     pub(super) fn append_or_delay(&mut self, events: &[EventRecord]) {
         if events.iter().all(|event| event.due_at.is_none()) {
             return self.append(events, None);
         }
+
         let mut due = Vec::new();
         for event in events {
             match event.due_at.filter(|due_at| self.must_wait(*due_at)) {
@@ -25,7 +26,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         self.append(&due, None);
     }
 
-    /// An event that is due already must not overtake one with the same or an earlier time.
+    /// Whether an event must be delayed. Even an event that is already due must not overtake one
+    /// with the same or an earlier time.
     fn must_wait(&self, due_at: Timestamp) -> bool {
         due_at > self.now
             || self
@@ -36,6 +38,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 .is_some_and(|first| first.due_at <= due_at)
     }
 
+    /// Stores a delayed event and counts it in the head.
     fn delay(&mut self, event: EventRecord, due_at: Timestamp) {
         let id = DelayedId {
             due_at,
@@ -46,11 +49,13 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             self.clear(DelayedId::MIN.keys_from());
             self.put(DELAYED_SENTINEL_KEY.to_owned(), &String::new());
         }
+
         let delayed = &mut self.writes.head.delayed;
         delayed.events = delayed.events.saturating_add(1);
         delayed.bytes = delayed.bytes.saturating_add(event_size(&event));
         delayed.first = Some(delayed.first.map_or(id, |first| first.min(id)));
         delayed.next_sequence = id.successor().sequence;
+
         self.put(
             id.key(),
             &DelayedRecord {
@@ -61,12 +66,14 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         );
     }
 
-    /// The rule "a delayed event gets one position, and not before it is due".
+    /// Appends the first delayed events that are due by `until`. Each gets exactly one position,
+    /// and never before it is due.
     pub(super) fn release(&mut self, until: Timestamp) -> Result<(), T::Error> {
         let until = until.min(self.now);
         let mut delayed = self.writes.head.delayed;
         let mut released = Vec::new();
         let mut bytes = 0;
+
         for _ in 0..RELEASE_EVENTS {
             let Some(id) = delayed
                 .first
@@ -74,6 +81,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             else {
                 break;
             };
+
             let key = id.key();
             if let Some(DelayedRecord { event, .. }) = self.get::<DelayedRecord>(&key)? {
                 bytes += event_size(&event);
@@ -91,6 +99,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 "delayed events are released in order"
             );
         }
+
         delayed.bytes = delayed.bytes.saturating_sub(bytes);
         self.writes.head.delayed = if delayed.first.is_some() {
             delayed
@@ -110,7 +119,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         }
     }
 
-    /// The event that follows `first`. All that this command has released are before it.
+    /// Returns the delayed event that follows `first`. All events that this command has released
+    /// precede it.
     fn delayed_after(&self, first: DelayedId) -> Result<Option<DelayedId>, T::Error> {
         let keys = first.successor().keys_from();
         let staged = self
@@ -119,6 +129,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .range(keys.clone())
             .next()
             .map(|(key, _)| key.clone());
+
         let is_cleared = self
             .writes
             .cleared
@@ -130,6 +141,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             self.tables
                 .first_state_key(&self.writes.storage_key, keys)?
         };
+
         Ok(staged
             .into_iter()
             .chain(stored)

@@ -5,8 +5,10 @@ use crate::partition::table::PartitionRows;
 use crate::partition::topic::{GroupReplay, ParkedRecord, parked_key};
 
 impl<T: PartitionRows> ShardEdit<'_, T> {
-    /// The rule "a seek gives actors no event again, unless the operator says so". Marks alone
-    /// would not keep it: a subscription may have none, or may have had another expression.
+    /// Moves all names of the group's subscription to `position`.
+    ///
+    /// Actors get no event again unless the operator sets `applies_again`. Marks alone would not
+    /// ensure this: a subscription may have none, or may have had another expression.
     pub(super) fn seek(
         &mut self,
         group: &str,
@@ -22,14 +24,17 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             began_at: self.now,
             marks: applies_again.then_some(revision),
         };
+
         let mut skipped = 0;
         for name in self.subscription_names(group)? {
             let Some(progress) = self.progress_mut(&name)? else {
                 continue;
             };
+
             let waiting = progress.lag(head.next);
             progress.skip_to(from);
             skipped = waiting.saturating_sub(progress.lag(head.next));
+
             if applies_again || progress.history.actors.is_none() {
                 if from < progress.cursor {
                     // An event that has expired after its delivery makes no dead letter.
@@ -42,14 +47,17 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             } else if skipped == 0 {
                 continue;
             }
+
             progress.history.generation = revision;
             self.writes.groups_changed = true;
         }
+
         self.count_dropped(skipped);
         Ok(())
     }
 
-    /// The rule "an outcome from before a seek does not undo it".
+    /// Whether the group is still at `generation` and has not acknowledged `position`. This keeps
+    /// an outcome from before a seek from undoing it.
     pub(super) fn is_current(
         &mut self,
         group: &str,
@@ -71,8 +79,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             .is_some_and(|progress| position < next && !progress.is_acknowledged(position)))
     }
 
-    /// The group is about to be done with these events. Then so are its other names, and an event
-    /// that a replay has delivered is not parked any more.
+    /// Prepares for the group to acknowledge these events: acknowledges them for its other names,
+    /// and unparks those that a replay has delivered.
     pub(super) fn prepare_outcomes(
         &mut self,
         group: &str,
@@ -89,6 +97,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             if name == group && !may_be_parked {
                 continue;
             }
+
             for &position in positions {
                 if !self.is_waiting(&name, position)? {
                     continue;
@@ -104,7 +113,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(())
     }
 
-    /// An event that has expired stays parked, because the replay has not delivered it.
+    /// Unparks a replayed event. An expired event stays parked, because the replay has not
+    /// delivered it.
     fn unpark_replayed(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
         let parked = self.get::<ParkedRecord>(&parked_key(group, position))?;
         if parked.is_some_and(|parked| {

@@ -1,5 +1,5 @@
 //! The reminders that a due table has in memory, in due order, with only a few firings per actor
-//! under way.
+//! in flight.
 //!
 //! Turns of an actor are serial, so an actor gets at most `running_per_actor` firings at a time,
 //! and no new one while `pending_per_actor` are running or wait for their next attempt. When a
@@ -8,11 +8,12 @@
 //! returns to the queue. So one actor with many due reminders, or many failing ones, delays only
 //! itself.
 //!
-//! *Limits.* Reminders that are set aside must leave room for those of other actors: one actor sets
-//! aside at most an eighth of the window, all together half of it. Beyond that the actor's latest
-//! reminders are *left out*: they are only in the index, as if the actor had a cursor of its own.
-//! When none of its reminders is set aside any more and the actor is below its limit, the queue is
-//! *starved*: the table then scans the index from its start, and no actor has reminders left out.
+//! *Limits.* Reminders that are set aside must leave capacity for those of other actors: one actor
+//! sets aside at most an eighth of the window, all together half of it. Beyond that the actor's
+//! latest reminders are *left out*: they are only in the index, as if the actor had a cursor of its
+//! own. When none of its reminders is set aside any more and the actor is below its limit, the
+//! queue is *starved*: the table then scans the index from its start, and no actor has reminders
+//! left out.
 //!
 //! *Invariants.* The first reminder of the queue belongs to an actor below its limits. An actor
 //! with reminders set aside has earlier ones in the queue: at least as many as it may begin
@@ -33,13 +34,14 @@ type ReminderPosition = (Timestamp, Arc<str>);
 /// An actor with firings pending or reminders set aside.
 #[derive(Debug, Default)]
 pub(super) struct ActorLine {
-    /// Firings under way.
+    /// The number of firings in flight.
     pub(super) running: usize,
-    /// Firings that wait for their next attempt.
+    /// The number of firings that wait for their next attempt.
     pub(super) waiting: usize,
+    /// The reminders that are set aside until the actor is below its limits.
     pub(super) aside: BTreeMap<ReminderPosition, ReminderVersion>,
-    /// From this reminder on the actor's reminders are not in memory. It is later than all that are
-    /// set aside.
+    /// The position from which the actor's reminders are left out of memory. It is later than all
+    /// that are set aside.
     pub(super) left_out_from: Option<ReminderPosition>,
 }
 
@@ -70,17 +72,17 @@ impl FiringQueue {
         }
     }
 
-    /// All reminders in memory.
+    /// The number of reminders in memory.
     pub(super) fn len(&self) -> usize {
         self.due_times.len()
     }
 
-    /// The reminders that are not set aside.
+    /// The number of reminders that are not set aside.
     pub(super) fn ready_len(&self) -> usize {
         self.ready.len()
     }
 
-    /// When the first one may be taken.
+    /// Returns when the first reminder is due.
     pub(super) fn next_due(&self) -> Option<Timestamp> {
         self.ready.first_key_value().map(|(key, _)| key.due)
     }
@@ -99,13 +101,14 @@ impl FiringQueue {
         from.is_some_and(|(due, name)| (due, name) <= (&key.due, &key.id.name))
     }
 
-    /// The form in which a reminder is in memory.
+    /// Returns the version of a reminder, if it is in memory.
     pub(super) fn version(&self, id: &ReminderId) -> Option<ReminderVersion> {
         let due = *self.due_times.get(id)?;
         let key = DueKey {
             due,
             id: id.clone(),
         };
+
         self.ready
             .get(&key)
             .or_else(|| {
@@ -140,6 +143,7 @@ impl FiringQueue {
         {
             line.aside.remove(&(due, id.name.clone()));
         }
+
         self.refresh(&id.actor);
         self.settle();
     }
@@ -152,17 +156,19 @@ impl FiringQueue {
             .filter(|first| first.key().due <= now)?;
         let (key, version) = first.remove_entry();
         self.due_times.remove(&key.id);
+
         let line = self.lines.entry(key.id.actor.clone()).or_default();
         assert!(
             line.free_slots(&self.limits) > 0,
             "an actor at its limit is not first"
         );
         line.running += 1;
+
         self.settle();
         Some((key, version))
     }
 
-    /// A firing that was under way waits for its next attempt.
+    /// Records that an in-flight firing waits for its next attempt.
     pub(super) fn pause(&mut self, actor: &ActorKey) {
         self.change(actor, |line| {
             line.running = decrement(line.running);
@@ -170,8 +176,10 @@ impl FiringQueue {
         });
     }
 
-    /// A firing that waited is under way again. It does not wait for other firings of its actor, so
-    /// more may be under way than `running_per_actor`.
+    /// Records that a waiting firing is in flight again.
+    ///
+    /// It does not wait for other firings of its actor, so more than `running_per_actor` may be in
+    /// flight.
     pub(super) fn resume(&mut self, actor: &ActorKey) {
         self.change(actor, |line| {
             line.waiting = decrement(line.waiting);
@@ -179,12 +187,12 @@ impl FiringQueue {
         });
     }
 
-    /// A firing that was under way is not pending any more.
+    /// Records the end of an in-flight firing.
     pub(super) fn end(&mut self, actor: &ActorKey) {
         self.change(actor, |line| line.running = decrement(line.running));
     }
 
-    /// A firing that waited is not pending any more.
+    /// Records that a waiting firing was dropped.
     pub(super) fn drop_waiting(&mut self, actor: &ActorKey) {
         self.change(actor, |line| line.waiting = decrement(line.waiting));
     }
@@ -199,7 +207,7 @@ impl FiringQueue {
         self.settle();
     }
 
-    /// Removes the reminders of all actors that `keeps` refuses.
+    /// Keeps only the reminders of the actors that `keeps` accepts.
     pub(super) fn retain(&mut self, keeps: impl Fn(&ActorKey) -> bool) {
         self.ready.retain(|key, _| keeps(&key.id.actor));
         self.due_times.retain(|id, _| keeps(&id.actor));
@@ -221,6 +229,7 @@ impl FiringQueue {
             };
             self.due_times.remove(&key.id);
         }
+
         let last = self.ready.last_key_value().map(|(last, _)| last.clone())?;
         self.lines.retain(|actor, line| {
             let is_above = |(due, name): &ReminderPosition| {
@@ -240,6 +249,7 @@ impl FiringQueue {
             line.left_out_from = line.left_out_from.take().filter(|from| !is_above(from));
             line.is_needed()
         });
+
         Some(last)
     }
 
@@ -254,15 +264,16 @@ impl FiringQueue {
         self.starved = false;
     }
 
-    /// When an actor is below its limits, its earliest reminder that was set aside returns to the
-    /// queue. To be called whenever a firing of the actor ends or waits, or one of its reminders is
-    /// removed. So the queue always has enough reminders of the actor for the firings that it may
-    /// begin.
+    /// Requeues the actor's earliest set-aside reminder if the actor is below its limits.
+    ///
+    /// Call this whenever a firing of the actor ends or waits, or one of its reminders is removed.
+    /// So the queue always has enough reminders of the actor for the firings that it may begin.
     fn refresh(&mut self, actor: &ActorKey) {
         let Entry::Occupied(mut entry) = self.lines.entry(actor.clone()) else {
             return;
         };
         let line = entry.get_mut();
+
         let has_capacity = line.free_slots(&self.limits) > 0;
         if has_capacity && let Some(((due, name), version)) = line.aside.pop_first() {
             self.ready.insert(
@@ -276,6 +287,7 @@ impl FiringQueue {
                 version,
             );
         }
+
         if has_capacity && line.aside.is_empty() && line.left_out_from.is_some() {
             self.starved = true;
         }
@@ -298,11 +310,13 @@ impl FiringQueue {
             if !left_out && line.free_slots(&self.limits) > 0 {
                 return;
             }
+
             let (DueKey { id, .. }, version) = first.remove_entry();
             if left_out {
                 self.due_times.remove(&id);
                 continue;
             }
+
             line.aside.insert(position, version);
             let total_aside = self.due_times.len() - self.ready.len();
             if line.aside.len() > self.max_aside_per_actor || total_aside > self.max_aside_total {
@@ -330,8 +344,8 @@ impl ActorLine {
         self.left_out_from = None;
     }
 
-    /// An actor without pending firings and without reminders set aside needs no line: if some of
-    /// its reminders were left out, the queue is starved already.
+    /// Whether the actor has pending firings or reminders set aside. Otherwise it needs no line: if
+    /// some of its reminders were left out, the queue is starved already.
     fn is_needed(&self) -> bool {
         self.running + self.waiting > 0 || !self.aside.is_empty()
     }

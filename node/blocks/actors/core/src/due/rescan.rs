@@ -1,8 +1,8 @@
-//! Scans of the index from its start, which the shell may ask for at any rate.
+//! Rate-limits scans of the index from its start, which the shell may request at any rate.
 //!
-//! A *pass* ends when all firings are taken that were due at its beginning. The table then rests,
-//! for longer the more rows it has read, and only then begins the next pass. So a backlog at the
-//! start of the index neither starves the reminders behind it nor keeps a CPU busy.
+//! A *pass* ends when all firings are taken that were due at its beginning. The table then cools
+//! down, for longer the more rows it has read, and only then begins the next pass. So a backlog at
+//! the start of the index neither starves the reminders behind it nor keeps a CPU busy.
 
 use std::time::Duration;
 
@@ -10,16 +10,17 @@ use callboard_types::Timestamp;
 
 use super::{DueTable, ScanCursor};
 
-/// Many times as long as it takes to read a row.
+/// The cooldown for each row that a pass has read. It is many times the cost of reading a row.
 const COOLDOWN_PER_ROW: Duration = Duration::from_micros(100);
 const MAX_COOLDOWN: Duration = Duration::from_secs(30);
 
+/// The state of the rate limit for rescans.
 #[derive(Debug, Default)]
 pub(super) struct RescanPace {
     pub is_requested: bool,
     /// When the running pass began.
     pass_start: Option<Timestamp>,
-    /// The rest that the rows of this pass have earned.
+    /// The cooldown accumulated by the rows of this pass.
     cooldown: Duration,
     cooldown_end: Timestamp,
 }
@@ -30,7 +31,7 @@ impl RescanPace {
             .min(self.cooldown + COOLDOWN_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX));
     }
 
-    /// When the next pass begins. `None`: none is wanted, or one still runs.
+    /// Returns when the next pass begins, or `None` if none is requested or one is still running.
     pub fn next_pass(&self) -> Option<Timestamp> {
         (self.is_requested && self.pass_start.is_none()).then_some(self.cooldown_end)
     }
@@ -50,6 +51,7 @@ impl DueTable {
             self.rescan.cooldown_end = cooldown_end;
         }
         self.rescan.cooldown_end = self.rescan.cooldown_end.min(cooldown_end);
+
         if self.rescan.next_pass().is_some_and(|at| at <= now) {
             self.rescan = RescanPace {
                 pass_start: Some(now),

@@ -4,7 +4,7 @@
 //! hardly any of them has ended meanwhile, the table *passes over* this type, so that other types
 //! can fire: its firings do not count against the limit, and none of its other reminders is in
 //! memory. The type takes part again when a quarter of its firings has ended, or after a longer
-//! time if they leave room for others. The index is then scanned from its start.
+//! time if they leave capacity for others. The index is then scanned from its start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,27 +13,28 @@ use callboard_types::{ActorKey, Timestamp};
 
 use super::{DueTable, ScanCursor};
 
-/// The most types that are passed over at a time. Firings of further slow types count against the
-/// limit.
+/// The maximum number of types that are passed over at a time. Firings of further slow types count
+/// against the limit.
 const MAX_SLOW_TYPES: usize = 8;
-/// A type that leaves room takes part again after this many times
+/// How long a type is passed over if it leaves capacity for others, in multiples of
 /// [`slow_after`](super::DueLimits::slow_after).
 const PASS_OVER_FACTOR: u32 = 6;
 
 /// Namespace and type.
 type TypeName = (Arc<str>, Arc<str>);
 
+/// Tracks the types that are passed over, and the progress of all types while the table is full.
 #[derive(Debug, Default)]
 pub(super) struct SlowTypes {
     passed_over: BTreeMap<TypeName, SlowType>,
-    /// `None`: the table is not full.
+    /// The progress since the table became full, or `None` if it is not full.
     full: Option<FullTable>,
 }
 
 #[derive(Debug)]
 struct SlowType {
     pending: usize,
-    /// With this many pending firings, it takes part again.
+    /// The number of pending firings at which the type is readmitted.
     readmit_threshold: usize,
     until: Timestamp,
 }
@@ -46,7 +47,7 @@ struct FullTable {
 }
 
 impl SlowTypes {
-    /// The pending firings that do not count against the limit.
+    /// The number of pending firings that do not count against the limit.
     pub fn pending(&self) -> usize {
         self.passed_over.values().map(|slow| slow.pending).sum()
     }
@@ -61,13 +62,14 @@ impl DueTable {
         self.pending.len() - self.slow.pending() >= self.limits.pending
     }
 
-    /// Passes over a slow type that has filled the table. True: it did, so more firings may be
-    /// taken.
+    /// Passes over a slow type that has filled the table. Returns `true` if it did, so more firings
+    /// may be taken.
     pub(super) fn pass_over_slow(&mut self, now: Timestamp) -> bool {
         if !self.is_full() || self.slow.passed_over.len() >= MAX_SLOW_TYPES {
             self.slow.full = None;
             return false;
         }
+
         let full = self.slow.full.get_or_insert_with(|| FullTable {
             since: now,
             ended: BTreeMap::new(),
@@ -77,6 +79,7 @@ impl DueTable {
         }
         let ended = std::mem::take(&mut full.ended);
         full.since = now;
+
         let mut types: BTreeMap<TypeName, usize> = BTreeMap::new();
         for id in self
             .pending
@@ -88,6 +91,7 @@ impl DueTable {
         let Some((slowest, pending)) = types.into_iter().max_by_key(|(_, pending)| *pending) else {
             return false;
         };
+
         let is_other = |actor: &ActorKey| type_name(actor) != slowest;
         let has_others = self.cursor != ScanCursor::End
             || self.queue.ready.keys().any(|key| is_other(&key.id.actor));
@@ -98,6 +102,7 @@ impl DueTable {
         {
             return false;
         }
+
         self.queue.retain(is_other);
         let until = now.saturating_add(self.limits.slow_after * PASS_OVER_FACTOR);
         let slow = SlowType {
@@ -109,8 +114,8 @@ impl DueTable {
         true
     }
 
-    /// Types that were passed over for long take part again, if a quarter of the limit stays free
-    /// for other types.
+    /// Readmits the types that were passed over for long enough, if a quarter of the limit stays
+    /// free for other types.
     pub(super) fn readmit_slow(&mut self, now: Timestamp) {
         let before = self.slow.passed_over.len();
         let mut counted = self.pending.len() - self.slow.pending();
@@ -120,16 +125,18 @@ impl DueTable {
             counted += if is_readmitted { slow.pending } else { 0 };
             !is_readmitted
         });
+
         if self.slow.passed_over.len() < before {
             self.start_over();
         }
     }
 
-    /// A pending firing of the actor has ended.
+    /// Counts the end of one of the actor's firings, and readmits its type once enough have ended.
     pub(super) fn count_end(&mut self, actor: &ActorKey) {
         if let Some(full) = &mut self.slow.full {
             *full.ended.entry(type_name(actor)).or_default() += 1;
         }
+
         if self.slow.passed_over.is_empty() {
             return;
         }
@@ -137,6 +144,7 @@ impl DueTable {
         let Some(slow) = self.slow.passed_over.get_mut(&name) else {
             return;
         };
+
         slow.pending -= 1;
         if slow.pending <= slow.readmit_threshold {
             self.slow.passed_over.remove(&name);
@@ -151,7 +159,7 @@ fn type_name(actor: &ActorKey) -> TypeName {
 
 #[cfg(test)]
 impl DueTable {
-    /// The invariants that hold between any two calls.
+    /// Asserts the invariants that hold between any two calls.
     pub(super) fn check_slow(&self) {
         for (name, slow) in &self.slow.passed_over {
             assert_eq!(

@@ -30,7 +30,7 @@ pub struct DueKey {
 pub struct DueEntry {
     /// Its position in the index.
     pub key: DueKey,
-    /// Differs between a reminder and its re-registration; rises.
+    /// The version of the reminder, which rises when it is registered again.
     pub reminder_version: u64,
     /// The occurrence that is due; rises within one `reminder_version`.
     pub occurrence: u64,
@@ -43,43 +43,44 @@ pub struct ReminderFiring {
     pub id: ReminderId,
     /// The version that it had when the firing was taken: see [`DueEntry::reminder_version`].
     pub reminder_version: u64,
-    /// Counts from 1 within one version.
+    /// The number of the occurrence, counted from 1 within one version.
     pub occurrence: u64,
     /// The scheduled instant, the same for every attempt.
     pub due: Timestamp,
-    /// Counts from 1.
+    /// The number of the attempt, counted from 1.
     pub attempt: u32,
 }
 
 /// A scan of the index that the table needs: rows after `after`, in order, at most `limit`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexScan {
-    /// Exclusive; `None`: from the start of the index.
+    /// The exclusive lower bound, or `None` to scan from the start of the index.
     pub after: Option<DueKey>,
-    /// In rows: the room that is left in the window.
+    /// The maximum number of rows: the free capacity of the window.
     pub limit: usize,
 }
 
-/// How much a table holds at most.
+/// The capacity limits of a due table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DueLimits {
-    /// Reminders queued in memory; up to twice as many for a while. At least 1.
+    /// The number of reminders queued in memory; up to twice as many for a while. At least 1.
     pub window: usize,
-    /// Firings that are taken and not resolved, including those that wait for another attempt. At
-    /// the limit only further attempts are taken, until `slow_after`.
+    /// The limit on firings that are taken and not resolved, including those that wait for another
+    /// attempt. At the limit only further attempts are taken, until `slow_after`.
     pub pending: usize,
     /// How long the table is full before a type whose firings do not end is passed over.
     /// [`take_due`](super::DueTable::take_due) checks this, so it must be called from time to time.
     pub slow_after: Duration,
-    /// Firings of one actor that are under way at the same time. The actor's turns are serial, so
+    /// The limit on in-flight firings of one actor. The actor's turns are serial, so
     /// more would gain nothing. At least 1. This does not limit further attempts; the next field
     /// does.
     pub running_per_actor: usize,
-    /// Firings of one actor that are taken and not resolved: its share of `pending`, so that one
-    /// actor whose reminders fail cannot use up the common limit. While so many wait for another
-    /// attempt, the actor's other reminders wait, too. At least 1.
+    /// The limit on firings of one actor that are taken and not resolved: its share of `pending`,
+    /// so that one actor whose reminders fail cannot use up the common limit. While so many wait
+    /// for another attempt, the actor's other reminders wait, too. At least 1.
     pub pending_per_actor: usize,
-    /// Parked actor types. At the limit [`park`](super::DueTable::park) refuses.
+    /// The maximum number of parked actor types. At the limit [`park`](super::DueTable::park)
+    /// refuses.
     pub parked_types: usize,
 }
 

@@ -1,14 +1,15 @@
-//! When the host may answer a read from the rows that came with a turn ([`crate::carried_state`]).
+//! Decides when the host may serve a read from the rows that came with a turn
+//! ([`crate::carried_state`]).
 //!
 //! The owner reads the rows after the previous turn has ended. So they include every write whose
-//! answer has reached the host during an earlier turn. The host cannot know whether they include
+//! response has reached the host during an earlier turn. The host cannot know whether they include
 //! any other write:
 //!
 //! | the instance's last write, when the turn arrives | the rows |
 //! |---|---|
-//! | none, or answered during an earlier turn | are used |
-//! | under way | are dropped |
-//! | answered since the previous turn | are dropped: the response may have overtaken the dispatch |
+//! | none, or completed during an earlier turn | are used |
+//! | in flight | are dropped |
+//! | completed since the previous turn | are dropped: the response may have overtaken the dispatch |
 //! | any write has an unknown outcome | are dropped as long as the token lasts: the write may still be applied |
 //!
 //! Rows that are used end with the turn, with the first write in it, with their lease, and when the
@@ -33,13 +34,13 @@ pub enum WriteResponse {
 /// The host's response to a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CarriedRead {
-    /// What the owner would answer. `None`: the key has no value.
+    /// The value that the owner would return, or `None` if the key has no value.
     Known(Option<CarriedValue>),
-    /// Only the owner knows.
+    /// The read must go to the owner.
     AskOwner,
 }
 
-/// What the rows of the next turn know of an instance's writes. An instance makes one write at a
+/// Whether the rows of the next turn include an instance's writes. An instance makes one write at a
 /// time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstanceWrites {
@@ -50,7 +51,7 @@ pub(super) enum InstanceWrites {
 }
 
 impl InstanceWrites {
-    /// A turn arrives. Returns what becomes of its rows.
+    /// Records the arrival of a turn, and returns whether it may use carried rows.
     pub(super) fn begin_turn(&mut self) -> TurnRows {
         match self {
             Self::Included => TurnRows::Absent,
@@ -81,6 +82,7 @@ impl ActivationFence {
         };
         let instance = &mut self.instances[slot];
         let Some(token) = instance.token else { return };
+
         // The end of an activation may have overtaken its first dispatch. The actor then lives on
         // another host.
         if !instance.has_reached_app
@@ -91,6 +93,7 @@ impl ActivationFence {
         {
             return;
         }
+
         let turn = instance
             .in_flight
             .iter_mut()
@@ -100,7 +103,7 @@ impl ActivationFence {
         }
     }
 
-    /// Answers a read of the app, if a turn has current rows. The caller reads `now` after the
+    /// Serves a read of the app, if a turn has current rows. The caller reads `now` after the
     /// request has arrived.
     pub fn read_carried(&mut self, now: Instant, actor: &ActorKey, key: &str) -> CarriedRead {
         let Some(slot) = self.instances.find(actor) else {
@@ -109,6 +112,7 @@ impl ActivationFence {
         if self.instances[slot].state != InstanceState::Live || self.valid_token(slot).is_none() {
             return CarriedRead::AskOwner;
         }
+
         for turn in &mut self.instances[slot].in_flight {
             turn.has_read |= !matches!(turn.rows, TurnRows::Outdated);
             if let TurnRows::Current(state) = &turn.rows
@@ -120,7 +124,7 @@ impl ActivationFence {
         CarriedRead::AskOwner
     }
 
-    /// Whether the app has made a read in this turn that rows could answer.
+    /// Whether the app has made a read in this turn that rows could serve.
     pub fn has_read(&self, actor: &ActorKey, pass: TurnPass) -> bool {
         let Some(slot) = self.instances.find(actor) else {
             return false;
@@ -131,8 +135,8 @@ impl ActivationFence {
             .any(|turn| turn.serial == pass.serial && turn.has_read)
     }
 
-    /// The write that got `token` from [`Self::token_for_write`] has ended. Without this call it
-    /// stays under way.
+    /// Records the end of the write that got `token` from [`Self::token_for_write`]. Without this
+    /// call it stays in flight.
     pub fn finish_write(&mut self, actor: &ActorKey, token: FencingToken, response: WriteResponse) {
         let Some(slot) = self.instances.find(actor) else {
             return;
@@ -141,6 +145,7 @@ impl ActivationFence {
         if instance.token != Some(token) || instance.writes != InstanceWrites::InFlight {
             return;
         }
+
         instance.writes = match response {
             WriteResponse::Uncertain => InstanceWrites::Uncertain,
             WriteResponse::Final if instance.in_flight.is_empty() => {
@@ -150,7 +155,7 @@ impl ActivationFence {
         };
     }
 
-    /// The instance in this slot begins a write.
+    /// Records the start of a write, which outdates the rows of the instance's turns.
     pub(super) fn begin_write(&mut self, slot: usize) {
         let instance = &mut self.instances[slot];
         if instance.writes != InstanceWrites::Uncertain {
@@ -161,7 +166,8 @@ impl ActivationFence {
         }
     }
 
-    /// The owner ends the activation with this token, whether the fence knows it or not.
+    /// Records that the owner ends the activation with this token, whether the fence knows it or
+    /// not.
     pub(super) fn record_closed(&mut self, token: FencingToken) {
         let highest = self.closed.entry(token.partition).or_insert(token);
         if token.rank() > highest.rank() {

@@ -12,23 +12,25 @@ use crate::table::HasActorKey;
 /// Where an instance is between its first dispatch and its `DELETE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstanceState {
-    /// It is in the app, and its calls are valid.
+    /// The instance is in the app, and its calls are valid.
     Live,
-    /// Its owner ends it: its writes are valid until `DELETE` is answered.
+    /// The owner is ending the instance. Its writes are valid until the app responds to `DELETE`.
     Closing(RemovalId),
-    /// In doubt: only its running turns may still write and make calls. Its removal has not begun.
+    /// The instance is in doubt: only its running turns may still write and make calls. Its removal
+    /// has not begun.
     Sealed,
-    /// As `Sealed`, and a removal waits for its turns and sends its `DELETE`.
+    /// The instance is sealed, and a removal waits for its turns and sends its `DELETE`.
     Removing(RemovalId),
     /// A turn that was cut off still runs. The app gets no other instance before it ends, because
     /// the host could not tell the calls of the two apart. After that, this instance is sealed.
     CutOff,
-    /// Not in the app. The entry keeps `highest`, because a dispatch with that token waits.
+    /// The instance is not in the app. The entry keeps `highest`, because a dispatch with that
+    /// token waits.
     Vacant,
 }
 
 impl InstanceState {
-    /// The removal under way.
+    /// The removal in progress, if any.
     pub(super) const fn removal(self) -> Option<RemovalId> {
         match self {
             InstanceState::Closing(removal) | InstanceState::Removing(removal) => Some(removal),
@@ -45,15 +47,16 @@ impl InstanceState {
 pub(super) struct TurnInFlight {
     pub(super) serial: u64,
     pub(super) chain: Option<ReentrancyId>,
-    /// It was sent, and the app may have it.
+    /// Whether the turn was sent, so that the app may have it.
     pub(super) sent: bool,
-    /// Its drain time is over: the host does not wait for it, and refuses its writes.
+    /// Whether its drain time is over: the host does not wait for it, and refuses its writes.
     pub(super) is_cut_off: bool,
     pub(super) rows: TurnRows,
-    /// The app has read the state before `rows` were outdated.
+    /// Whether the app has read the state before `rows` were outdated.
     pub(super) has_read: bool,
 }
 
+/// The fence's entry for one actor.
 #[derive(Debug)]
 pub(super) struct HostedInstance {
     pub(super) actor: ActorKey,
@@ -64,15 +67,15 @@ pub(super) struct HostedInstance {
     /// node.
     pub(super) token: Option<FencingToken>,
     /// The highest token seen for the actor, if that is not `token`. Most instances have none, so
-    /// it takes no memory of theirs.
+    /// it is boxed.
     higher: Option<Box<FencingToken>>,
     /// The session in which its last dispatch came.
     pub(super) session: Option<SessionId>,
     pub(super) in_flight: Vec<TurnInFlight>,
     pub(super) idle_deadline: Instant,
-    /// A turn of it has reached the app.
+    /// Whether one of its turns has reached the app.
     pub(super) has_reached_app: bool,
-    /// Only writes under `token` count.
+    /// The state of the writes made under `token`.
     pub(super) writes: InstanceWrites,
 }
 
@@ -92,7 +95,7 @@ impl HostedInstance {
         }
     }
 
-    /// An instance that an earlier process of this node opened.
+    /// Creates the entry of an instance that an earlier process of this node opened.
     pub(super) fn leftover(actor: ActorKey) -> Self {
         Self {
             actor,
@@ -113,7 +116,7 @@ impl HostedInstance {
         self.higher.as_deref().copied().or(self.token)
     }
 
-    /// A dispatch has come with this token, which is not below the highest.
+    /// Records the token of a dispatch, which must not be below the highest one.
     pub(super) fn observe_token(&mut self, token: FencingToken) {
         self.higher = (self.token != Some(token)).then(|| Box::new(token));
     }
@@ -131,8 +134,8 @@ impl HostedInstance {
                 .any(|turn| turn.sent && turn.chain.as_ref() == chain)
     }
 
-    /// In doubt, but no higher token has come for the actor: its running turns may still write and
-    /// make calls.
+    /// Whether the instance is in doubt, but no higher token has come for the actor: its running
+    /// turns may still write and make calls.
     pub(super) fn may_finish_turns(&self) -> bool {
         matches!(
             self.state,
@@ -140,7 +143,7 @@ impl HostedInstance {
         ) && !self.has_higher_token()
     }
 
-    /// The instance gets another token, or another instance takes its entry.
+    /// Makes the entry live under `token`, for the same instance or a new one.
     pub(super) fn occupy(&mut self, token: FencingToken) {
         self.state = InstanceState::Live;
         self.token = Some(token);
@@ -148,7 +151,8 @@ impl HostedInstance {
         self.writes = InstanceWrites::Included;
     }
 
-    /// The instance is gone from the app; a dispatch with the higher token is expected.
+    /// Marks the instance as gone from the app, and keeps the entry for the dispatch with the
+    /// higher token.
     pub(super) fn vacate(&mut self) {
         self.state = InstanceState::Vacant;
         self.token = None;
@@ -156,7 +160,7 @@ impl HostedInstance {
         self.in_flight = Vec::new();
     }
 
-    /// A dispatch with a token other than that of the instance waits for the actor.
+    /// Whether a dispatch with a token other than that of the instance waits for the actor.
     pub(super) fn has_higher_token(&self) -> bool {
         self.higher.is_some()
     }

@@ -5,7 +5,7 @@
 //! other change is *unplanned*: the former owner may not know yet that it is replaced. Hosts run
 //! its turns until their leases end, and some of these hosts may be unknown to the next owner. So
 //! the next owner waits until every lease must be over, even if all hosts that it knows have
-//! answered its seal.
+//! responded to its seal.
 //!
 //! A hand-over names one epoch and is valid for the next epoch only: if another node has owned the
 //! partition in between, that node's turns may still run.
@@ -28,8 +28,8 @@ pub enum OwnershipChange {
 }
 
 impl OwnershipChange {
-    /// How the owner of epoch `claimed` got the partition. `handed_over`: the epoch whose owner
-    /// reported a hand-over.
+    /// Determines how the owner of epoch `claimed` got the partition. `handed_over` is the epoch
+    /// whose owner reported a handover.
     pub fn for_claim(claimed: Epoch, handed_over: Option<Epoch>) -> Self {
         match handed_over {
             Some(former) if former.next() == claimed => OwnershipChange::Planned,
@@ -37,8 +37,9 @@ impl OwnershipChange {
         }
     }
 
-    /// When all leases that former owners gave have ended. `leases`: the host leases of the next
-    /// owner, which has given none yet; `other_nodes`: how many other nodes there are.
+    /// Returns when all leases granted by former owners have ended.
+    ///
+    /// `leases` are those of the next owner, which has granted none yet.
     pub fn leases_end(self, now: Instant, leases: &HostLeases, other_nodes: usize) -> Instant {
         match self {
             OwnershipChange::Unplanned if other_nodes > 0 => leases.previous_leases_end(),
@@ -47,9 +48,9 @@ impl OwnershipChange {
     }
 }
 
-/// The activations that live on after a hand-over, by host: the latest of each actor, but none that
-/// may have ended while its host could not be reached. After a split, their tokens are those of the
-/// parent.
+/// Returns the activations that survive a hand-over, by host: the latest of each actor, but none
+/// that may have ended while its host could not be reached. After a split, their tokens are those
+/// of the parent.
 pub fn surviving_activations<'a>(
     sealed: &'a [(NodeId, SealReport)],
     former: Epoch,
@@ -62,6 +63,7 @@ pub fn surviving_activations<'a>(
             if activation.token.epoch != former {
                 continue;
             }
+
             let number = activation.token.activation;
             let known = latest.get(&activation.actor).map(|(known, ..)| *known);
             if Some(number) > known.max(ended) {
@@ -69,6 +71,7 @@ pub fn surviving_activations<'a>(
             }
         }
     }
+
     let mut by_host: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
     for (_, host, activation) in latest.into_values() {
         by_host.entry(host).or_default().push(activation);

@@ -1,15 +1,15 @@
 //! Sessions: how a host knows that a node still owns a partition, and how an owner knows that a
 //! host has stopped.
 //!
-//! The host pings the owner; the owner answers with the partitions whose lease it holds. After an
-//! answer the host may dispatch for `host_lease`, counted from when it *sent* the ping. The owner
+//! The host pings the owner; the owner responds with the partitions whose lease it holds. After a
+//! response the host may dispatch for `host_lease`, counted from when it *sent* the ping. The owner
 //! counts the same time, plus the drift of the clocks, from when it *gave* the response, which is
 //! later. So the host's lease ends first. After its own count, the owner may run the actor
 //! elsewhere, even if it cannot reach the host.
 //!
 //! A session has a number. A host that has lost a session begins another one and refuses the frames
-//! of the old one, so a delayed answer or dispatch has no effect. When the lease for a partition
-//! lapses, the session goes on, but the instances of that partition are in doubt: the owner may
+//! of the old one, so a delayed response or dispatch has no effect. When the lease for a partition
+//! lapses, the session continues, but the instances of that partition are in doubt: the owner may
 //! have given their actors to another host. So the host deletes them before it uses the actors
 //! again ([`ActivationFence::mark_lapsed`](super::ActivationFence::mark_lapsed)).
 //!
@@ -33,8 +33,8 @@ use callboard_util::Instant;
 
 use crate::drift::add_drift_margin;
 
-/// After a planned change of owner, the next owner must take an instance over within this time.
-/// Else it is in doubt.
+/// The time in which the next owner must adopt an instance after a planned change of owner. After
+/// that, the instance is in doubt.
 pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One session of a host with an owner node. Numbers only rise, also over restarts, so no two
@@ -43,14 +43,14 @@ pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SessionId {
     /// The node that the host pings.
     pub owner: NodeId,
-    /// Chosen by the host. A higher number replaces a lower one.
+    /// The session number, chosen by the host. A higher number replaces a lower one.
     pub number: u64,
 }
 
-/// Spans of the session protocol; the same on every node of a cluster.
+/// The timing of the session protocol; the same on every node of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionConfig {
-    /// How long a host may dispatch after it has sent a ping that was answered. Default: 600 ms.
+    /// How long a host may dispatch after it has sent a ping that got a response. Default: 600 ms.
     pub host_lease: Duration,
     /// How much faster one node's clock may run than another's, in parts per million.
     pub drift_ppm: u32,
@@ -70,7 +70,7 @@ impl Default for SessionConfig {
 pub enum DispatchPermit {
     /// The session is current, and the lease for the partition has not ended.
     Granted {
-        /// After this instant, ask again before each write to the app.
+        /// The end of the lease. After it, each write to the app needs another check.
         until: Instant,
     },
     /// The owner has not confirmed the partition for too long. [`OwnerLeases::lapse`] reports it.
@@ -90,7 +90,7 @@ pub struct OwnerLeases {
 #[derive(Debug)]
 struct OwnerSession {
     number: u64,
-    /// An entry is removed when it lapses.
+    /// The leases by partition. An entry is removed when it lapses.
     confirmed: BTreeMap<PartitionId, LeaseConfirmation>,
 }
 
@@ -98,14 +98,14 @@ struct OwnerSession {
 struct LeaseConfirmation {
     /// The end of the lease.
     until: Instant,
-    /// From this instant on, the instances are in doubt. It is later than `until` while the
+    /// The instant from which the instances are in doubt. It is later than `until` while the
     /// partition is handed over.
     in_doubt_at: Instant,
 }
 
 impl OwnerLeases {
-    /// `last_number`: the highest number that an earlier process of this node may have used. The
-    /// wall-clock time is high enough.
+    /// Creates a table without sessions. `last_number` is the highest number that an earlier
+    /// process of this node may have used. The wall-clock time is high enough.
     pub const fn new(config: SessionConfig, last_number: u64) -> Self {
         Self {
             config,
@@ -135,10 +135,10 @@ impl OwnerLeases {
         )
     }
 
-    /// The owner has confirmed these partitions in its response to a ping that was sent at `sent`.
-    /// Returns those whose lease ended during a hand-over that was aborted. [`OwnerLeases::lapse`]
-    /// has not reported them: the caller must mark their instances as lapsed before it dispatches
-    /// again.
+    /// Renews the leases of the partitions that the owner has confirmed in its response to a ping
+    /// that was sent at `sent`. Returns those whose lease ended during a hand-over that was
+    /// aborted. [`OwnerLeases::lapse`] has not reported them: the caller must mark their instances
+    /// as lapsed before it dispatches again.
     pub fn confirm(
         &mut self,
         now: Instant,
@@ -154,6 +154,7 @@ impl OwnerLeases {
         let Some(current) = current else {
             return Vec::new();
         };
+
         let mut lapsed = Vec::new();
         for partition in partitions {
             let mut until = until;
@@ -172,10 +173,12 @@ impl OwnerLeases {
                 },
             );
         }
+
         lapsed
     }
 
-    /// The owner has answered a ping that was sent at `sent`: it is handing these partitions over.
+    /// Gives the instances of these partitions time to be adopted. The owner has announced their
+    /// handover in its response to a ping sent at `sent`.
     pub fn pause_for_handover(
         &mut self,
         session: SessionId,
@@ -197,9 +200,9 @@ impl OwnerLeases {
         }
     }
 
-    /// The owner reports that it has taken activations over. The report may be old, so it gives no
-    /// lease. Earlier leases of the partition belong to an earlier epoch: they permit nothing any
-    /// more, and do not lapse.
+    /// Records the owner's report that it has taken activations over. The report may be old, so it
+    /// gives no lease. Earlier leases of the partition belong to an earlier epoch: they permit
+    /// nothing any more, and do not lapse.
     pub fn record_adoption(&mut self, session: SessionId, partition: PartitionId) {
         if let Some(current) = self
             .current
@@ -210,7 +213,8 @@ impl OwnerLeases {
         }
     }
 
-    /// Asked immediately before each write to the app.
+    /// Checks the session and the lease for a partition. Call this immediately before each write to
+    /// the app.
     pub fn permit(
         &self,
         now: Instant,
@@ -287,8 +291,8 @@ impl OwnerLeases {
             .min()
     }
 
-    /// The node is not an owner any more. The caller must mark the instances of the session as
-    /// lapsed.
+    /// Ends the session with a node that is not an owner any more. The caller must mark the
+    /// instances of the session as lapsed.
     pub fn end(&mut self, owner: NodeId) -> Option<SessionId> {
         self.current.remove(&owner).map(|session| SessionId {
             owner,
@@ -297,12 +301,12 @@ impl OwnerLeases {
     }
 }
 
-/// The owner's side: when it last answered each host.
+/// The owner's side: when it last granted each host a lease.
 #[derive(Debug)]
 pub struct HostLeases {
     config: SessionConfig,
     last_granted: BTreeMap<NodeId, Instant>,
-    /// When this node became the owner. An earlier owner may have answered hosts until then.
+    /// When this node became the owner. An earlier owner may have granted leases until then.
     since: Instant,
     left_behind: BTreeMap<NodeId, Activation>,
 }
@@ -311,7 +315,7 @@ pub struct HostLeases {
 /// partition over.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExpiredHosts {
-    /// Their leases have ended: the next owner need not wait for them.
+    /// The hosts whose leases have ended: the next owner need not wait for them.
     pub hosts: BTreeSet<NodeId>,
     /// The last activation that ended while its host could not be reached. The host may still have
     /// the instance, and earlier ones.
@@ -319,8 +323,8 @@ pub struct ExpiredHosts {
 }
 
 impl HostLeases {
-    /// `since`: when this node became the owner. A host without a response may hold a lease of the
-    /// previous owner.
+    /// Creates the table of a node that became the owner at `since`. A host that has had no
+    /// response from it may hold a lease of the previous owner.
     pub const fn new(config: SessionConfig, since: Instant) -> Self {
         Self {
             config,
@@ -330,14 +334,14 @@ impl HostLeases {
         }
     }
 
-    /// A response to the host's ping is about to be sent.
+    /// Records that a response to the host's ping, which grants a lease, is about to be sent.
     pub fn record_grant(&mut self, now: Instant, host: NodeId) {
         let last = self.last_granted.entry(host).or_insert(now);
         *last = now.max(*last);
     }
 
-    /// From this instant on, a host that gets no further answer dispatches nothing for this owner
-    /// or an earlier one.
+    /// Returns the instant from which a host that gets no further response dispatches nothing for
+    /// this owner or an earlier one.
     pub fn lease_expires_at(&self, host: NodeId) -> Instant {
         let last = self
             .last_granted
@@ -349,8 +353,8 @@ impl HostLeases {
         ))
     }
 
-    /// From this instant on, a host that this owner has never answered dispatches nothing for an
-    /// earlier owner.
+    /// Returns the instant from which a host without a lease of this owner dispatches nothing for
+    /// an earlier owner.
     pub(crate) fn previous_leases_end(&self) -> Instant {
         self.since.saturating_add(add_drift_margin(
             self.config.host_lease,
@@ -358,14 +362,14 @@ impl HostLeases {
         ))
     }
 
-    /// The activation has ended without a response from its host, whose lease is over.
+    /// Records that the activation has ended without a response from its host, whose lease is over.
     pub fn leave_behind(&mut self, host: NodeId, activation: Activation) {
         let last = self.left_behind.entry(host).or_insert(activation);
         *last = activation.max(*last);
     }
 
-    /// Which of the `hosts` hold no lease, and what they may still have. Valid until one of them
-    /// gets a response.
+    /// Returns which of the `hosts` hold no lease, and what they may still have. Valid until one of
+    /// them gets a response.
     pub fn expired_hosts(
         &self,
         now: Instant,

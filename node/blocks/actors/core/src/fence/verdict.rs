@@ -1,4 +1,4 @@
-//! What callers ask the activation fence, and what it answers.
+//! The inputs and verdicts of the activation fence.
 
 use callboard_types::{ActorKey, FencingToken, ReentrancyId, WriteNumber};
 use callboard_util::Instant;
@@ -8,7 +8,7 @@ use super::session::SessionId;
 /// Limits of one activation fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FenceLimits {
-    /// Instances in the app, and those that are being removed.
+    /// The maximum number of instances in the app, including those that are being removed.
     pub activations: usize,
 }
 
@@ -25,7 +25,8 @@ impl Default for FenceLimits {
 pub struct DispatchHeader<'a> {
     /// The activation in which the owner runs the turn.
     pub token: FencingToken,
-    /// The owner does not know whether the app has the activation, so the dispatch may open it.
+    /// Whether the dispatch may open the activation, because the owner does not know if the app has
+    /// it.
     pub opens: bool,
     /// The session it came in; `None`: from an owner on this node.
     pub session: Option<SessionId>,
@@ -37,10 +38,10 @@ pub struct DispatchHeader<'a> {
     pub idle_deadline: Instant,
 }
 
-/// The response to a dispatch.
+/// The fence's decision about a dispatch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DispatchVerdict {
-    /// Dispatch it, then call `ended` with the pass.
+    /// Dispatch it, then call `end_turn` with the pass.
     Go {
         /// Names this turn in later calls of the fence.
         pass: TurnPass,
@@ -55,8 +56,8 @@ pub enum DispatchVerdict {
     Fenced,
     /// An older instance is still there. The caller carries out its removal, then asks again.
     Seal(InstanceRemoval),
-    /// As `Seal`, but another caller removes it, or a turn that was cut off has not ended: wait for
-    /// that, then ask again.
+    /// An older instance is still there, but another caller removes it, or a turn that was cut off
+    /// has not ended: wait for that, then ask again.
     Sealed,
     /// The limit is reached.
     Full,
@@ -68,19 +69,21 @@ pub struct TurnPass {
     pub(super) serial: u64,
 }
 
-/// An instance that must be removed from the app. The task that removes it waits until no turn of
-/// it is in flight, asks [`is_removing`](super::ActivationFence::is_removing), sends `DELETE` if
-/// so, and reports the result to [`removed`](super::ActivationFence::finish_removal), even a
-/// failure. No other task touches the instance meanwhile. A task that stopped early would block the
-/// actor, so it runs to its end even if its caller has left.
+/// An instance that must be removed from the app.
+///
+/// The task that removes it waits until no turn of it is in flight, checks
+/// [`is_removing`](super::ActivationFence::is_removing), sends `DELETE` if so, and reports the
+/// result to [`finish_removal`](super::ActivationFence::finish_removal), even a failure. No other
+/// task touches the instance meanwhile. A task that stopped early would block the actor, so it runs
+/// to completion even if its caller has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InstanceRemoval {
-    /// Names this removal in `is_removing` and `removed`.
+    /// Identifies this removal in `is_removing` and `finish_removal`.
     pub id: RemovalId,
-    /// `None`: an earlier process of this node opened it.
+    /// The token of the instance, or `None` if an earlier process of this node opened it.
     pub previous: Option<FencingToken>,
-    /// At 0 there is nothing to wait for; else check again after each `ended` that returns `Quiet`
-    /// or `Gone`.
+    /// The number of turns to wait for. Unless it is 0, check again after each `end_turn` that
+    /// returns `Quiet` or `Gone`.
     pub in_flight: usize,
 }
 
@@ -102,7 +105,7 @@ pub enum RemovalProgress {
     Gone,
 }
 
-/// Whether the app answered a `DELETE`; what it answered does not matter.
+/// Whether the app responded to a `DELETE`. The content of the response does not matter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeleteResponse {
     /// The instance is gone.
@@ -142,14 +145,14 @@ pub enum WriteToken {
 pub struct TokenRenewal {
     /// The token that the instance must have.
     pub from: FencingToken,
-    /// Its token from here on.
+    /// The token that replaces it.
     pub to: FencingToken,
-    /// The next owner has inherited the turn or the deactivation that the instance is in, or has
-    /// just ended.
+    /// Whether the next owner has inherited the turn or the deactivation that the instance is in,
+    /// or has just ended.
     pub is_in_turn: bool,
 }
 
-/// What a host answers to the claim of a new owner.
+/// A host's response to the claim of a new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SealReport {
     /// Instances that the next owner may keep.
@@ -166,7 +169,7 @@ pub struct SealedActivation {
     pub actor: ActorKey,
     /// The token under which the instance is open.
     pub token: FencingToken,
-    /// As of its last dispatch. The next owner continues with it.
+    /// The idle deadline as of its last dispatch. The next owner continues with it.
     pub idle_deadline: Instant,
 }
 

@@ -31,7 +31,7 @@ const MAX_PASSED_OVER: usize = 4_096;
 /// How much a quiesced table still has to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrainProgress {
-    /// Nothing runs and no write is under way.
+    /// Nothing runs and no write is in flight.
     Drained,
     /// [`MailboxEffect::Drained`] follows when these have ended.
     Running {
@@ -54,8 +54,8 @@ pub struct EpochEnd {
 }
 
 impl Mailboxes {
-    /// When to call `expire` next: never later than the earliest idle deadline, sometimes earlier.
-    /// `None`: nothing becomes idle.
+    /// Returns when to call `expire` next: never later than the earliest idle deadline, sometimes
+    /// earlier. `None`: nothing becomes idle.
     pub fn next_idle_deadline(&self) -> Option<Instant> {
         match self.phase {
             EpochPhase::Open => self.idle.next(),
@@ -72,9 +72,9 @@ impl Mailboxes {
             .collect()
     }
 
-    /// Like [`expire`](Self::expire), but each deactivation needs a permit for its actor type.
-    /// Without one, the activation is passed over, so that it does not hold up other types. It
-    /// still takes calls, and a later call of this function tries it again.
+    /// Deactivates idle activations like [`expire`](Self::expire), each with a permit for its actor
+    /// type. Without one, the activation is passed over, so that it does not hold up other types.
+    /// It still takes calls, and a later call of this function tries it again.
     pub fn expire_permitted<P>(
         &mut self,
         now: Instant,
@@ -95,6 +95,7 @@ impl Mailboxes {
                 // `settle` enters it again when its turn or write has ended.
                 continue;
             }
+
             let deadline = state.idle_deadline();
             if deadline > now {
                 self.idle.schedule(slot, deadline);
@@ -117,6 +118,7 @@ impl Mailboxes {
         self.phase == EpochPhase::Open && !self.passed_over.is_empty()
     }
 
+    /// Retries the idle activations that were passed over for lack of a permit.
     fn expire_passed_over<P>(
         &mut self,
         now: Instant,
@@ -145,14 +147,15 @@ impl Mailboxes {
                 slots.remove(&slot);
             }
         }
+
         passed_over.retain(|_, slots| !slots.is_empty());
         self.passed_over = passed_over;
         deactivations
     }
 
-    /// Actor type and slot of the activations that `selects` accepts by actor and host. Checks
-    /// `max` slots, starting at `from`. The second value says where to continue, `None` at the end
-    /// of the table.
+    /// Returns the actor type and slot of the activations that `selects` accepts by actor and host.
+    /// Checks `max` slots, starting at `from`. The second value says where to continue, `None` at
+    /// the end of the table.
     pub fn find_matching(
         &self,
         (from, max): (usize, usize),
@@ -202,6 +205,7 @@ impl Mailboxes {
             }) {
                 continue;
             }
+
             let mut effects = MailboxEffects::new();
             self.end_activation(now, index, reason, &mut effects);
             for effect in effects {
@@ -210,6 +214,7 @@ impl Mailboxes {
                 }
             }
         }
+
         let next = from.saturating_add(max);
         (None, (next < end).then_some(next))
     }
@@ -219,8 +224,9 @@ impl Mailboxes {
         self.slots.is_crowded(self.limits.activations)
     }
 
-    /// Begins the deactivation of an activation at rest on `host`, so that another one has room. Of
-    /// the next 64 slots it takes the one whose last turn is the oldest: an exact order of a
+    /// Begins the deactivation of an activation at rest on `host`, to free its slot.
+    ///
+    /// Among the next 64 slots it takes the one whose last turn is the oldest: an exact order of a
     /// million would cost too much. This is LRU by sampling, with a hand that goes round the table
     /// as in the CLOCK algorithm.
     pub fn evict_one(&mut self, now: Instant, host: NodeId) -> Option<DeactivationTurn> {
@@ -232,13 +238,14 @@ impl Mailboxes {
             Some((life.last_start, index))
         });
         let least_recent = at_rest.min();
+
         self.clock_hand = (self.clock_hand + EVICTION_SAMPLE) % end.max(1);
         let (_, slot) = least_recent.filter(|_| self.phase == EpochPhase::Open)?;
         Some(self.begin_deactivation(now, slot, EndReason::Crowded))
     }
 
-    /// Activations at rest and their hosts. Checks `max` slots of the table, starting at `from`.
-    /// The second value says where to continue, `None` at the end of the table.
+    /// Returns the activations at rest and their hosts. Checks `max` slots of the table, starting
+    /// at `from`. The second value says where to continue, `None` at the end of the table.
     pub fn find_at_rest(
         &self,
         from: usize,
@@ -255,7 +262,7 @@ impl Mailboxes {
         (found, (until < self.slots.end()).then_some(until))
     }
 
-    /// Ends the activation of an actor at rest. `None`: it is not at rest, or not active.
+    /// Ends the activation of an actor at rest. Returns `None` if it is not at rest, or not active.
     pub fn deactivate_at_rest(
         &mut self,
         now: Instant,
@@ -281,7 +288,7 @@ impl Mailboxes {
         }
     }
 
-    /// From here on no turn starts: every request waits in its actor's mailbox, except entries of
+    /// Stops starting turns: every request waits in its actor's mailbox, except entries of
     /// running turns.
     pub fn quiesce(&mut self) -> DrainProgress {
         let drained = self.counts.is_drained();
@@ -291,6 +298,7 @@ impl Mailboxes {
             }
             EpochPhase::Ended => {}
         }
+
         if drained {
             DrainProgress::Drained
         } else {
@@ -327,12 +335,13 @@ impl Mailboxes {
         effects
     }
 
-    /// Turns start again, beginning with the calls that waited.
+    /// Starts turns again, beginning with the calls that waited.
     pub fn resume(&mut self, now: Instant) -> Vec<MailboxEffect> {
         match self.phase {
             EpochPhase::Quiesced { .. } => self.phase = EpochPhase::Open,
             EpochPhase::Open | EpochPhase::Ended => return Vec::new(),
         }
+
         let slots: Vec<usize> = self.slots.iter().map(|(slot, _)| slot).collect();
         let mut effects = MailboxEffects::new();
         for slot in slots {
@@ -345,6 +354,7 @@ impl Mailboxes {
     /// owner.
     pub fn take_parked(&mut self, now: Instant) -> Vec<WaitingCall> {
         let waiting = self.take_waiting();
+
         let slots: Vec<usize> = self.slots.iter().map(|(slot, _)| slot).collect();
         let mut effects = MailboxEffects::new();
         for slot in slots {
@@ -380,15 +390,17 @@ impl Mailboxes {
                 }));
             }
         }
+
         self.counts.waiting = 0;
         taken.sort_unstable_by_key(|&(serial, _)| serial);
         taken.into_iter().map(|(_, waiting)| waiting).collect()
     }
 
-    /// The epoch is over: no turn starts any more, and the results of running turns are not valid.
+    /// Ends the epoch: no turn starts any more, and the results of running turns are not valid.
     pub fn end_all(&mut self) -> EpochEnd {
         let waiting = self.take_waiting();
         let running = self.running().collect();
+
         self.phase = EpochPhase::Ended;
         self.slots.clear();
         self.idle.clear();
@@ -397,8 +409,8 @@ impl Mailboxes {
         EpochEnd { waiting, running }
     }
 
-    /// A turn of this actor may still run on a host under an older epoch: no turn starts until
-    /// `release`. A call of `chain` comes from inside that turn and is refused.
+    /// Blocks the actor's turns until `release`, because a turn of an older epoch may still run on
+    /// a host. A call of `chain` comes from inside that turn and is refused.
     ///
     /// # Errors
     ///
@@ -413,7 +425,7 @@ impl Mailboxes {
         Ok(())
     }
 
-    /// The older turn or its drain time has ended.
+    /// Lifts a [`hold`](Self::hold), because the older turn or its drain time has ended.
     pub fn release(&mut self, now: Instant, actor: &ActorKey) -> MailboxEffects {
         let mut effects = MailboxEffects::new();
         if let Some(slot) = self.slots.find(actor)
@@ -443,6 +455,7 @@ impl Mailboxes {
         if !state.is_at_rest() || state.life.is_some() {
             return Err(TurnRefusal::TurnRunning);
         }
+
         self.last_activation += 1;
         let number = Activation(self.last_activation);
         let last_start = idle_deadline.saturating_sub(config.idle_timeout);
@@ -452,6 +465,7 @@ impl Mailboxes {
             opened: true,
             ..ActivationLife::begin(number, last_start)
         });
+
         self.idle.schedule(slot, state.idle_deadline());
         self.counts.activations += 1;
         Ok(number)

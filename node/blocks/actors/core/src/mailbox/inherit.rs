@@ -1,4 +1,4 @@
-//! Turns that began under the epoch before, and go on under this one.
+//! Turns that began under the previous epoch and continue under this one.
 //!
 //! An owner that hands its partition over lists its running entries ([`Mailboxes::end_all`]). The
 //! next owner puts them into its empty table before it serves. From then on they are ordinary
@@ -20,20 +20,20 @@ pub struct InheritedEntry<'a> {
     pub actor: &'a ActorKey,
     /// Its id in this table. `None` for a deactivation.
     pub call: Option<CallId>,
-    /// Never [`TurnKind::Exclusive`]: an owner ends those itself.
+    /// The kind of its turn. Never [`TurnKind::Exclusive`]: an owner ends those itself.
     pub kind: TurnKind,
     /// The chain of its turn.
     pub chain: Option<&'a ReentrancyId>,
     /// The node whose app has the request.
     pub host: NodeId,
-    /// As the former owner has reported it.
+    /// The status of the activation, as the former owner reported it.
     pub status: ActivationStatus,
     /// The present settings of the actor's type.
     pub config: MailboxTypeConfig,
 }
 
 impl Mailboxes {
-    /// Continues an entry of the epoch before. Its activation gets a number of this epoch, which
+    /// Continues an entry of the previous epoch. Its activation gets a number of this epoch, which
     /// the caller must send to the host. Entries of one chain share their turn, as they did before.
     ///
     /// # Errors

@@ -21,12 +21,12 @@ pub struct MailboxCounts {
     pub running: usize,
     /// Calls in all queues together.
     pub waiting: usize,
-    /// Writes under way.
+    /// Writes in flight.
     pub unresolved: usize,
 }
 
 impl MailboxCounts {
-    /// Nothing runs and no write is under way.
+    /// Whether no turn runs and no write is in flight.
     pub(super) const fn is_drained(&self) -> bool {
         self.running == 0 && self.unresolved == 0
     }
@@ -39,7 +39,8 @@ pub struct WaitingCall {
     pub call: CallId,
     /// The actor in whose queue it waited.
     pub actor: ActorKey,
-    /// Never [`TurnKind::Deactivate`]: a deactivation does not wait in a queue.
+    /// The kind of the call. Never [`TurnKind::Deactivate`]: a deactivation does not wait in a
+    /// queue.
     pub kind: TurnKind,
 }
 
@@ -50,15 +51,15 @@ pub struct RunningEntry {
     pub actor: ActorKey,
     /// Names the entry in [`Mailboxes::finish`].
     pub turn: TurnId,
-    /// `None`: a deactivation.
+    /// The call, or `None` for a deactivation.
     pub call: Option<CallId>,
-    /// The same for all entries of one turn.
+    /// The kind of the turn, which all its entries share.
     pub kind: TurnKind,
-    /// `None`: the turn has no call chain, so no other call can join it.
+    /// The turn's call chain. Without one, no other call can join the turn.
     pub chain: Option<ReentrancyId>,
     /// The activation in which the turn runs.
     pub activation: Activation,
-    /// `None` until [`Mailboxes::assign_host`].
+    /// The host, or `None` until [`Mailboxes::assign_host`].
     pub host: Option<NodeId>,
     /// Whether [`Mailboxes::dispatch`] has given it a token.
     pub is_dispatched: bool,
@@ -66,25 +67,25 @@ pub struct RunningEntry {
     pub status: ActivationStatus,
 }
 
-/// How far an activation has come.
+/// Where an activation is in its life cycle.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ActivationStatus {
-    /// The request of an entry that has ended may have reached the app.
+    /// Whether the request of an entry that has ended may have reached the app.
     pub is_opened: bool,
-    /// It ends after its running turn.
+    /// Whether it ends after its running turn.
     pub is_ending: bool,
-    /// It may not write any more.
+    /// Whether its writes are refused.
     pub is_closed: bool,
 }
 
-/// One activation.
+/// A snapshot of one activation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActivationSummary {
     /// The actor that is active.
     pub actor: ActorKey,
     /// Its number within the partition and epoch.
     pub activation: Activation,
-    /// `None` until [`Mailboxes::assign_host`].
+    /// The host, or `None` until [`Mailboxes::assign_host`].
     pub host: Option<NodeId>,
     /// The start of its last turn plus the idle timeout of its type.
     pub idle_deadline: Instant,
@@ -117,12 +118,12 @@ impl Mailboxes {
         self.phase == EpochPhase::Ended
     }
 
-    /// The table keeps these totals up to date, so reading them costs nothing.
+    /// Returns the table's totals, in constant time.
     pub const fn counts(&self) -> MailboxCounts {
         self.counts
     }
 
-    /// How many calls wait for the actors of each type. If any call waits, this looks at every
+    /// How many calls wait for the actors of each type. If any call waits, this scans every
     /// actor.
     pub fn waiting_by_type(&self) -> BTreeMap<Arc<str>, usize> {
         let mut counts = BTreeMap::new();
@@ -208,8 +209,8 @@ impl Mailboxes {
         summary(&self.slots[self.slots.find(actor)?])
     }
 
-    /// The activations that are `filter`, with their slots. Checks `max` slots, starting at `from`.
-    /// The second value says where to continue, `None` at the end of the table.
+    /// Returns the activations that `filter` accepts, with their slots. Checks `max` slots,
+    /// starting at `from`. The second value says where to continue, `None` at the end of the table.
     pub fn activations_from(
         &self,
         (from, max): (usize, usize),

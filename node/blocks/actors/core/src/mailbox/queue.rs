@@ -1,9 +1,9 @@
 //! The calls that wait for one actor, in the order in which they came.
 //!
-//! A place in the queue belongs to a chain, not to a call: a call whose chain already waits joins
-//! the place of that chain, and the calls of one place enter the turn together. A place leaves the
-//! queue when it is at the front and its turn begins, or when its last call has been cancelled. In
-//! both cases the other places keep their order.
+//! Calls wait in groups, one per call chain: a call whose chain already waits joins the group of
+//! that chain, and the calls of one group enter the turn together. A group leaves the queue when it
+//! is at the front and its turn begins, or when its last call has been cancelled. In both cases the
+//! other groups keep their order.
 
 use std::collections::VecDeque;
 
@@ -20,12 +20,12 @@ pub(super) struct QueuedCall {
     pub(super) serial: u64,
 }
 
-/// One place in the queue.
+/// Calls that share a position in the queue and enter their turn together.
 #[derive(Debug)]
 pub(super) struct CallGroup {
     pub(super) kind: TurnKind,
     pub(super) chain: Option<ReentrancyId>,
-    /// Never empty.
+    /// The calls of the group. Never empty.
     pub(super) members: SmallVec<[QueuedCall; 1]>,
 }
 
@@ -39,11 +39,11 @@ impl CallGroup {
     }
 }
 
-/// The waiting places of one actor.
+/// The waiting calls of one actor.
 #[derive(Debug, Default)]
 pub(super) struct CallQueue {
     groups: VecDeque<CallGroup>,
-    /// Members of all places.
+    /// The number of calls in all groups.
     waiting: usize,
 }
 
@@ -64,7 +64,7 @@ impl CallQueue {
         self.groups.is_empty()
     }
 
-    /// The place where a call of `chain` joins, and how many calls it has.
+    /// Returns the index and the size of the group of `chain`.
     pub(super) fn find_chain(&self, chain: &ReentrancyId) -> Option<(usize, usize)> {
         let index = self
             .groups
@@ -73,7 +73,7 @@ impl CallQueue {
         Some((index, self.groups[index].members.len()))
     }
 
-    /// Joins the place at `index`; returns how many calls are before it.
+    /// Adds a call to the group at `index`. Returns how many calls are ahead of it.
     pub(super) fn join(&mut self, index: usize, member: QueuedCall) -> usize {
         let calls_ahead = self
             .groups
@@ -81,12 +81,13 @@ impl CallQueue {
             .take(index + 1)
             .map(|group| group.members.len())
             .sum();
+
         self.groups[index].members.push(member);
         self.waiting += 1;
         calls_ahead
     }
 
-    /// Adds a place at the end; returns how many calls are before it.
+    /// Adds a group at the end. Returns how many calls are ahead of it.
     pub(super) fn push_back(&mut self, group: CallGroup) -> usize {
         let calls_ahead = self.waiting;
         self.waiting += group.members.len();
@@ -114,7 +115,7 @@ impl CallQueue {
         Some(group)
     }
 
-    /// Removes the place that has this call; the others keep their order.
+    /// Removes the group that has this call; the others keep their order.
     pub(super) fn take_group(&mut self, call: CallId) -> Option<CallGroup> {
         let index = self
             .groups
@@ -125,7 +126,7 @@ impl CallQueue {
         Some(group)
     }
 
-    /// Removes one call; the others keep their order. False: it does not wait here.
+    /// Removes one call; the others keep their order. Returns `false` if it does not wait here.
     pub(super) fn remove(&mut self, call: CallId) -> bool {
         let found = self.groups.iter().enumerate().find_map(|(index, group)| {
             group
@@ -137,6 +138,7 @@ impl CallQueue {
         let Some((index, member)) = found else {
             return false;
         };
+
         self.groups[index].members.remove(member);
         self.waiting -= 1;
         if self.groups[index].members.is_empty() {
@@ -145,7 +147,7 @@ impl CallQueue {
         true
     }
 
-    /// Removes all places.
+    /// Removes all groups.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = CallGroup> + '_ {
         self.waiting = 0;
         self.groups.drain(..)

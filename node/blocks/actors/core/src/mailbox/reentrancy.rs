@@ -20,9 +20,11 @@ use super::turn::{CallId, TurnKind};
 /// Reentrancy of one actor type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReentrancyPolicy {
-    /// Off by default: calls then have no chain, and each one waits for its own turn.
+    /// Whether reentrancy is on. By default it is off: calls have no chain, and each waits for its
+    /// own turn.
     pub enabled: bool,
-    /// Entries of one chain in one actor at once; 0 counts as 1, since a turn is an entry.
+    /// The maximum number of entries of one chain in one actor at once; 0 counts as 1, since a turn
+    /// is an entry.
     pub max_depth: u32,
 }
 
@@ -73,9 +75,9 @@ pub(super) struct LockHolder {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TurnEntry {
     pub(super) serial: u64,
-    /// `None`: a deactivation, which the table starts by itself.
+    /// The call, or `None` for a deactivation, which the table starts by itself.
     pub(super) call: Option<CallId>,
-    /// Its request may be on the way to the host, or in the app.
+    /// Whether its request may be on the way to the host, or in the app.
     pub(super) is_dispatched: bool,
 }
 

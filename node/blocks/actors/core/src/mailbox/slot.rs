@@ -15,6 +15,7 @@ use super::turn::{MailboxTypeConfig, TurnKind};
 use crate::activation::ActivationLife;
 use crate::table::HasActorKey;
 
+/// The mailbox and the activation of one actor.
 #[derive(Debug)]
 pub(super) struct MailboxSlot {
     pub(super) actor: ActorKey,
@@ -23,7 +24,7 @@ pub(super) struct MailboxSlot {
     pub(super) work: SlotWorkBox,
 }
 
-/// What runs, waits or is under way for one actor.
+/// The running turn, the waiting calls and the in-flight writes of one actor.
 #[derive(Debug, Default)]
 pub(super) struct SlotWork {
     /// The turn that holds the lock.
@@ -40,7 +41,7 @@ pub(super) struct SlotWork {
 pub(super) struct SlotWorkBox(Option<Box<SlotWork>>);
 
 impl SlotWorkBox {
-    /// `None`: there is no work.
+    /// Returns the work if it is allocated, without allocating it.
     pub(super) fn allocated(&mut self) -> Option<&mut SlotWork> {
         self.0.as_deref_mut()
     }
@@ -90,17 +91,18 @@ impl MailboxSlot {
         }
     }
 
-    /// No turn runs, and nothing forbids the next one.
+    /// Whether no turn runs, and nothing forbids the next one.
     pub(super) fn is_open(&self) -> bool {
         self.work.holder.is_none() && self.work.unresolved == 0 && self.work.hold.is_none()
     }
 
-    /// Nothing runs, waits or is under way.
+    /// Whether the actor has no turn, waiting call, unresolved write or hold.
     pub(super) fn is_at_rest(&self) -> bool {
         self.is_open() && self.work.queue.is_empty()
     }
 
-    /// Only a deactivation may run and nothing waits, so the next turn opens another activation.
+    /// Whether at most a deactivation runs and nothing waits, so the next turn opens another
+    /// activation.
     pub(super) fn is_settling(&self) -> bool {
         let SlotWork {
             holder,

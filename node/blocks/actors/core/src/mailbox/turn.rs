@@ -1,7 +1,7 @@
-//! What callers ask the mailbox, and what it answers.
+//! The requests, results and effects of the mailbox.
 //!
-//! Only values. The enums are exhaustive, so the compiler finds each case that a caller does not
-//! handle.
+//! These are plain values. The enums are exhaustive, so the compiler finds each case that a caller
+//! does not handle.
 
 use std::time::Duration;
 
@@ -15,13 +15,14 @@ use smallvec::SmallVec;
 use super::reentrancy::ReentrancyPolicy;
 use crate::activation::EndReason;
 
-/// One request to the mailboxes. The shell chooses the number, unique among the live calls of one
-/// table.
+/// Identifies one request to the mailboxes. The shell chooses the number, unique among the live
+/// calls of one table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CallId(pub u64);
 
-/// One entry of a turn. The caller keeps this id from the start of the entry to its end. An id is
-/// never used twice, so an old one matches no entry, and the functions that get it do nothing.
+/// Identifies one entry of a turn. The caller keeps this id from the start of the entry to its end.
+/// An id is never used twice, so an old one matches no entry, and the functions that get it do
+/// nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TurnId {
     pub(super) slot: usize,
@@ -57,11 +58,12 @@ impl EpochToken {
 /// Limits of one table. A request that would exceed one is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MailboxLimits {
-    /// Actors in the table: active ones, and those with only a waiter or an unresolved write.
+    /// The maximum number of actors in the table: active ones, and those with only a waiter or an
+    /// unresolved write.
     pub activations: usize,
-    /// Calls that wait for one actor.
+    /// The maximum number of calls that wait for one actor.
     pub mailbox: usize,
-    /// Calls that wait in the whole table.
+    /// The maximum number of calls that wait in the whole table.
     pub waiting: usize,
 }
 
@@ -79,7 +81,7 @@ impl Default for MailboxLimits {
 /// activations too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MailboxTypeConfig {
-    /// [`Duration::MAX`]: never idle.
+    /// The time without a turn after which an activation ends. [`Duration::MAX`] means never.
     pub idle_timeout: Duration,
     /// Whether a call chain may enter an actor again, and how deep.
     pub reentrancy: ReentrancyPolicy,
@@ -106,8 +108,8 @@ pub enum RequestKind {
     /// A write from outside the app (actor delete, import). The actor must be at rest, and its
     /// activation ends.
     Exclusive,
-    /// As `Exclusive`, but it waits in the queue like a call: a restore must reach an actor that is
-    /// never at rest.
+    /// An exclusive write that waits in the queue like a call: a restore must reach an actor that
+    /// is never at rest.
     Restore,
 }
 
@@ -140,7 +142,7 @@ impl From<RequestKind> for TurnKind {
 /// A request for a turn.
 #[derive(Debug, Clone, Copy)]
 pub struct TurnRequest<'a> {
-    /// It need not be active: the first turn begins an activation.
+    /// The target actor. It need not be active: the first turn begins an activation.
     pub actor: &'a ActorKey,
     /// Names the request in [`MailboxEffect::Start`] and in `cancel`.
     pub call: CallId,
@@ -159,14 +161,14 @@ pub struct TurnRequest<'a> {
 pub enum TurnAdmission {
     /// Run it at once, then call `finish`.
     Start(TurnStart),
-    /// It waits behind `position` other calls. Exactly one of these follows: a
+    /// The request waits behind `position` other calls. Exactly one of these follows: a
     /// [`MailboxEffect::Start`] with its call id; its `cancel`; its call id among those that
     /// `take_parked` or `end_all` return.
     Queued {
-        /// 0: it is the next one. Not updated while it waits.
+        /// The number of calls ahead when it was queued. It is not updated.
         position: usize,
     },
-    /// It does not run, and has changed nothing.
+    /// The request does not run, and has changed nothing.
     Refused(TurnRefusal),
 }
 
@@ -177,10 +179,11 @@ pub struct TurnStart {
     pub turn: TurnId,
     /// The activation in which it runs. `Mailboxes::token` makes the fencing token from it.
     pub activation: Activation,
-    /// The app is not known to have this activation. The shell passes this on to the host's
-    /// activation fence. For an exclusive turn it means that there is nothing to `DELETE`. It stays
-    /// true until an entry of the activation ends other than by [`TurnEnd::NotDispatched`]: entries
-    /// of one chain that start together may reach the host in any order.
+    /// Whether the dispatch may open the activation, because the app is not known to have it. The
+    /// shell passes this on to the host's activation fence. For an exclusive turn it means that
+    /// there is nothing to `DELETE`. It stays true until an entry of the activation ends other than
+    /// by [`TurnEnd::NotDispatched`]: entries of one chain that start together may reach the host
+    /// in any order.
     pub opens: bool,
     /// The node that hosts the activation; `None` until `assign_host`.
     pub host: Option<NodeId>,
@@ -196,14 +199,14 @@ pub struct TurnStart {
 /// How an entry of a turn ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TurnEnd {
-    /// The app answered, with a success or an error.
+    /// The app responded, with a success or an error.
     Done,
     /// Provably no byte of the request reached the app.
     NotDispatched,
     /// The host or its app was lost while the app had the request: a handler may still run. The
     /// activation ends.
     Lost,
-    /// Its drain timeout has passed, and the owner has stopped waiting for the app. The activation
+    /// The drain timeout has passed, and the owner has stopped waiting for the app. The activation
     /// may not write, and ends.
     Cut,
 }
@@ -270,7 +273,7 @@ pub enum TurnRefusal {
     /// [`MailboxLimits::activations`] is reached.
     #[error("too many active actors in this partition")]
     TooManyActivations,
-    /// Only for exclusive requests.
+    /// An exclusive request found the actor busy.
     #[error("the actor has a turn running or waiting")]
     TurnRunning,
     /// The call belongs to a turn whose activation is superseded.

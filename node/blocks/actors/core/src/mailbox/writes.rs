@@ -1,4 +1,4 @@
-//! Writes under way, and how they delay an actor's next turn.
+//! In-flight writes, and how they delay an actor's next turn.
 //!
 //! A command that was proposed may take effect at any moment until it is applied, refused, or the
 //! epoch is over. A turn that starts meanwhile could read the state without it and see it appear
@@ -7,7 +7,7 @@
 //!
 //! If the outcome of a write stays unknown, the activation ends, because the app's cached state may
 //! differ from what is stored. No turn starts until each write has its
-//! [`Mailboxes::resolve_write`]. If the log never answers, this node does not lead any more, and
+//! [`Mailboxes::resolve_write`]. If the log never responds, this node does not lead any more, and
 //! `end_all` follows.
 
 use callboard_types::{Activation, ActorKey};
@@ -17,7 +17,8 @@ use super::{EpochPhase, MailboxEffects, MailboxTypeConfig, Mailboxes, TurnRefusa
 use crate::activation::{ActivationLife, EndReason};
 
 impl Mailboxes {
-    /// A command of the actor is about to be proposed. Each is followed by one `resolve_write`.
+    /// Records that a command of the actor is about to be proposed. One `resolve_write` must
+    /// follow.
     ///
     /// # Errors
     ///
@@ -43,8 +44,8 @@ impl Mailboxes {
             .is_some_and(|life| !life.closed)
     }
 
-    /// The activation's instance is gone, but its exclusive turn still has to write something else:
-    /// no write of the instance may begin any more.
+    /// Refuses further writes of the activation, whose instance is gone while its exclusive turn
+    /// still has to write.
     pub fn close_writes(&mut self, actor: &ActorKey, activation: Activation) {
         if let Some(slot) = self.slots.find(actor)
             && let Some(life) = self.slots[slot]
@@ -70,7 +71,8 @@ impl Mailboxes {
             .is_some_and(|slot| self.slots[slot].work.unresolved > 0)
     }
 
-    /// A command cannot take effect any more: it was applied, refused, or dropped from the log.
+    /// Records that a command cannot take effect any more: it was applied, refused, or dropped from
+    /// the log.
     pub fn resolve_write(
         &mut self,
         now: Instant,
@@ -84,6 +86,7 @@ impl Mailboxes {
         if self.slots[slot].work.unresolved == 0 {
             return effects;
         }
+
         self.slots[slot].work.unresolved -= 1;
         self.counts.unresolved -= 1;
         match outcome {
@@ -91,12 +94,13 @@ impl Mailboxes {
             WriteOutcome::Unknown => self.mark_ending(actor, EndReason::WriteUnknown),
             WriteOutcome::Fenced => self.mark_ending(actor, EndReason::WriteFenced),
         }
+
         self.settle(now, slot, &mut effects);
         self.report_drained(&mut effects);
         effects
     }
 
-    /// The actor's slot. Inserts one if there is none.
+    /// Returns the actor's slot, inserting one if there is none.
     pub(super) fn slot_for(&mut self, actor: &ActorKey) -> Result<usize, TurnRefusal> {
         if self.phase == EpochPhase::Ended {
             return Err(TurnRefusal::EpochOver);
@@ -104,6 +108,7 @@ impl Mailboxes {
         if let Some(slot) = self.slots.find(actor) {
             return Ok(slot);
         }
+
         if self.slots.len() >= self.limits.activations {
             return Err(TurnRefusal::TooManyActivations);
         }

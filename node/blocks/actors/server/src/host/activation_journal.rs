@@ -2,9 +2,9 @@
 //! crash reads it, to know which instances may still have old state.
 //!
 //! The node appends one line of JSON and its checksum at a time: `+[namespace,type,id]` before an
-//! actor's first dispatch, `-[…]` after the app has answered its `DELETE`. The file is not synced:
-//! it survives a crash of the process, and a crash of the machine ends the app, too. If the last
-//! line is incomplete, its actor was never dispatched, so the line is ignored. The file is
+//! actor's first dispatch, `-[…]` after the app has responded to its `DELETE`. The file is not
+//! synced: it survives a crash of the process, and a crash of the machine ends the app, too. If the
+//! last line is incomplete, its actor was never dispatched, so the line is ignored. The file is
 //! rewritten when it has many more lines than there are actors.
 //!
 //! Under the host's lock, a change only becomes a step in a queue. The thread that has queued it
@@ -13,7 +13,7 @@
 //!
 //! A rewrite has small steps, too. Each change copies some slots of the fence into a second file,
 //! and its own line goes into both files. After the last slot, the second file replaces the first.
-//! So the first is true at each moment.
+//! So the first is always accurate.
 //!
 //! If the file cannot be written, the node logs an error and continues without it. Stored data does
 //! not depend on it.
@@ -33,17 +33,17 @@ use parking_lot::Mutex;
 const REWRITE_SLACK_LINES: usize = 4_096;
 /// How many slots of the fence one step of a rewrite copies.
 const SLOTS_PER_STEP: usize = 64;
-/// Most lines have fewer bytes.
+/// The initial capacity of a line's buffer, which is enough for most lines.
 const LINE_BYTES: usize = 128;
 
-/// The open file. Only the host's fence keeps the actors in memory: a second list of a million
+/// The open journal. Only the host's fence keeps the actors in memory: a second list of a million
 /// names would be too large.
 pub struct ActivationJournal {
     queue: Arc<JournalQueue>,
     /// The lines of the file, once all steps are written.
     lines: usize,
     rewrite: Option<JournalRewrite>,
-    /// The holder of the host's lock must write the queue.
+    /// Whether the holder of the host's lock must write the queue.
     must_write: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct ActivationJournal {
 /// after the host's lock.
 pub(super) struct JournalWrite(Arc<JournalQueue>);
 
-/// How far a rewrite has come.
+/// The progress of a rewrite.
 #[derive(Default)]
 struct JournalRewrite {
     /// The first slot of the fence that is not copied yet.
@@ -59,6 +59,7 @@ struct JournalRewrite {
     lines: usize,
 }
 
+/// The steps that are not written yet, and the files that they go to.
 struct JournalQueue {
     steps: Mutex<Vec<JournalStep>>,
     /// Locked before the steps are taken, so that they are written in their order.
@@ -78,7 +79,7 @@ enum JournalStep {
 
 struct JournalFiles {
     path: PathBuf,
-    /// `None` after an error, until a rewrite has ended.
+    /// The journal file, or `None` after an error, until a rewrite has ended.
     current: Option<File>,
     next: Option<File>,
 }
@@ -89,7 +90,7 @@ impl ActivationJournal {
     ///
     /// # Errors
     ///
-    /// The file exists and cannot be read, or it cannot be opened for writing. Damaged lines are
+    /// The file exists and cannot be read, or it cannot be opened for writing. Corrupt lines are
     /// only logged.
     pub fn open(path: PathBuf, limits: FenceLimits) -> std::io::Result<(Self, ActivationFence)> {
         let text = match std::fs::read(&path) {
@@ -100,11 +101,13 @@ impl ActivationJournal {
         // A file that other users can read, as after a restore from a backup, is rewritten.
         let is_private =
             std::fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0);
+
         let mut fence = ActivationFence::new(limits);
         let JournalReplay {
             mut lines,
             is_intact,
         } = replay(&path, &text, &mut fence);
+
         let mut files = JournalFiles {
             path,
             current: None,
@@ -125,6 +128,7 @@ impl ActivationJournal {
             files.apply(JournalStep::Finish)?;
             lines = rewrite.lines;
         }
+
         let queue = Arc::new(JournalQueue {
             steps: Mutex::default(),
             files: Mutex::new(files),
@@ -165,7 +169,8 @@ impl ActivationJournal {
         self.must_write |= Arc::strong_count(&self.queue) > 1;
     }
 
-    /// What the holder of the host's lock must do after it has released the lock. `None`: nothing.
+    /// Takes the pending write, which the holder of the host's lock must drop after releasing the
+    /// lock.
     pub(super) fn take_write(&mut self) -> Option<JournalWrite> {
         std::mem::take(&mut self.must_write).then(|| JournalWrite(self.queue.clone()))
     }
@@ -175,6 +180,7 @@ impl ActivationJournal {
         push_line(&mut line, sign, actor);
         self.lines += 1;
         self.must_write = true;
+
         let mut steps = self.queue.steps.lock();
         // A rewrite itself adds a line for each of its steps, even if all slots are free.
         if self.rewrite.is_none()
@@ -187,6 +193,7 @@ impl ActivationJournal {
             steps.push(JournalStep::Append(line));
             return;
         };
+
         // The copy comes first, because the fence may still have the actor that the line removes.
         steps.extend([rewrite.copy(fence), JournalStep::Append(line)]);
         rewrite.lines += 1;
@@ -274,10 +281,11 @@ fn push_line(text: &mut Vec<u8>, sign: u8, actor: &ActorKey) {
 
 struct JournalReplay {
     lines: usize,
-    /// Every line can be read, and the last one has its end.
+    /// Whether every line is valid, and the last one is complete.
     is_intact: bool,
 }
 
+/// Applies the lines of a journal to `fence`, and logs if any is corrupt.
 fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> JournalReplay {
     // A crash can cut off the last line.
     let (mut lines, mut corrupt_lines, mut is_truncated) = (0, 0, false);
@@ -298,6 +306,7 @@ fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> JournalRepla
             _ => fence.remove_leftover(&actor),
         };
     }
+
     if corrupt_lines > 0 {
         tracing::error!(
             path = %path.display(), lines = corrupt_lines,
@@ -305,6 +314,7 @@ fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> JournalRepla
              of actors"
         );
     }
+
     JournalReplay {
         lines,
         is_intact: corrupt_lines == 0 && !is_truncated,
@@ -320,6 +330,7 @@ fn parse_line(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
         .chars()
         .next()
         .filter(|sign| matches!(sign, '+' | '-'))?;
+
     let shared = |text: &str, last: &Arc<str>| {
         if *text == **last {
             last.clone()
@@ -334,6 +345,7 @@ fn parse_line(text: &[u8], last: &ActorKey) -> Option<(char, ActorKey)> {
             actor_id,
         )
     };
+
     // A name with escapes cannot be read in place.
     let plain = serde_json::from_str(parts).map(key);
     let actor = plain.or_else(|_| {

@@ -1,4 +1,4 @@
-//! The handle of the host: it runs jobs in the app, and answers questions about its instances.
+//! The handle of the host: it runs jobs in the app, and reports on its instances.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
@@ -82,11 +82,13 @@ impl ActorHost {
             tasks.clone(),
         ));
         let (memory, timers) = (MemoryMonitor::watch(&tasks), HostTimers::new(limits.timers));
+
         tasks.spawn(
             TaskKind::Service,
             "host-removals",
             remover.clone().remove_doubtful(),
         );
+
         Self {
             inner: Arc::new(ActorHostInner {
                 instances,
@@ -113,7 +115,7 @@ impl ActorHost {
         &self.inner.counters
     }
 
-    /// What this node remembers of recent calls.
+    /// The statistics of this node's recent calls.
     pub(crate) fn stats(&self) -> &CallStats {
         self.inner.instances.app.stats()
     }
@@ -128,7 +130,7 @@ impl ActorHost {
         &self.inner.timers
     }
 
-    /// What the app channel knows of the app: whether it runs, and which types it hosts.
+    /// Subscribes to the state of the app: whether it runs, and which types it hosts.
     pub fn app(&self) -> watch::Receiver<AppView> {
         self.inner.instances.view.clone()
     }
@@ -138,7 +140,7 @@ impl ActorHost {
         self.inner.instances.app.may_host()
     }
 
-    /// Why the app cannot be asked for its types, if this node has an app.
+    /// The reason why the app cannot be queried for its types, if this node has an app.
     pub(crate) fn unavailable_reason(&self) -> Option<String> {
         self.inner.instances.app.unavailable_reason()
     }
@@ -189,7 +191,8 @@ impl ActorHost {
         let (app, job) = (app.clone(), name.to_owned());
         let work =
             async move { tokio::time::timeout(limit, app.run_job(&job, data, headers)).await };
-        // Like a turn, the job goes on if its caller leaves.
+
+        // Like a turn, the job continues if its caller leaves.
         match self
             .inner
             .tasks
@@ -226,8 +229,8 @@ impl ActorHost {
         self.table().fence.has_turn(actor)
     }
 
-    /// See
-    /// [`ActivationFence::is_in_turn`](callboard_actors_core::fence::ActivationFence::is_in_turn).
+    /// Whether the app runs a turn of the actor, even one that was cut off. A deactivation does not
+    /// count.
     pub(crate) fn is_in_turn(&self, actor: &ActorKey) -> bool {
         self.table().fence.is_in_turn(actor)
     }
@@ -249,8 +252,8 @@ impl ActorHost {
         self.instance(actor) == Some(0)
     }
 
-    /// Token and number for the next write of the actor's instance, and the number of the instance.
-    /// The caller must hold the actor's [`WriteLock`](super::write_lock::WriteLock).
+    /// Returns the token and number for the next write of the actor's instance, and the number of
+    /// the instance. The caller must hold the actor's [`WriteLock`](super::write_lock::WriteLock).
     pub(crate) fn write_token(&self, actor: &ActorKey) -> (WriteToken, Option<u64>) {
         let mut table = self.table();
         (
@@ -259,8 +262,8 @@ impl ActorHost {
         )
     }
 
-    /// Like [`Self::write_token`], if the actor still has this instance and that has got a token
-    /// other than `former`.
+    /// Returns a token and number like [`Self::write_token`], if the actor still has this instance
+    /// and its token differs from `former`.
     pub(crate) fn renewed_token(
         &self,
         actor: &ActorKey,
@@ -271,13 +274,14 @@ impl ActorHost {
         if table.fence.instance_number(actor) != instance {
             return None;
         }
+
         match table.fence.token_for_write(actor) {
             WriteToken::Token(token, number) if token != former => Some((token, number)),
             WriteToken::Token(..) | WriteToken::Missing | WriteToken::Sealed => None,
         }
     }
 
-    /// The write that got this token has ended. The caller still holds the lock.
+    /// Records the end of the write that got this token. The caller still holds the lock.
     pub(crate) fn finish_write(
         &self,
         actor: &ActorKey,
@@ -287,7 +291,7 @@ impl ActorHost {
         self.table().fence.finish_write(actor, token, response);
     }
 
-    /// Answers a read of the app from the state that has come with the running turn, if that is
+    /// Serves a read of the app from the state that has come with the running turn, if that is
     /// still current.
     pub(crate) fn read_carried(&self, actor: &ActorKey, key: &str) -> CarriedRead {
         let read = self
@@ -311,6 +315,7 @@ impl ActorHost {
                 clock::monotonic().saturating_add(ADOPTION_TIMEOUT),
             );
         }
+
         let mut report = table.fence.succeed(
             seal.partition,
             seal.recovery_generation,
@@ -349,7 +354,7 @@ impl ActorHost {
         self.table().fence.mark_lapsed(session, partition)
     }
 
-    /// See
+    /// Whether the host still needs the leases of this session. See
     /// [`ActivationFence::needs_leases`](callboard_actors_core::fence::ActivationFence::needs_leases).
     pub(crate) fn needs_leases(&self, session: SessionId) -> bool {
         self.table().fence.needs_leases(session)
@@ -365,8 +370,8 @@ impl ActorHost {
     }
 }
 
-/// The error for a broken connection: `Lost` if the app has ended, `Silent` if it still runs.
-/// `before`: the app's state when it was called.
+/// Returns the error for a broken connection: `Lost` if the app has ended, `Silent` if it still
+/// runs. `before` is the app's state when it was called.
 pub(super) async fn classify_lost_connection(
     reason: String,
     before: &AppView,
@@ -383,8 +388,8 @@ pub(super) async fn classify_lost_connection(
     }
 }
 
-/// Logs the failure on the app's own node, for its developer. The owner, which tries again, may be
-/// on another node.
+/// Logs a failed callback on the app's own node, for its developer. The owner, which tries again,
+/// may be on another node.
 pub(super) fn report_failure<E>(
     callback: &str,
     of: &dyn Display,

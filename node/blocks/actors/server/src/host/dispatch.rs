@@ -1,6 +1,6 @@
 //! Runs one request of a turn in the app, if the activation fence admits it.
 //!
-//! A request that is under way is a value that reports its end to the fence when it is dropped. So
+//! An in-flight request is a value that reports its end to the fence when it is dropped. So
 //! neither a panic nor a shutdown leaves an actor blocked.
 
 use std::fmt::Debug;
@@ -33,7 +33,7 @@ use crate::counters::Callback;
 use crate::protocol::host_error::Error;
 use crate::protocol::{CrowdedHost, StateWasRead, TURN_WAIT, TickRef};
 
-/// Up to this many actors stay active even if memory is short.
+/// The number of actors that stay active even if memory is short.
 const MIN_RESIDENT_ACTORS: usize = 1_000;
 
 /// One request of a turn, on its way to the app.
@@ -98,6 +98,7 @@ impl ActorHost {
             if self.handlers().is_quarantined(actor) {
                 return Err(Error::Quarantined);
             }
+
             // Created before the fence is asked, so that no removal is missed. It costs nothing
             // unless it is awaited.
             let removed = self.inner.instances.removed.notified();
@@ -142,6 +143,7 @@ impl ActorHost {
         if let Some(state) = turn.state {
             self.table().fence.carry(actor, pass, state);
         }
+
         if turn
             .tick
             .as_ref()
@@ -166,6 +168,7 @@ impl ActorHost {
             .run_to_completion("turn-in-app", in_flight.run(turn.call, permitted))
             .until_stop()
             .await;
+
         self.inner.counters.record_turn(
             &actor.actor_type,
             clock::monotonic().saturating_since(began),
@@ -176,6 +179,7 @@ impl ActorHost {
                 .record_firing(callback, &actor.actor_type, &response);
             report_failure(callback.name(), actor, &response);
         }
+
         let mut response = response?;
         if is_crowded {
             response.extensions_mut().insert(CrowdedHost);
@@ -225,7 +229,7 @@ async fn wait_for_previous<T>(
 /// Whether a turn's request reached the app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RequestDelivery {
-    /// It certainly did not.
+    /// The request certainly did not reach the app.
     NotSent,
     MaybeSent,
 }
@@ -249,13 +253,15 @@ impl InFlightTurn {
     ) -> Result<Response<Bytes>, Error> {
         let instances = &self.instances;
         let record = DispatchRecord::begin(instances.app.stats(), &self.actor, &mut call);
-        // For a reminder, an app that has ended differs from an app that does not answer: only the
+
+        // For a reminder, an app that has ended differs from an app that does not respond: only the
         // second uses up an attempt. The end of the app is noticed a moment after its connections
         // break, so remember how the app was before.
         let app = call
             .headers
             .has_rare(&OCCURRENCE)
             .then(|| (instances.view.borrow().clone(), instances.view.clone()));
+
         let may_send = || {
             self.pass
                 .is_some_and(|pass| instances.table().fence.may_send(&self.actor, pass))
@@ -268,6 +274,7 @@ impl InFlightTurn {
             lapsed.store(!permits, Ordering::Relaxed);
             permits && may_send()
         };
+
         let commits = if self.is_gated {
             HandlerCommits::AtTurnEnd
         } else {
@@ -287,6 +294,7 @@ impl InFlightTurn {
                 instances.turn_limit.as_secs()
             )))
         });
+
         if result.is_ok() && instances.table().fence.is_cut_off(&self.actor) {
             handler.end_too_late();
         } else {
@@ -311,6 +319,7 @@ impl InFlightTurn {
                 | AppError::TooLarge { .. },
             ) => RequestDelivery::MaybeSent,
         });
+
         let result = match (result, app) {
             (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),
             (Err(AppError::Lost(reason)), Some((before, app))) => {
@@ -345,6 +354,7 @@ impl InFlightTurn {
         self.release_pass(delivery);
     }
 
+    /// Reports the end of the turn to the fence, once, and wakes the tasks that wait for it.
     fn release_pass(&mut self, delivery: RequestDelivery) {
         let Some(pass) = self.pass.take() else { return };
         let instances = &self.instances;
@@ -353,6 +363,7 @@ impl InFlightTurn {
             RequestDelivery::NotSent => table.fence.cancel_turn(&self.actor, pass),
             RequestDelivery::MaybeSent => table.fence.end_turn(&self.actor, pass),
         };
+
         if delivery == RequestDelivery::NotSent
             && progress == RemovalProgress::Gone
             && table.fence.instance_number(&self.actor).is_none()
@@ -361,6 +372,7 @@ impl InFlightTurn {
         }
         let watched = table.is_watched_end(&self.actor, progress);
         drop(table);
+
         if progress == RemovalProgress::Gone {
             instances.removed.notify_waiters();
         }
@@ -385,12 +397,13 @@ struct DispatchRecord {
 }
 
 impl DispatchRecord {
-    /// If the trace is recorded, the headers of `call` then name the new span.
+    /// Starts the record. If the trace is recorded, the headers of `call` then name the new span.
     fn begin(stats: &CallStats, actor: &ActorKey, call: &mut AppCall) -> Self {
         let path = call.uri.path();
         let name = || format!("CallActor/{}/{}", actor.actor_type, method_from_path(path));
         let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
         span.set_attribute("url.path", path);
+
         let sent = SpanContext::from_headers(&call.headers);
         let chain = call
             .headers

@@ -3,7 +3,7 @@
 //!
 //! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record
 //! for each slot of the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn
-//! overwrites one record before its request and after its response. So the file needs no more room
+//! overwrites one record before its request and after its response. So the file needs no more space
 //! on a full disk, and threads need no common lock.
 //!
 //! The file is not synced: the kernel keeps it when the process ends. After a restart of the
@@ -28,9 +28,9 @@ use callboard_base::clock;
 use callboard_os::checksum;
 
 const VERSION: u8 = 1;
-/// It divides the size of a page, so `kill -9` cannot tear a record.
+/// The size of a record. It divides the size of a page, so `kill -9` cannot tear a record.
 const RECORD_BYTES: usize = 64;
-/// The file grows by so many slots.
+/// The number of slots by which the file grows.
 const GROWTH_SLOTS: usize = 256;
 const BOOT_ID_BYTES: usize = 36;
 
@@ -41,11 +41,11 @@ const GATED: u8 = 4;
 const REPEATED: u8 = 8;
 const FAILED: u8 = 16;
 
-/// What an earlier process has left.
+/// The content of the file that an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecordedHandlers {
-    /// The state of a handler is `Running` if it may still run. `written`: the time since boot of
-    /// the last change.
+    /// The file is valid. The state of a handler is `Running` if it may still run. `written`: the
+    /// time since boot of the last change.
     Listed {
         handlers: Vec<AppHandler>,
         written: Duration,
@@ -60,7 +60,7 @@ pub(super) enum RecordedHandlers {
 pub(super) struct HandlerFile {
     path: PathBuf,
     file: File,
-    /// A write has failed. The file then counts as damaged, and is not written any more.
+    /// Whether a write has failed. The file then counts as corrupt, and is not written any more.
     has_failed: AtomicBool,
 }
 
@@ -84,6 +84,7 @@ impl HandlerFile {
             .flat_map(|slot| encode(handlers.get(slot)))
             .collect();
         let header = encode_header(slots);
+
         let file = OpenOptions::new()
             .write(true)
             .create(true)
@@ -95,6 +96,7 @@ impl HandlerFile {
             file,
             has_failed: AtomicBool::new(false),
         };
+
         file.write_at(1, &records);
         file.write_at(0, &header);
         Ok((file, slots))
@@ -117,6 +119,7 @@ impl HandlerFile {
         if self.has_failed.load(Ordering::Relaxed) {
             return;
         }
+
         if let Err(error) = self
             .file
             .write_all_at(bytes, (record * RECORD_BYTES) as u64)
@@ -135,7 +138,7 @@ impl HandlerFile {
     }
 }
 
-/// Zeros if the system has none.
+/// Reads the kernel's boot id, or returns zeros if the system has none.
 fn boot_id() -> [u8; BOOT_ID_BYTES] {
     let text = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.first_chunk().copied().unwrap_or([0; BOOT_ID_BYTES])
@@ -167,6 +170,7 @@ fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
             HandlerState::CutOff => 0,
             HandlerState::Failed => FAILED,
         };
+
         bytes.put_u8(USED | state | flag(GATED, is_gated) | flag(REPEATED, is_repeated));
         bytes.put_u64(actor.0);
         bytes.put_u128(context.turn.map_or(0, |turn| turn.trace));
@@ -176,12 +180,13 @@ fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
     finish_record(bytes)
 }
 
+/// Pads a record to its full size and appends its checksum.
 fn finish_record(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.resize(RECORD_BYTES - size_of::<u32>(), 0);
     checksum::seal_bytes(bytes)
 }
 
-/// `None` if the file is damaged or too short.
+/// Decodes the file. Returns `None` if it is corrupt or too short.
 fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
     let mut records = bytes.chunks_exact(RECORD_BYTES).map(checksum::open_bytes);
     let mut header = records.next()??.strip_prefix(&[VERSION])?;
@@ -189,6 +194,7 @@ fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
     if !header.starts_with(&boot_id()) {
         return Some(RecordedHandlers::FromEarlierBoot);
     }
+
     let mut handlers = Vec::new();
     let mut written = Duration::ZERO;
     for _ in 0..slots {
@@ -199,7 +205,7 @@ fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
     Some(RecordedHandlers::Listed { handlers, written })
 }
 
-/// `None` if the slot is free.
+/// Decodes one record. Returns `None` if the slot is free.
 fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
     let flags = Some(record.get_u8()).filter(|flags| flags & USED != 0)?;
     let actor = ActorDigest(record.get_u64());
@@ -209,6 +215,7 @@ fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
     })
     .filter(|turn| turn.trace != 0);
     let chain = Some(record.get_u64()).filter(|chain| *chain != 0);
+
     Some(AppHandler {
         actor,
         context: TurnContext { turn, chain },

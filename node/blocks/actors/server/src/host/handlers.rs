@@ -31,7 +31,7 @@ pub(crate) struct AppHandlers {
     file: HandlerFile,
     app: AppChannel,
     view: watch::Receiver<AppView>,
-    /// `--orphan-timeout`.
+    /// How long an orphan may still run (`--orphan-timeout`).
     pub orphan_timeout: Duration,
 }
 
@@ -67,6 +67,7 @@ impl AppHandlers {
             }
             table.inherit(handler);
         }
+
         let list = Mutex::new(HandlerList {
             table,
             slots: leftovers.slots,
@@ -80,7 +81,7 @@ impl AppHandlers {
         }
     }
 
-    /// Lists the handler of a request with this context. It is in the file when this returns.
+    /// Registers the handler of a request with this context. It is in the file when this returns.
     pub(super) fn begin(
         &self,
         actor: &ActorKey,
@@ -94,6 +95,7 @@ impl AppHandlers {
             is_repeated: false,
             state: HandlerState::Running,
         };
+
         let slot = self.change(|list| {
             let slot = list.table.begin(actor, handler);
             if slot >= list.slots {
@@ -102,6 +104,7 @@ impl AppHandlers {
             slot
         });
         self.file.write(slot, Some(&handler));
+
         RunningHandler {
             handlers: self,
             slot,
@@ -115,7 +118,7 @@ impl AppHandlers {
         self.list.lock().table.is_quarantined(actor, || self.now())
     }
 
-    /// See [`HandlerTable::origin`].
+    /// Determines where a write of the app comes from. See [`HandlerTable::origin`].
     pub fn origin(
         &self,
         actor: &ActorKey,
@@ -128,7 +131,7 @@ impl AppHandlers {
             .origin(actor, context, target, || self.now())
     }
 
-    /// See [`HandlerTable::is_in_doubt`].
+    /// Whether a write may come from a disconnected handler. See [`HandlerTable::is_in_doubt`].
     pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext) -> bool {
         self.list
             .lock()
@@ -136,17 +139,19 @@ impl AppHandlers {
             .is_in_doubt(actor, context, || self.now())
     }
 
-    /// See [`HandlerTable::gated_turn`].
+    /// Returns the actor whose running, gated turn this span belongs to. See
+    /// [`HandlerTable::gated_turn`].
     pub fn gated_turn(&self, span: SpanContext) -> Result<Option<ActorKey>, OrphanWrite> {
         self.list.lock().table.gated_turn(turn_mark(span))
     }
 
-    /// See [`HandlerTable::cut_off`].
+    /// Cuts off the actor's running turns. See [`HandlerTable::cut_off`].
     pub(super) fn cut_off(&self, actor: &ActorKey) {
         self.list.lock().table.cut_off(actor);
     }
 
-    /// Notes in the file which quarantines are over. Returns the others.
+    /// Records in the file which quarantines are over. Returns the actors that are still
+    /// quarantined.
     pub fn expire(&self) -> BTreeSet<ActorDigest> {
         self.change(|list| list.table.expire(self.now()))
     }
@@ -170,7 +175,7 @@ impl AppHandlers {
     }
 }
 
-/// The context of a request with this span and these headers.
+/// Builds the context of a request with this span and these headers.
 pub(crate) fn turn_context(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
     TurnContext::new(
         span.map(turn_mark),
@@ -185,24 +190,26 @@ fn turn_mark(span: SpanContext) -> TurnMark {
     }
 }
 
+/// How the host's wait for a handler has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HandlerEnd {
-    /// The app has answered, or has not got the request.
+    /// The app has responded, or never received the request.
     Complete,
     CutOff,
     Failed,
     /// The app's server has stopped waiting for the handler.
     Disconnected,
-    /// The node has given the request up.
+    /// The node has abandoned the request.
     Abandoned,
 }
 
 impl HandlerEnd {
-    /// A timeout middleware or a proxy answers in place of a slow handler, which then runs on.
+    /// Classifies a response. A timeout middleware or a proxy responds in place of a slow handler,
+    /// which then keeps running.
     fn from_status(status: StatusCode) -> Self {
         match status.as_u16() {
             408 | 502..=504 => Self::Disconnected,
-            // Some middleware answers with 500, but so does every handler that has thrown an
+            // Some middleware responds with 500, but so does every handler that has thrown an
             // exception.
             500.. => Self::Failed,
             _ => Self::Complete,
@@ -221,7 +228,7 @@ pub(super) struct RunningHandler<'a> {
 }
 
 impl RunningHandler<'_> {
-    /// The request has ended with this response or error.
+    /// Records the response or error with which the request has ended.
     pub fn end(mut self, response: &Result<Response<Bytes>, AppError>) {
         self.end = match response {
             Ok(response) => HandlerEnd::from_status(response.status()),
@@ -240,7 +247,7 @@ impl RunningHandler<'_> {
         };
     }
 
-    /// The app has answered after a move has cut the turn off.
+    /// Records that the app has responded after a move cut the turn off.
     pub fn end_too_late(mut self) {
         self.end = HandlerEnd::CutOff;
     }
@@ -256,6 +263,7 @@ impl Drop for RunningHandler<'_> {
                 ..now
             }
         };
+
         let state = match self.end {
             HandlerEnd::Complete => {
                 // The file comes first: another thread may take the slot as soon as it is free.

@@ -24,7 +24,7 @@ use super::activation_journal::{ActivationJournal, JournalWrite};
 use super::handlers::AppHandlers;
 use super::left_actors::LeftoverActors;
 
-/// After a connection to the app broke, the node knows within this time whether the app has ended.
+/// The time after a broken connection within which the node knows whether the app has ended.
 pub(super) const EXIT_DETECTION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The instances in this node's app, and the channel to them.
@@ -41,12 +41,13 @@ pub(super) struct HostedInstances {
     pub handlers: AppHandlers,
 }
 
+/// The fence, its journal, and the state of the app that they reflect.
 pub(super) struct HostTable {
     pub fence: ActivationFence,
     journal: ActivationJournal,
     /// The number of the app's process that the fence knows of.
     app_process: u64,
-    /// The fence knows that this process has closed its port.
+    /// Whether the fence knows that this process has closed its port.
     is_app_closing: bool,
     /// When a process of the app has closed its port while it ran requests. `None` once the next
     /// one has got an actor.
@@ -109,6 +110,7 @@ impl HostedInstances {
             watched_for_quiet: HashSet::new(),
             adoption_deadlines: BTreeMap::new(),
         });
+
         let handlers = AppHandlers::new(handlers, app.clone(), orphan_timeout);
         Self {
             view: app.watch(),
@@ -121,8 +123,8 @@ impl HostedInstances {
         }
     }
 
-    /// Asks the fence. A new actor is in the journal's file when this returns, so before its first
-    /// request goes to the app.
+    /// Returns the fence's verdict on a dispatch. A new actor is in the journal's file when this
+    /// returns, so before its first request goes to the app.
     pub fn open(&self, actor: &ActorKey, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
         let HostTable {
             fence,
@@ -135,6 +137,7 @@ impl HostedInstances {
             // added the actor.
             journal.wait_for_others();
         }
+
         let verdict = fence.open(actor, dispatch);
         if let DispatchVerdict::Go { record: true, .. } = verdict {
             journal.add(actor, fence);
@@ -160,6 +163,7 @@ impl HostedInstances {
         if let Some(streams) = streams {
             table.update_streams(streams);
         }
+
         if table.app_process != app_process {
             (table.app_process, table.is_app_closing) = (app_process, false);
             let gone = table.fence.on_app_gone();
@@ -174,6 +178,7 @@ impl HostedInstances {
                 );
             }
         }
+
         if is_closing && !table.is_app_closing {
             table.is_app_closing = true;
             table.closed_at = Some(clock::monotonic());
@@ -184,6 +189,7 @@ impl HostedInstances {
                 "the app ends: its active actors without a turn are gone"
             );
         }
+
         LockedHostTable {
             table,
             _write: None,
@@ -192,7 +198,7 @@ impl HostedInstances {
 }
 
 impl HostTable {
-    /// The app no longer has an instance of the actor.
+    /// Records in the journal that the app no longer has an instance of the actor.
     pub fn record_removed(&mut self, actor: &ActorKey) {
         self.journal.remove(actor, &self.fence);
     }
@@ -233,7 +239,8 @@ impl HostTable {
         }
     }
 
-    /// Whether the actor's last turn has ended and a task waits for that.
+    /// Whether the actor's last turn has ended and a task waits for that. If so, the watch is
+    /// removed.
     pub fn is_watched_end(&mut self, actor: &ActorKey, in_flight: RemovalProgress) -> bool {
         match in_flight {
             RemovalProgress::Running(_) => false,

@@ -26,7 +26,7 @@ pub struct LeftoverActors {
 pub(super) struct LeftoverHandlers {
     pub file: HandlerFile,
     pub slots: usize,
-    /// In the order of their slots. Those in the state `Running` are orphans.
+    /// The handlers, in the order of their slots. Those in the state `Running` are orphans.
     pub listed: Vec<AppHandler>,
 }
 
@@ -35,8 +35,8 @@ impl LeftoverActors {
     ///
     /// # Errors
     ///
-    /// The journal cannot be read, or one of the files cannot be opened for writing. Damage is only
-    /// logged.
+    /// The journal cannot be read, or one of the files cannot be opened for writing. Corruption is
+    /// only logged.
     pub fn read(
         directory: &Path,
         age: DirectoryAge,
@@ -48,6 +48,7 @@ impl LeftoverActors {
         let path = directory.join(HANDLERS_FILE);
         let recorded = HandlerFile::read(&path);
         let has_ended = !fence.is_empty() && has_app_ended(&recorded, app);
+
         let mut listed = match recorded {
             RecordedHandlers::Listed { handlers, .. } => handlers,
             RecordedHandlers::Missing if age == DirectoryAge::New && fence.is_empty() => Vec::new(),
@@ -67,6 +68,7 @@ impl LeftoverActors {
                 }]
             }
         };
+
         if has_ended {
             // Some SDKs crash on a `DELETE` of an actor that their process has never had.
             fence.on_app_gone();
@@ -76,6 +78,7 @@ impl LeftoverActors {
                 .iter_mut()
                 .for_each(|handler| handler.state = HandlerState::CutOff);
         }
+
         let (file, slots) = HandlerFile::create(path, &listed)?;
         Ok(Self {
             journal,
@@ -103,7 +106,7 @@ fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
     }
 }
 
-/// An app without a port is assumed to be.
+/// Whether the app runs on this machine. An app without a port is assumed to.
 fn is_on_this_machine(app: Option<&AppConfig>) -> bool {
     app.is_none_or(|app| app.loopback_address().is_some())
 }

@@ -6,7 +6,7 @@
 //! still runs may still write state. The instance gets its `DELETE` after the handler has ended:
 //! from the next dispatch of the actor, or from the task in the background.
 //!
-//! Each removal runs in a task of its own, so it goes on if its caller leaves.
+//! Each removal runs in a task of its own, so it continues if its caller leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -36,11 +36,11 @@ use crate::counters::HostCounters;
 /// How many doubtful instances are removed at a time, and a few more of each type. The app must
 /// still have time for calls.
 const MAX_CONCURRENT_REMOVALS: usize = 256;
-/// The pause before the host tries again to remove the remaining instances.
+/// The interval at which the host retries the remaining removals.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an actor that moves waits for its old app to answer the `DELETE`. The `DELETE` itself
-/// goes on. The actor need not wait for it, because what the old app still does for the actor has
-/// no effect.
+/// How long an actor that moves waits for its old app to respond to the `DELETE`. The `DELETE`
+/// itself continues. The actor need not wait for it, because what the old app still does for the
+/// actor has no effect.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the host waits for the response to a `DELETE`. Without a response, the instance stays
 /// sealed.
@@ -62,7 +62,7 @@ pub(crate) enum OngoingTurns {
 pub(crate) struct InstanceRemover {
     instances: Arc<HostedInstances>,
     counters: HostCounters,
-    /// For the removals of doubtful instances, by actor type.
+    /// The permits for the removals of doubtful instances, by actor type.
     permits: PermitShares,
     tasks: Tasks,
 }
@@ -81,8 +81,8 @@ impl InstanceRemover {
         }
     }
 
-    /// Ends an activation because its owner asks for it. Returns whether the app has answered the
-    /// `DELETE`.
+    /// Ends an activation because its owner asks for it. Returns whether the app has responded to
+    /// the `DELETE`.
     pub async fn deactivate(
         self: &Arc<Self>,
         actor: &ActorKey,
@@ -115,6 +115,7 @@ impl InstanceRemover {
                 }
                 verdict
             };
+
             match verdict {
                 CloseVerdict::Delete(removal) => {
                     if ongoing == OngoingTurns::Cut {
@@ -156,9 +157,12 @@ impl InstanceRemover {
             // The caller may have left.
             let _ = done.send(response);
         });
+
         response.await.unwrap_or(DeleteResponse::Missing)
     }
 
+    /// Waits for the instance's turns, sends the `DELETE` if it is still needed, and reports the
+    /// result to the fence.
     async fn run_removal(&self, actor: &ActorKey, removal: InstanceRemoval) -> DeleteResponse {
         if removal.in_flight > 0 {
             // Each request ends within its own limit, but a reentrant one may have begun after the
@@ -169,6 +173,7 @@ impl InstanceRemover {
                 self.cut_off(&mut table, actor);
             }
         }
+
         let unfinished = UnfinishedRemoval {
             instances: &self.instances,
             actor,
@@ -209,6 +214,7 @@ impl InstanceRemover {
         } else {
             DeleteResponse::Received
         };
+
         unfinished.end(outcome);
         outcome
     }
@@ -225,6 +231,7 @@ impl InstanceRemover {
             .instances
             .handlers
             .begin(actor, context, HandlerCommits::EachWrite);
+
         let result = tokio::time::timeout(
             DELETE_TIMEOUT,
             self.instances.app.call_ignoring_health(request),
@@ -237,6 +244,7 @@ impl InstanceRemover {
             )))
         };
         let response = result.unwrap_or_else(timed_out);
+
         handler.end(&response);
         response
     }
@@ -270,6 +278,7 @@ impl InstanceRemover {
                 }
                 table.fence.begin_removal(actor)
             };
+
             match removal {
                 Some(removal) => {
                     self.remove(actor, removal).await;
@@ -322,6 +331,7 @@ impl InstanceRemover {
                         }
                     }
                 }
+
                 self.instances.table().expire_adoptions(clock::monotonic());
                 if self.instances.view.borrow().healthy {
                     for (actor_type, sealed) in self.sealed_by_type(&in_round) {
@@ -331,6 +341,7 @@ impl InstanceRemover {
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = self.tasks.stopping() => {}
@@ -340,7 +351,7 @@ impl InstanceRemover {
 
     /// Removes doubtful instances of one type for a while, and returns the type.
     async fn run_round(self: &Arc<Self>, actor_type: Arc<str>, sealed: Vec<ActorKey>) -> Arc<str> {
-        // A removal that waits for a long turn goes on in its own task, and does not hold up the
+        // A removal that waits for a long turn continues in its own task, and does not hold up the
         // next ones.
         let _elapsed = tokio::time::timeout(DELETE_TIMEOUT, self.remove_each(sealed)).await;
         actor_type
@@ -367,6 +378,7 @@ impl InstanceRemover {
             .table()
             .fence
             .pending_removals(usize::MAX, is_removable);
+
         let mut by_type: BTreeMap<Arc<str>, Vec<ActorKey>> = BTreeMap::new();
         for actor in sealed
             .into_iter()
@@ -394,8 +406,8 @@ impl InstanceRemover {
     }
 }
 
-/// A removal that is under way. If a panic drops it before [`end`](Self::end), it counts as not
-/// answered.
+/// A removal in progress, which reports to the fence when dropped. If a panic drops it before
+/// [`end`](Self::end), it reports that the app did not respond.
 struct UnfinishedRemoval<'a> {
     instances: &'a HostedInstances,
     actor: &'a ActorKey,
@@ -423,11 +435,12 @@ impl Drop for UnfinishedRemoval<'_> {
             .fence
             .finish_removal(self.actor, self.removal.id, self.response);
         drop(table);
+
         self.instances.removed.notify_waiters();
     }
 }
 
-/// `DELETE /actors/{type}/{id}`
+/// Builds `DELETE /actors/{type}/{id}`.
 fn delete_request(actor: &ActorKey) -> Request<Bytes> {
     let mut request = Request::new(Bytes::new());
     *request.method_mut() = Method::DELETE;

@@ -1,4 +1,4 @@
-//! Answers requests from owners on other nodes: converts the message, calls the host, converts the
+//! Handles requests from owners on other nodes: converts the message, calls the host, converts the
 //! result.
 
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl HostService {
     /// # Errors
     ///
     /// The message is invalid, the lease from the owner has expired, the fence refuses the token,
-    /// or the app does not answer.
+    /// or the app does not respond.
     pub async fn dispatch(
         self: Arc<Self>,
         from: Arc<PeerId>,
@@ -49,6 +49,7 @@ impl HostService {
         let actor = convert::decode_actor(message.actor)?;
         let token = convert::decode_token(self.cluster, message.token)?;
         let call = convert::decode_request(message.request)?;
+
         let session = SessionId {
             owner: from.node,
             number: message.session,
@@ -64,6 +65,7 @@ impl HostService {
             state: message.state.map(convert::decode_carried).map(Box::new),
             call,
         };
+
         let response = if self.sessions.ensure_lease(session, token.partition).await {
             let sessions = self.sessions.clone();
             let permitted = move || sessions.permits(session, token.partition);
@@ -76,7 +78,7 @@ impl HostService {
             .map_err(|error| failure::encode_host_error(&error).into())
     }
 
-    /// Ends an activation, and says whether the app has answered the `DELETE`.
+    /// Ends an activation, and says whether the app has responded to the `DELETE`.
     ///
     /// # Errors
     ///
@@ -120,6 +122,7 @@ impl HostService {
             owner: from.node,
             number: message.session,
         };
+
         let mut lives = Vec::with_capacity(message.tokens.len());
         for token in message.tokens {
             let actor = convert::decode_actor(token.actor)?;
@@ -134,7 +137,7 @@ impl HostService {
         Ok(wire::Retokened { lives })
     }
 
-    /// Answers when no turn of the actor's instance runs any more, or when the limit has passed.
+    /// Responds when no turn of the actor's instance runs any more, or when the limit has passed.
     ///
     /// # Errors
     ///
@@ -156,7 +159,7 @@ impl HostService {
     ///
     /// # Errors
     ///
-    /// A header is invalid, the node has another app by now, or the app does not answer.
+    /// A header is invalid, the node has another app by now, or the app does not respond.
     pub async fn run_job(
         self: Arc<Self>,
         message: wire::RunJob,
@@ -172,6 +175,7 @@ impl HostService {
             type_url,
             value: data.into(),
         };
+
         let response = self
             .host
             .run_job(&app_id, &name, data, convert::decode_headers(headers)?)

@@ -2,11 +2,12 @@
 //! renews the leases of the partitions that the owner confirms.
 //!
 //! It pings only while the app has actors of that owner, or has lately had a request from it.
-//! Otherwise the session *rests*: its leases end, and the owner's next request waits for one ping.
-//! So an owner's load follows its actors, and not the number of sidecars.
+//! Otherwise the session is *idle*: its leases end, and the owner's next request waits for one
+//! ping. So an owner's load follows its actors, and not the number of sidecars.
 //!
-//! On a node that stops, a session rests as soon as its last actor is gone. If the node ended with
-//! a lease, a partition that moves at that moment would have to wait for the end of that lease.
+//! On a node that stops, a session goes idle as soon as its last actor is gone. If the node ended
+//! with a lease, a partition that moves at that moment would have to wait for the end of that
+//! lease.
 //!
 //! A request of another node's owner may reach the app only while the lease is valid;
 //! `HostSessions::permits` checks that right before the first byte. When a lease expires, the fence
@@ -31,11 +32,11 @@ use tokio::sync::{Notify, watch};
 
 use super::actor_host::ActorHost;
 
-/// The pause between two pings of one owner. Three pings in a row may get lost before the lease
+/// The interval between two pings of one owner. Three pings in a row may get lost before the lease
 /// expires.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(200);
-/// A session rests after between one and two times this without a request, unless the app has
-/// actors of it.
+/// The length of a ping period. A session goes idle after one to two periods without a request,
+/// unless the app has actors of it.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check an owner that gossip no longer lists but that still confirms partitions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +54,7 @@ struct HostSessionsInner {
     host: ActorHost,
     node_client: Arc<dyn NodeClient>,
     table: Mutex<OwnerLeases>,
-    /// For each owner with a session: notified by each of its requests.
+    /// A signal for each owner with a session, notified by each of its requests.
     requests: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
     /// Wakes the task that watches for expired leases, because a lease was added or renewed.
     confirmed: Notify,
@@ -84,6 +85,7 @@ impl HostSessions {
         let sessions = Self {
             inner: Arc::new(inner),
         };
+
         tasks.spawn(
             TaskKind::Service,
             "host-sessions",
@@ -108,10 +110,11 @@ impl HostSessions {
         )
     }
 
-    /// Like [`permits`](Self::permits), but if there is no valid lease, pings the owner first.
+    /// Checks [`permits`](Self::permits), pinging the owner first if there is no valid lease.
     pub(super) async fn ensure_lease(&self, session: SessionId, partition: PartitionId) -> bool {
         // Also for an old session: the next ping tells the owner the current one.
         self.wake(session.owner);
+
         let permit = self
             .inner
             .table
@@ -127,7 +130,7 @@ impl HostSessions {
         }
     }
 
-    /// The number of the session with this owner. 0: there is none.
+    /// The number of the session with this owner, or 0 if there is none.
     pub(super) fn number(&self, owner: NodeId) -> u64 {
         self.inner
             .table
@@ -136,7 +139,7 @@ impl HostSessions {
             .map_or(0, |session| session.number)
     }
 
-    /// Keeps the session with this owner from resting for a while.
+    /// Keeps the session with this owner from going idle for a while.
     pub(super) fn wake(&self, owner: NodeId) {
         if let Some(requests) = self.inner.requests.lock().get(&owner) {
             requests.notify_one();
@@ -169,6 +172,7 @@ impl HostSessions {
                 .collect();
             let lingers = !lingering.is_empty();
             desired.extend(lingering);
+
             for &owner in desired.difference(&current) {
                 let (session, former) = self.inner.table.lock().begin(owner);
                 self.mark_session_lapsed(former);
@@ -179,6 +183,7 @@ impl HostSessions {
                     self.clone().ping_until_ended(session, requests),
                 );
             }
+
             for &owner in current.difference(&desired) {
                 let former = self.inner.table.lock().end(owner);
                 // The task that pings this owner may wait for a request. Wake it, so that it ends.
@@ -190,6 +195,7 @@ impl HostSessions {
                 self.mark_session_lapsed(former);
             }
             current = desired;
+
             tokio::select! {
                 biased;
                 () = self.inner.tasks.stopping() => return,
@@ -211,7 +217,7 @@ impl HostSessions {
         !self.inner.tasks.is_stopping() && self.inner.table.lock().is_current(session)
     }
 
-    /// Tells the owner the number of a new session: pings until it has answered once.
+    /// Tells the owner the number of a new session: pings until it has responded once.
     async fn introduce(&self, session: SessionId, requests: &Notify) {
         let end = clock::monotonic().saturating_add(SESSION_IDLE_TIMEOUT);
         while self.is_alive(session) && !self.ping(session).await && clock::monotonic() < end {
@@ -223,11 +229,11 @@ impl HostSessions {
         }
     }
 
-    /// Pings one owner as long as the session lasts, except while it rests.
+    /// Pings one owner as long as the session lasts, except while it is idle.
     async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
         self.introduce(session, &requests).await;
         while self.is_alive(session) {
-            // A request of the last period has left its notification. Only without one, look at the
+            // A request of the last period has left its notification. Only without one, check the
             // instances.
             if requests.notified().now_or_never().is_none()
                 && !self.inner.host.needs_leases(session)
@@ -251,6 +257,7 @@ impl HostSessions {
             self.inner.tasks.spawn(TaskKind::Work, "ping", async move {
                 sessions.ping(session).await;
             });
+
             tokio::select! {
                 biased;
                 () = self.inner.tasks.stopping() => return,
@@ -263,7 +270,7 @@ impl HostSessions {
     }
 
     /// Sends one ping. The lease counts from when the ping is sent. Returns whether the owner has
-    /// answered.
+    /// responded.
     async fn ping(&self, session: SessionId) -> bool {
         self.inner.host.counters().record_ping();
         let sent = clock::monotonic();
@@ -279,12 +286,13 @@ impl HostSessions {
         else {
             return false;
         };
+
         let mut table = self.inner.table.lock();
         let (now, confirmed) = (
             clock::monotonic(),
             pong.partitions.into_iter().map(PartitionId),
         );
-        // This answer must not renew a lease that has ended. After a suspension of the machine,
+        // This response must not renew a lease that has ended. After a suspension of the machine,
         // `watch_lapses` is late: its timer does not count that time.
         for (session, partition) in table.lapse(now) {
             self.mark_lapsed(session, partition);
@@ -294,6 +302,7 @@ impl HostSessions {
         }
         table.pause_for_handover(session, sent, pong.handing.into_iter().map(PartitionId));
         drop(table);
+
         self.inner.confirmed.notify_one();
         true
     }
@@ -322,6 +331,7 @@ impl HostSessions {
                 }
                 table.next_lapse()
             };
+
             let wait = next.unwrap_or(Instant::MAX).saturating_since(now);
             tokio::select! {
                 biased;

@@ -1,7 +1,7 @@
 //! The timers of this node. Each tick asks the actor's owner for a turn.
 //!
 //! A timer stays on the node where it was created, and ends with the node. The next tick of a timer
-//! waits until the previous one has been answered, so the caller of [`HostTimers::take_due`] must
+//! waits until the previous one has ended, so the caller of [`HostTimers::take_due`] must
 //! report the end of each tick.
 //!
 //! If its actor moves, the timer stays behind, and its ticks follow the actor. An actor deletes a
@@ -18,7 +18,7 @@ use callboard_types::{ActorKey, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// How many deletions are remembered at least, if there are so many.
+/// The minimum number of recent deletions that are remembered.
 const REMEMBERED_DELETIONS: usize = 10_000;
 
 /// The node's timers; clones share them.
@@ -38,7 +38,7 @@ struct HostTimersInner {
 #[derive(Default)]
 struct DeletedTimers {
     latest: HashMap<(ActorKey, String), u64>,
-    /// Those before. They are forgotten when `latest` is full.
+    /// The previous generation of deletions. They are forgotten when `latest` is full.
     earlier: HashMap<(ActorKey, String), u64>,
 }
 
@@ -89,7 +89,7 @@ impl HostTimers {
         Ok(())
     }
 
-    /// Deletes a timer, even if another node has it. A tick that already runs goes on.
+    /// Deletes a timer, even if another node has it. A tick that already runs continues.
     pub fn delete(&self, actor: &ActorKey, name: &str) {
         self.inner.deleted.lock().record(actor, name, clock::wall());
         self.remove(actor, name);
@@ -108,8 +108,8 @@ impl HostTimers {
         self.inner.table.lock().take_due(now, max)
     }
 
-    /// Whether another node's timer of the same actor and name counts, because it was created later
-    /// than the one here, and was not deleted here since.
+    /// Returns whether another node's timer of the same actor and name wins, because it was created
+    /// later than the one here and was not deleted here since. If so, the local one is removed.
     pub fn yield_to_newer(&self, actor: &ActorKey, name: &str, other_instance: u64) -> bool {
         !self
             .inner
@@ -146,8 +146,8 @@ impl HostTimers {
         self.inner.changed.notified().await;
     }
 
-    /// The first timers of an actor: name, period, and the time until the next tick unless one is
-    /// under way.
+    /// Lists up to `max` timers of an actor: name, period, and the time until the next tick unless
+    /// one is in flight.
     pub fn for_actor(
         &self,
         actor: &ActorKey,

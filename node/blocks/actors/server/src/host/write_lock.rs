@@ -1,4 +1,4 @@
-//! A lock per actor, so that only one write of an actor is under way at a time.
+//! A lock per actor, so that only one write of an actor is in flight at a time.
 //!
 //! The writes of an activation are numbered, and the partition refuses a number that comes after a
 //! higher one. A write therefore holds the actor's lock from when it gets its number until it has
@@ -13,13 +13,13 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 type ActorLocks = Arc<Mutex<HashMap<ActorKey, Arc<AsyncMutex<()>>>>>;
 
-/// The locks of all actors that have a write under way; clones share them.
+/// The locks of all actors that have a write in flight; clones share them.
 #[derive(Clone, Default)]
 pub struct WriteLock {
     locks: ActorLocks,
 }
 
-/// Held while one write is under way.
+/// Holds an actor's lock while one write is in flight.
 pub struct WriteLockGuard {
     locks: ActorLocks,
     actor: ActorKey,
@@ -27,7 +27,7 @@ pub struct WriteLockGuard {
 }
 
 impl WriteLock {
-    /// Waits until no earlier write of the actor is under way.
+    /// Waits until no earlier write of the actor is in flight.
     pub async fn acquire(&self, actor: &ActorKey) -> WriteLockGuard {
         // Created before the wait, so that its drop also cleans up if the caller leaves while it
         // waits.

@@ -24,7 +24,7 @@ use super::host_catalog::HostCatalog;
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorTurn, turn_mark};
 
-/// Longer reentrancy ids are not reported. Those that a node makes are shorter.
+/// The maximum length of a reported reentrancy id. Those that a node creates are shorter.
 const MAX_CHAIN_BYTES: usize = 64;
 
 /// The calls of one epoch. There are as many as the limits of the mailboxes allow.
@@ -37,8 +37,8 @@ pub(crate) struct CallTracker {
 
 #[derive(Default)]
 struct CallRecords {
-    /// By the hash of the actor's id and a serial number. So the calls of one actor are neighbours,
-    /// in their order.
+    /// The records, keyed by the hash of the actor's id and a serial number. So the calls of one
+    /// actor are adjacent, in order of arrival.
     by_key: BTreeMap<(u64, u64), CallRecord>,
     serial: u64,
 }
@@ -46,31 +46,31 @@ struct CallRecords {
 struct CallRecord {
     actor: ActorKey,
     kind: TurnKind,
-    /// `None`: a deactivation, an exclusive write, or an inherited turn.
+    /// The request, or `None` for a deactivation, an exclusive write, or an inherited turn.
     turn: Option<Arc<ActorTurn>>,
-    /// What the former owner has known of an inherited turn.
+    /// The former owner's description of an inherited turn.
     inherited: Option<Box<LiveCall>>,
     arrived: (Instant, Timestamp),
     stage: CallStage,
     /// When the stage began.
     since: Instant,
-    /// Whether the log says that this stage is slow.
+    /// Whether this stage has been logged as slow.
     is_logged: bool,
     /// Whether a call was seen waiting behind this turn. That call may have failed since.
     has_blocked_call: bool,
-    /// What the log says of the cycle that this call has closed.
+    /// The logged description of the cycle that this call has closed.
     cycle: Option<String>,
 }
 
 enum CallStage {
-    /// It neither runs nor waits in a queue. That lasts only for a moment.
+    /// The call neither runs nor waits in a queue. That lasts only for a moment.
     Transient,
-    /// It waits for its first turn. The sender ends the wait, with the text of a cycle.
+    /// The call waits for its first turn. The sender ends the wait, with the text of a cycle.
     Queued(oneshot::Sender<String>),
-    /// It may have reached an app, and waits to run again.
+    /// The call may have reached an app, and waits to run again.
     Restarting,
     Running {
-        /// `None`: a deactivation or an exclusive write.
+        /// The mailbox entry, or `None` for a deactivation or an exclusive write.
         id: Option<TurnId>,
         host: Option<NodeId>,
         span: Option<SpanContext>,
@@ -78,14 +78,14 @@ enum CallStage {
     },
 }
 
-/// What the watch has to do about the calls that it has looked at.
+/// The result of a search for slow calls.
 #[derive(Default)]
 pub(crate) struct SlowCalls {
-    /// One text for each call that has become slow.
+    /// One log line for each call that has become slow.
     pub lines: Vec<String>,
     /// How many more have become slow.
     pub omitted: usize,
-    /// When the next call becomes slow, from now.
+    /// The time until the next call becomes slow.
     pub next_in: Option<Duration>,
 }
 
@@ -128,6 +128,7 @@ impl CallTracker {
             span: None,
             chain: None,
         };
+
         let record = CallRecord::new(actor, start.kind, clock::monotonic_and_wall());
         self.insert(CallRecord {
             inherited: description,
@@ -143,6 +144,7 @@ impl CallTracker {
         table.serial += 1;
         let key = (hash, table.serial);
         table.by_key.insert(key, record);
+
         TrackedCall {
             tracker: self.clone(),
             key,
@@ -173,7 +175,8 @@ impl CallTracker {
         })
     }
 
-    /// The turns that have run for `age`, and have kept a call waiting or have lost their caller.
+    /// Returns the turns that have run for `age`, and have kept a call waiting or have lost their
+    /// caller.
     ///
     /// Call it regularly: it notices only calls that wait at such a moment.
     pub fn stuck_turns(&self, age: Duration) -> Vec<LiveCall> {
@@ -202,7 +205,7 @@ impl CallTracker {
         stuck
     }
 
-    /// For each call, whether it waits, and since when it does so or runs.
+    /// Returns for each call whether it waits, and since when it has waited or run.
     pub fn ages(&self) -> Vec<(bool, Instant)> {
         self.table
             .lock()
@@ -246,7 +249,7 @@ impl CallTracker {
     }
 
     /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets
-    /// `max_lines` lines at most.
+    /// `max_lines` at most.
     pub fn find_slow(&self, after: Duration, max_lines: usize, slow: &mut SlowCalls) {
         let (now, mut table) = (clock::monotonic(), self.table.lock());
         let mut to_log = Vec::new();
@@ -267,6 +270,7 @@ impl CallTracker {
                 }
             }
         }
+
         for key in to_log {
             let record = &table.by_key[&key];
             let (call, status) = (
@@ -284,8 +288,8 @@ impl CallTracker {
         }
     }
 
-    /// Remembers what the log says of the cycle that this call has closed. False: the call is gone,
-    /// or the log has said it already.
+    /// Remembers the log line of the cycle that this call has closed. Returns `false` if the call
+    /// is gone, or the line is unchanged.
     pub fn record_cycle(&self, call: &LiveCall, text: &str) -> bool {
         let previous = self.change(call, |record| record.cycle.replace(text.to_owned()));
         previous.is_some_and(|before| before.as_deref() != Some(text))
@@ -329,6 +333,7 @@ impl CallTracker {
         let caller =
             turn.and_then(|turn| turn.call.headers.get("dapr-caller-app-id")?.to_str().ok());
         let request_chain = turn.and_then(|turn| turn.chain.as_ref());
+
         let call = LiveCall {
             id: self.call_id(serial, record),
             namespace: actor.namespace.to_string(),
@@ -382,8 +387,8 @@ impl CallTracker {
         }
     }
 
-    /// Says which turn the actor runs, where, for how long, and who waits behind it. `None`: it
-    /// runs none.
+    /// Formats which turn the actor runs, where, for how long, and which calls wait behind it.
+    /// Returns `None` if it runs none.
     fn format_status(&self, table: &CallRecords, actor: &ActorKey) -> Option<String> {
         let (serial, record) = table
             .for_actor(actor)
@@ -392,6 +397,7 @@ impl CallTracker {
         let host = turn
             .host
             .map(|host| format!(" on node {}", self.catalog.node_name(NodeId(host))));
+
         let mut waiters = table
             .for_actor(actor)
             .filter(|(_, record)| record.waits() == Some(true));
@@ -402,6 +408,7 @@ impl CallTracker {
                 format!("{} and {more} more wait behind it", first.method())
             }
         };
+
         Some(format!(
             "{turn} has run for {:.1?}{}, and {queue_status}",
             turn.age(),
@@ -437,7 +444,7 @@ impl CallRecord {
         }
     }
 
-    /// Whether it waits or runs. `None`: neither.
+    /// Whether the call waits (`true`) or runs (`false`). Returns `None` if it does neither.
     const fn waits(&self) -> Option<bool> {
         match self.stage {
             CallStage::Transient => None,
@@ -462,7 +469,7 @@ impl CallRecord {
     }
 }
 
-/// The same in each process, so that the simulation repeats itself.
+/// Hashes the actor's id with a fixed seed, so that the simulation is deterministic.
 fn actor_hash(actor: &ActorKey) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(&actor.actor_id)
 }
@@ -494,14 +501,15 @@ impl TrackedCall {
         }
     }
 
+    /// Marks the call as queued, and resolves with the text of a cycle if it becomes the victim.
     async fn wait_for_refusal(&self) -> Result<String, oneshot::error::RecvError> {
         let (refusal, refused) = oneshot::channel();
         self.enter(CallStage::Queued(refusal));
         refused.await
     }
 
-    /// The turn goes to its host. This gives it a span of its own in `headers`, by which its calls
-    /// are recognised.
+    /// Records that the turn goes to its host. This gives it a span of its own in `headers`, by
+    /// which its calls are recognised.
     pub fn mark_dispatched(
         &self,
         turn: &ActorTurn,
@@ -514,6 +522,7 @@ impl TrackedCall {
         let Some(record) = table.by_key.get_mut(&self.key) else {
             return;
         };
+
         // The handler of an earlier dispatch may still run, and its calls are not those of this
         // turn.
         let inherited_span = if matches!(record.stage, CallStage::Restarting) {
@@ -522,6 +531,7 @@ impl TrackedCall {
             turn.cause
         };
         let span = trace_context::mark_turn(headers, inherited_span, rand::random);
+
         let stage = CallStage::Running {
             id: Some(start.turn),
             host: Some(host),
@@ -531,7 +541,7 @@ impl TrackedCall {
         (record.stage, record.since, record.is_logged) = (stage, now, false);
     }
 
-    /// A deactivation or an exclusive write has its turn.
+    /// Records that a deactivation or an exclusive write has its turn.
     pub fn mark_running(&self, host: Option<NodeId>) {
         self.enter(CallStage::Running {
             id: None,
@@ -541,7 +551,7 @@ impl TrackedCall {
         });
     }
 
-    /// The call has lost its turn, and waits for another one.
+    /// Records that the call has lost its turn, and waits for another one.
     pub fn mark_restarting(&self) {
         self.enter(CallStage::Restarting);
     }
@@ -553,12 +563,13 @@ impl TrackedCall {
         }
     }
 
-    /// The end of the error of a call that has waited too long.
+    /// Describes what blocks the call, as a suffix for its timeout error.
     fn describe_blocker(&self) -> String {
         let table = self.tracker.table.lock();
         let Some(record) = table.by_key.get(&self.key) else {
             return String::new();
         };
+
         let texts = [
             self.tracker.format_status(&table, &record.actor),
             record.cycle.clone(),

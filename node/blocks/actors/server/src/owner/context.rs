@@ -24,11 +24,11 @@ use crate::protocol::handover::HandoverNotice;
 /// What all owners of the node share.
 #[derive(Clone)]
 pub struct OwnerContext {
-    /// Part of every fencing token.
+    /// The id of the cluster, which is part of every fencing token.
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// `callboard recover` raises it.
+    /// The cluster's recovery generation, which `callboard recover` raises.
     pub recovery_generation: u64,
     /// How far the wall clocks of two nodes may differ. A write whose time is further off gets the
     /// owner's time.
@@ -38,11 +38,11 @@ pub struct OwnerContext {
     pub clock: OwnClock,
     /// How long the leases of hosts on other nodes last.
     pub session: SessionConfig,
-    /// The placement table says when a partition is to split.
+    /// The meta group, whose placement table says when a partition is to split.
     pub meta: MetaHandle,
-    /// The router sends keys by this. Each owner adds its partition.
+    /// The map by which the router sends keys. Each owner adds its partition.
     pub partitions: KnownPartitions,
-    /// The way to the apps that run turns, on this node and on others.
+    /// The client for the apps that run turns, on this node and on others.
     pub hosts: HostClient,
     /// Notices of the process that held the store before this one. The first owner of each
     /// partition takes its notice. The parent of a split leaves one for its child.
@@ -65,6 +65,6 @@ pub struct OwnerContext {
     pub reminder_shares: Arc<ReminderShares>,
     /// Limits the reminder turns that have waited or run for longer.
     pub late_reminder_turns: Arc<Semaphore>,
-    /// Runs the work that goes on without a caller, and says when the node stops.
+    /// Runs the work that continues without a caller, and says when the node stops.
     pub tasks: Tasks,
 }

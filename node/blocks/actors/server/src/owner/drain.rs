@@ -1,8 +1,8 @@
-//! Lets the work of an epoch end that no other owner can take over.
+//! Waits for the work of an epoch that no other owner can take over.
 //!
-//! That is the *jobs*: those of apps, and the work of services. They end first, while turns go on,
-//! because they may take long and may call the actors of the partition. Running turns are handed
-//! over ([`EpochHandover`](super::handover)), unless there is no next owner yet
+//! That is the *jobs*: those of apps, and the work of services. They end first, while turns
+//! continue, because they may take long and may call the actors of the partition. Running turns are
+//! handed over ([`EpochHandover`](super::handover)), unless there is no next owner yet
 //! ([`OwnerDrain::quiesce_all`]).
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::protocol::owner_error::Error;
 
 /// How often a drain checks what still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest wait for jobs while turns go on.
+/// The longest wait for jobs while turns continue.
 const JOB_DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a node without a successor looks for held calls that its turns need.
 const NESTED_CALL_DELAY: Duration = Duration::from_millis(5);
@@ -63,12 +63,12 @@ impl OwnerDrain {
     /// Waits for the running jobs, and lets no other begin until the result is dropped. The next
     /// owner repeats a job that takes too long.
     ///
-    /// On a node that stops, turns go on for half of its time at most, because those that begin
+    /// On a node that stops, turns continue for half of its time at most, because those that begin
     /// need the other half. Jobs may use that half, too, as long as no call has to wait for it.
     pub async fn finish_jobs(&self, cause: DrainCause) -> JobPause {
         let pause = JobPause::begin(&self.scheduler);
         let now = clock::monotonic();
-        // The notice must name the token that the host has. So a renewal that is under way is
+        // The notice must name the token that the host has. So a renewal that is in flight is
         // waited for like a job.
         let is_busy = |table: &OwnerTable| table.running_jobs > 0 || !table.unrenewed.is_empty();
         let DrainCause::Shutdown { by } = cause else {
@@ -87,7 +87,7 @@ impl OwnerDrain {
         pause
     }
 
-    /// Waits while the epoch lasts and `condition` is true, until `deadline` at most.
+    /// Waits while the epoch lasts and `condition` holds, until `deadline` at most.
     async fn wait_while(&self, deadline: Instant, condition: impl Fn(&OwnerTable) -> bool) {
         let waits = || {
             let table = self.scheduler.table();
@@ -205,6 +205,7 @@ impl OwnerDrain {
                 table.grants.remove(&parked.call);
             }
         }
+
         let scheduler = self.scheduler.clone();
         self.tasks.spawn(TaskKind::Work, "close", async move {
             scheduler
@@ -214,7 +215,7 @@ impl OwnerDrain {
     }
 }
 
-/// No job begins until this is dropped.
+/// A guard that keeps jobs from beginning until it is dropped.
 pub(crate) struct JobPause(Arc<TurnScheduler>);
 
 impl JobPause {
@@ -235,6 +236,8 @@ impl Drop for JobPause {
 pub struct RunningJob(Arc<TurnScheduler>);
 
 impl RunningJob {
+    /// Registers a running job.
+    ///
     /// # Errors
     ///
     /// The node stops, or hands the partition over.

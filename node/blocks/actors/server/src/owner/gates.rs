@@ -26,8 +26,8 @@ use tokio::sync::Notify;
 use super::held_intent::HeldIntent;
 use crate::protocol::handover::{HandedGate, HandedWrite};
 
-/// So many types with gates are known by name. If there are more, actors of all types look for a
-/// gate.
+/// The number of gated types that are tracked by name. If there are more, every lookup takes the
+/// lock.
 const MAX_TRACKED_TYPES: usize = 16;
 
 static DISCARDED_WRITE_LOG: RepeatedLine = RepeatedLine::new();
@@ -49,9 +49,9 @@ pub(super) enum HeldRow {
 /// The turns whose writes a gate holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GateScope {
-    /// The host has the actor's type in `--commit-at-turn-end`.
+    /// All turns, because the host has the actor's type in `--commit-at-turn-end`.
     AllTurns,
-    /// Only turns that handle an event, or a call with an idempotency key.
+    /// The turns that handle an event, or a call with an idempotency key.
     EventTurns,
 }
 
@@ -85,7 +85,8 @@ pub(super) struct ActivationGate {
 }
 
 impl ActivationGate {
-    /// The guard must be dropped before an `await`, and before the table of the epoch is locked.
+    /// Locks the held writes. The guard must be dropped before an `await`, and before the table of
+    /// the epoch is locked.
     pub fn held(&self) -> MutexGuard<'_, HeldOps> {
         self.held.lock()
     }
@@ -95,7 +96,7 @@ impl ActivationGate {
         HeldRow::Published(self.published.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The row that an operation changes. `None`: no gate holds such an operation.
+    /// Returns the row that an operation changes, or `None` if gates do not hold such an operation.
     pub fn row_for(&self, op: &ActorOp) -> Option<HeldRow> {
         match op {
             ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => {
@@ -124,8 +125,7 @@ impl ActivationGate {
         }
     }
 
-    /// A copy of the gate for the next owner. `None`: it holds no writes for a running turn any
-    /// more.
+    /// Copies the gate for the next owner. Returns `None` if it holds no running turn any more.
     pub fn to_handed(&self) -> Option<HandedGate> {
         let held = self.held();
         let writes = held.turn_values().map(|write| HandedWrite {
@@ -152,18 +152,20 @@ impl ActivationGate {
         }
     }
 
+    /// Records that the commit in flight is durable, and wakes the waiting tasks.
     pub fn finish_commit(&self) {
         self.held().finish_commit();
         self.resolved.notify_waiters();
     }
 
-    /// See [`OutputGate::discard_turn`].
+    /// Discards the writes of the running turn. See [`OutputGate::discard_turn`].
     pub fn discard_turn(&self) -> CommitNumber {
         let mut held = self.held();
         self.report_discarded(held.turn_values());
         held.discard_turn()
     }
 
+    /// Drops all held writes, and wakes the waiting tasks.
     pub fn fail(&self) {
         let mut held = self.held();
         self.report_discarded(held.values());
@@ -172,7 +174,9 @@ impl ActivationGate {
         self.resolved.notify_waiters();
     }
 
-    /// A write of another trace may come from another client. It has no intent, because it must not
+    /// Reports the discarded writes of other traces.
+    ///
+    /// Such a write may come from another client. It has no intent, because it must not
     /// be delayed: tracing libraries in the turn make such traces, too.
     fn report_discarded<'a>(&self, ops: impl Iterator<Item = &'a HeldOp>) {
         let count = ops
@@ -181,6 +185,7 @@ impl ActivationGate {
         if count == 0 {
             return;
         }
+
         if let Some(left_out) = DISCARDED_WRITE_LOG.record() {
             tracing::warn!(actor = %self.actor, left_out, "a write of another trace is discarded with a turn that has failed");
         }
@@ -218,6 +223,7 @@ impl ActivationGates {
         if !is_tracked && self.types[MAX_TRACKED_TYPES - 1].get().is_none() {
             return None;
         }
+
         self.gates.lock().get(actor).cloned()
     }
 
@@ -229,11 +235,13 @@ impl ActivationGates {
         host: NodeId,
         scope: GateScope,
     ) -> Arc<ActivationGate> {
+        // Track the type in the first free entry, unless it is there already.
         for name in &self.types {
             if *name.get_or_init(|| actor.actor_type.clone()) == actor.actor_type {
                 break;
             }
         }
+
         let held = Mutex::new(HeldOps::new(GateLimits {
             keys: MAX_OPS,
             bytes: MAX_COMMAND_BYTES,
@@ -248,6 +256,7 @@ impl ActivationGates {
             resolved: Notify::new(),
             problems: self.problems.clone(),
         });
+
         self.gates.lock().insert(actor.clone(), gate.clone());
         gate
     }

@@ -4,7 +4,7 @@
 //! caller. The lock and the held writes are at the owner. So the two end such a turn together:
 //!
 //! ```text
-//!   owner  -> origin   AwaitTurn     answered with the outcome when the app has responded
+//!   owner  -> origin   AwaitTurn     returns the outcome when the app has responded
 //!   owner                            commits the held writes, frees the lock, checks its lease
 //!   owner  -> origin   TurnVerdict   the origin releases the response, or reports that the outcome is not known
 //! ```
@@ -81,6 +81,7 @@ impl HandedTurns {
             (table.last_number + 1).max(u64::try_from(clock::wall().as_micros()).unwrap_or(0));
         table.last_number = number;
         table.by_number.insert(number, turn);
+
         HandedRequest {
             turns: self.clone(),
             number,
@@ -89,8 +90,8 @@ impl HandedTurns {
         }
     }
 
-    /// Waits until the request of the turn has ended. `None`: this node has given the turn up, so
-    /// it is cut off.
+    /// Waits until the request of the turn has ended. Returns `None` if this node has abandoned the
+    /// turn, so it is cut off.
     pub(crate) async fn outcome(&self, number: u64) -> Option<(ActorKey, TurnOutcome)> {
         let (actor, mut outcome) = {
             let table = self.0.lock();
@@ -111,6 +112,7 @@ impl HandedTurns {
                 .send_replace(Some(TurnOutcome::without_response(TurnEnd::Cut)));
             turn.cuts.cancel([turn.activation]);
         }
+
         // The task of the turn may have ended with the node.
         let _ = turn.verdict.send(verdict);
     }

@@ -1,9 +1,9 @@
-//! Ends an epoch in order, and describes its running turns for the next owner.
+//! Ends an epoch gracefully, and describes its running turns for the next owner.
 //!
 //! A turn has two parts. Its *request* is in the app, and this node waits for the response. Its
 //! *lock* and its held writes are in the epoch's table. A hand-over gives the second part to the
 //! next owner ([`InheritedTurns`](super::inherited)), and keeps the first ([`HandedTurns`]). So it
-//! waits for no app: calls pause only for the commits that are under way.
+//! waits for no app: calls pause only for the commits that are in flight.
 //!
 //! The epoch ends in one step, under the table's lock. Before it, this owner ends each turn, and
 //! takes each write. After it, this owner takes none, and the notice has all turns that may be in
@@ -27,19 +27,19 @@ use super::scheduler::TurnScheduler;
 use super::table::{HandoverPhase, OwnerTable};
 use crate::protocol::handover::{HandedTurn, HandoverNotice, TurnOrigin};
 
-/// How often a hand-over checks whether the commits under way have ended. Calls wait meanwhile.
+/// How often a hand-over checks whether the commits in flight have ended. Calls wait meanwhile.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long the commits under way have, even if the time for the hand-over is over.
+/// The minimum wait for the commits in flight, even after the deadline of the hand-over.
 const MIN_SETTLE_TIME: Duration = Duration::from_millis(100);
-/// If a turn cannot be handed over, calls pause for its end, and are then served for as long. The
-/// time doubles from the first pause to the longest.
+/// The first time for which calls pause, and are then served, while a turn cannot be handed over.
+/// It doubles up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_millis(1_600);
-/// The most that the turns of a notice may need, in bytes.
+/// The maximum size of the turns in a notice, in bytes.
 const MAX_NOTICE_BYTES: usize = MAX_BODY / 2;
-/// What a turn or a held write needs in a notice beside its names and values, in bytes.
+/// The size of a turn or a held write in a notice without its names and values, in bytes.
 const ENTRY_OVERHEAD: usize = 128;
-/// What the description of a turn needs beside the name of its actor, in bytes.
+/// The size of a turn's description without the name of its actor, in bytes.
 const DESCRIPTION_BYTES: usize = 1_024;
 
 /// The hand-over of one epoch.
@@ -65,10 +65,10 @@ impl EpochHandover {
     /// Ends the epoch, and returns the notice for the next owner.
     ///
     /// A write from outside the app is waited for, and so are turns whose held writes do not fit
-    /// into the notice. At `deadline`, these are given up.
+    /// into the notice. At `deadline`, these are abandoned.
     ///
-    /// `None`: the epoch has ended by itself, or a commit was in the way until `deadline`. The next
-    /// owner then begins as after a failure.
+    /// Returns `None` if the epoch has ended by itself, or commits were in flight until `deadline`.
+    /// The next owner then begins as after a failure.
     pub async fn end_epoch(&self, deadline: Instant) -> Option<HandoverNotice> {
         let mut pause = Duration::ZERO;
         while !self.scheduler.is_over() {
@@ -87,6 +87,7 @@ impl EpochHandover {
             sleep_capped(pause, deadline).await;
             pause = (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
         }
+
         self.lease.resign();
         None
     }
@@ -113,6 +114,10 @@ impl EpochHandover {
         }
     }
 
+    /// Ends the epoch and moves its running turns into a notice.
+    ///
+    /// Unless `is_last`, returns `None` and changes nothing if an exclusive write runs or the
+    /// notice would be too large.
     fn take_turns(&self, table: &mut OwnerTable, is_last: bool) -> Option<HandoverNotice> {
         let running: Vec<_> = table.mailboxes.running().collect();
         if !is_last
@@ -164,8 +169,8 @@ impl EpochHandover {
         })
     }
 
-    /// What the next owner must know of an entry, but for its origin. `None`: nothing, because it
-    /// is never dispatched.
+    /// Describes an entry for the next owner, without its origin. Returns `None` if the entry is
+    /// never dispatched and its activation need not end.
     fn describe(&self, table: &OwnerTable, entry: &RunningEntry) -> Option<HandedTurn> {
         let mut turn = HandedTurn {
             actor: entry.actor.clone(),
@@ -178,6 +183,7 @@ impl EpochHandover {
             gate: None,
             description: None,
         };
+
         if entry.is_dispatched && !matches!(entry.kind, TurnKind::Deactivate | TurnKind::Exclusive)
         {
             let gate = self
@@ -204,11 +210,13 @@ impl EpochHandover {
         })
     }
 
-    /// Who waits for the response of the entry: this node, unless it has inherited the turn itself.
+    /// Returns the node that waits for the response of the entry: this node, unless it has
+    /// inherited the turn itself.
     fn register_origin(&self, table: &mut OwnerTable, entry: &RunningEntry) -> TurnOrigin {
         if let Some(origin) = table.inherited.remove(&entry.turn) {
             return origin;
         }
+
         let request = self.handed.add(
             &entry.actor,
             entry.activation,
@@ -223,7 +231,8 @@ impl EpochHandover {
     }
 }
 
-/// No turn starts until this is dropped. If the epoch goes on then, so do its calls and writes.
+/// A guard that keeps turns from starting. If the epoch has not ended when it is dropped, calls and
+/// writes resume.
 struct CallsPaused<'a>(&'a Arc<TurnScheduler>);
 
 impl<'a> CallsPaused<'a> {
@@ -278,6 +287,7 @@ fn max_encoded_size(turn: &HandedTurn) -> usize {
         .description
         .as_ref()
         .map_or(0, |_| per_entry + DESCRIPTION_BYTES);
+
     per_entry
         + chain
         + description

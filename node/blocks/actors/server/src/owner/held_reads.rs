@@ -16,7 +16,7 @@ use super::reads::OwnerReads;
 use crate::protocol::ActorResponse;
 use crate::protocol::owner_error::Error;
 
-/// Reads one actor through its gate. The gate is asked before the store: a commit may move a row
+/// Reads one actor through its gate. The gate is checked before the store: a commit may move a row
 /// from one to the other.
 pub(super) struct HeldReads<'a> {
     pub gate: Arc<ActivationGate>,
@@ -59,6 +59,7 @@ impl HeldReads<'_> {
             .reads
             .reminders(&self.gate.actor, limit.saturating_add(deleted))
             .await?;
+
         let mut all: BTreeMap<_, _> = stored
             .into_iter()
             .map(|(name, reminder)| (name, Some(reminder)))
@@ -70,7 +71,8 @@ impl HeldReads<'_> {
         Ok(ActorResponse::Reminders(existing.take(limit).collect()))
     }
 
-    /// What `read` finds in the gate. `None` if no turn runs; the pending commits have then ended.
+    /// Applies `read` to the gate. If no turn runs, waits for the pending commits and returns
+    /// `None`.
     async fn read_gate<R>(&self, read: impl Fn(&HeldOps) -> R) -> Result<Option<R>, Error> {
         let (found, latest) = {
             let held = self.gate.held();
@@ -79,12 +81,13 @@ impl HeldReads<'_> {
         if found.is_none() {
             self.gate.wait_until(move |held| held.outcome(latest)).await;
         }
+
         self.lease.check()?;
         Ok(found)
     }
 }
 
-/// The reminders that held operations change, by name. `None`: it is deleted.
+/// Returns the reminders that held operations change, by name. A deleted one is `None`.
 pub(super) fn held_reminders(held: &HeldOps) -> BTreeMap<String, Option<StoredReminder>> {
     let mut reminders = BTreeMap::new();
     for write in held.values() {
@@ -95,8 +98,8 @@ pub(super) fn held_reminders(held: &HeldOps) -> BTreeMap<String, Option<StoredRe
     reminders
 }
 
-/// `None` if the key is deleted or has expired. A held value has no revision yet, because it has no
-/// place in the log.
+/// Returns the value after a held operation, or `None` if the key is deleted or has expired. It has
+/// no revision yet, because it is not in the log.
 pub(super) fn value_after(held: &HeldOp) -> Option<StateValue> {
     let ActorOp::Upsert {
         value, expires_at, ..
@@ -112,7 +115,8 @@ pub(super) fn value_after(held: &HeldOp) -> Option<StateValue> {
     .filter(|value| is_visible(value, clock::wall()))
 }
 
-/// A held reminder has no version yet, because it has no place in the log.
+/// Returns the reminder after a held operation. It has no version yet, because it is not in the
+/// log.
 fn reminder_after(held: &HeldOp) -> Option<StoredReminder> {
     let ActorOp::PutReminder { spec, due, .. } = &held.op else {
         return None;

@@ -30,16 +30,18 @@ use crate::protocol::handover::TypeKey;
 pub struct HostDirectory {
     /// The types that at least one app of another node hosts.
     pub types: HashMap<TypeKey, TypeHosts>,
-    /// Whose reports `types` contains. A host that is not among them keeps its activations.
+    /// The nodes whose reports `types` contains. A host that is not among them keeps its
+    /// activations.
     pub reported: ReportingNodes,
-    /// Types with a host that stops in order, or has done so a moment ago. It may restart.
+    /// Types with a host that stops gracefully, or has done so a moment ago. It may restart.
     pub restarting: HashSet<TypeKey>,
 }
 
 /// The nodes that have reported which actor types their apps host.
 #[derive(Debug, PartialEq)]
 pub enum ReportingNodes {
-    /// Only these nodes. This node has just started, and reports of the others may still arrive.
+    /// Just these nodes have reported. This node has just started, and reports of the others may
+    /// still arrive.
     Only(BTreeSet<NodeId>),
     /// All nodes that are up.
     All,
@@ -58,11 +60,11 @@ pub struct TypeHosts {
     pub config: ActorTypeConfig,
     /// The hosts, without this node.
     pub hosts: Vec<NodeId>,
-    /// Those of them that name the type in `--commit-at-turn-end`.
+    /// The hosts that name the type in `--commit-at-turn-end`.
     pub committing: Vec<NodeId>,
     /// Chooses a host for each actor. Includes this node's own app.
     pub selector: HostSelector,
-    /// From this time on, idle activations may move to the host that `selector` names.
+    /// The time from which idle activations may move to the host that `selector` names.
     pub rebalance_from: Instant,
 }
 
@@ -150,6 +152,7 @@ impl HostCatalog {
         if Arc::ptr_eq(&before, &view) {
             return;
         }
+
         let mut stopping = self.stopping.lock();
         let is_stopping = |report: &&Arc<NodeReport>| match report.presence {
             NodePresence::Up => false,
@@ -162,6 +165,7 @@ impl HostCatalog {
             .map(|report| report.node)
             .collect();
         drop(stopping);
+
         *self.view.write() = view.clone();
         if view
             .healthy_apps()
@@ -212,19 +216,19 @@ impl HostCatalog {
             .contains(&(actor.namespace.clone(), actor.actor_type.clone()))
     }
 
-    /// Whether a host of the actor's type stops in order, or has just done so: it may restart.
+    /// Whether a host of the actor's type stops gracefully, or has just done so: it may restart.
     pub fn may_restart(&self, actor: &ActorKey) -> bool {
         let key = (actor.namespace.clone(), actor.actor_type.clone());
         self.directory.borrow().restarting.contains(&key)
     }
 
-    /// Whether the node stops in order, or has done so. A node that has crashed is down, too, but
+    /// Whether the node stops gracefully, or has done so. A node that has crashed is down, too, but
     /// has not announced it.
     pub fn has_announced_stop(&self, host: NodeId) -> bool {
         self.stopping.lock().contains(&host)
     }
 
-    /// Whether the node runs, stops, or is down. `None`: it is not known.
+    /// Returns whether the node is up, leaving or down, or `None` if it is unknown.
     pub fn presence(&self, host: NodeId) -> Option<NodePresence> {
         self.view.read().node(host).map(|report| report.presence)
     }
@@ -325,6 +329,7 @@ impl HostCatalog {
         if is_unreported || self.hosts(host, actor) {
             return false;
         }
+
         let may_come_back =
             || self.local.hosted().is_none() && self.directory.borrow().type_hosts(actor).is_none();
         !self.is_local(host) || !may_come_back()
@@ -349,6 +354,7 @@ impl HostCatalog {
         let Some(hosted) = directory.type_hosts(actor) else {
             return is_hosted_here.then_some(local_node);
         };
+
         let is_available = |host: &NodeId| {
             if *host == local_node {
                 is_hosted_here
@@ -367,8 +373,8 @@ impl HostCatalog {
             .or_else(|| hosted.hosts.first().copied())
     }
 
-    /// Like [`choose`](Self::choose), but none of `except`. It takes another host at random in
-    /// place of those.
+    /// Chooses a host like [`choose`](Self::choose), but picks another one at random if that is in
+    /// `except`.
     pub fn choose_except(&self, actor: &ActorKey, except: &[NodeId]) -> Option<NodeId> {
         let is_allowed = |host: &NodeId| !except.contains(host);
         self.choose(actor).filter(is_allowed).or_else(|| {
@@ -402,8 +408,9 @@ impl HostCatalog {
             .collect()
     }
 
-    /// What a reminder or job does with missed firings: as its name says, or the rules of a node
-    /// whose app can run it. `local_rules` are those of this node, which the view may not have yet.
+    /// Returns what a reminder or job does with missed firings: as its name says, or the rules of a
+    /// node whose app can run it. `local_rules` are those of this node, which the view may not have
+    /// yet.
     pub fn missed_firings(&self, local_rules: &str, actor: &ActorKey, name: &str) -> MissedFirings {
         let view = self.view.read().clone();
         let host = match job::parse_app_id(&actor.actor_type) {
@@ -412,6 +419,7 @@ impl HostCatalog {
                 .and_then(|app| app.healthy().next()),
             None => self.choose(actor),
         };
+
         let rules = match host {
             Some(host) if self.is_local(host) => local_rules,
             Some(host) => view.node(host).map_or("", |report| &*report.missed_firings),

@@ -2,7 +2,7 @@
 //!
 //! A host is this node's own app or the app of another node; both have the same functions here.
 //! Requests to another node can get lost. If the response to a dispatch is lost, the turn may have
-//! run. If a host does not answer a deactivation, the activation has ended only when the host's
+//! run. If a host does not respond to a deactivation, the activation has ended only when the host's
 //! lease has expired.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -37,11 +37,12 @@ use crate::protocol::{convert, failure};
 /// How long to wait for a host that ends an activation: longer than it waits for the app's response
 /// to the `DELETE`.
 const DEACTIVATE_TIMEOUT: Duration = Duration::from_secs(35);
-/// The pause before a silent host is asked again whether the turns of an actor have ended.
+/// The delay before an unresponsive host is asked again whether the turns of an actor have ended.
 const HOST_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long to wait for the first ping of a host. A host that is reachable pings sooner.
 const FIRST_PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long to wait for the response to a seal or to new tokens. Hosts answer these at once.
+/// How long to wait for the response to a seal or to new tokens. Hosts respond to these
+/// immediately.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handle of the client; clones share it.
@@ -68,7 +69,7 @@ struct HostClientInner {
 pub(crate) enum CloseOutcome {
     /// The host has ended the activation, or will do so before it opens another one of the actor.
     Closed,
-    /// The host does not answer.
+    /// The host does not respond.
     Unresponsive,
 }
 
@@ -80,15 +81,16 @@ pub(crate) struct DispatchRows {
 }
 
 impl DispatchRows {
-    /// `None` if the host has begun another session. It may have restarted, with another clock.
+    /// Returns the state, or `None` if the host has begun another session. It may have restarted,
+    /// with another clock.
     pub fn for_session(self, session: u64) -> Option<CarriedState> {
         (self.session == session).then_some(self.state)
     }
 }
 
 impl HostClient {
-    /// A client that knows no other host yet. `namespace` is that of this node's app. `configured`
-    /// has the types that the last process with this store knew, if it left a
+    /// Creates a client that knows no other host yet. `namespace` is that of this node's app.
+    /// `configured` has the types that the last process with this store knew, if it left a
     /// [`StoreHandover`](crate::owner::StoreHandover).
     pub fn new(
         node: NodeId,
@@ -168,7 +170,7 @@ impl HostClient {
         turn: TurnDispatch,
         rows: Option<DispatchRows>,
     ) -> Result<Response<Bytes>, HostError> {
-        // A host whose session rests may not have pinged this node yet. The host then refuses the
+        // A host whose session is idle may not have pinged this node yet. The host then refuses the
         // request, and pings.
         let session = self.inner.sessions.lock().get(&host).copied().unwrap_or(0);
         let mut message = wire::Dispatch {
@@ -212,6 +214,7 @@ impl HostClient {
                 .await
                 .map_err(HostError::App);
         }
+
         let Any { type_url, value } = data;
         let (app_id, name, headers) = (
             app_id.to_owned(),
@@ -242,8 +245,8 @@ impl HostClient {
         ongoing: OngoingTurns,
     ) -> CloseOutcome {
         if self.catalog().is_local(host) {
-            // If the app does not answer, the instance stays sealed, and the host removes it before
-            // the next dispatch.
+            // If the app does not respond, the instance stays sealed, and the host removes it
+            // before the next dispatch.
             let (DeleteResponse::Received | DeleteResponse::Missing) = self
                 .local()
                 .remover()
@@ -251,6 +254,7 @@ impl HostClient {
                 .await;
             return CloseOutcome::Closed;
         }
+
         let message = wire::Deactivate {
             actor: Some(convert::encode_actor(actor)),
             token: Some(convert::encode_token(&token)),
@@ -294,11 +298,13 @@ impl HostClient {
         self.other_nodes().is_empty() && self.inner.meta.is_latest()
     }
 
-    /// Tells a host that this node has claimed the partition. `None` if the host does not answer.
+    /// Notifies a host that this node has claimed the partition. Returns `None` if the host does
+    /// not respond.
     pub(crate) async fn seal(&self, host: NodeId, seal: &EpochSeal) -> Option<SealReport> {
         if self.catalog().is_local(host) {
             return Some(self.local().seal(seal));
         }
+
         let report = self
             .inner
             .node_client
@@ -312,7 +318,7 @@ impl HostClient {
     }
 
     /// Gives activations new tokens of this owner's epoch. Returns false if the host does not
-    /// answer. If it no longer has one of them, the actor's next turn opens a new activation.
+    /// respond. If it no longer has one of them, the actor's next turn opens a new activation.
     pub(crate) async fn renew_tokens(
         &self,
         host: NodeId,
@@ -338,6 +344,7 @@ impl HostClient {
             tokens: tokens.collect(),
             session,
         };
+
         self.inner
             .node_client
             .request(host, &message, SEAL_TIMEOUT)
@@ -356,6 +363,7 @@ impl HostClient {
         if self.catalog().is_local(host) {
             return self.local().remover().settle(actor, limit, ongoing).await;
         }
+
         retry_within(limit, |remaining| async move {
             let message = wire::Quiet {
                 actor: Some(convert::encode_actor(actor)),
@@ -389,7 +397,7 @@ async fn retry_within<F: Future<Output = bool>>(
     }
 }
 
-/// What a host on another node has answered.
+/// Decodes the result of a request to a host on another node.
 fn decode_host_result(
     result: Result<wire::AppResponse, LinkError>,
 ) -> Result<Response<Bytes>, HostError> {

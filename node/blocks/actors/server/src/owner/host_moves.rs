@@ -2,7 +2,7 @@
 //!
 //! If a host stops hosting a type, its activations leave at once: idle ones immediately, the others
 //! after their turn. A turn that takes longer than its drain time is cut off, and its caller learns
-//! that the outcome is not known. If the host's node stops, its turns go on: that node waits for
+//! that the outcome is not known. If the host's node stops, its turns continue: that node waits for
 //! them.
 //!
 //! If a better host appears, activations move there only when the hosts have been the same for a
@@ -28,9 +28,9 @@ use super::scheduler::{SLOTS_PER_LOCK, TurnScheduler};
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often this checks whether a turn in its drain time has ended.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two passes over all activations.
+/// The interval between two passes over all activations.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
-/// How many activations of a partition move at a time, and the pause between two such batches.
+/// How many activations of a partition move at a time, and the interval between two such batches.
 const MOVE_BATCH_SIZE: usize = 16;
 const MOVE_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -65,6 +65,7 @@ impl HostMoves {
                     self.must_leave(actor, host)
                 })
                 .await;
+
             let changed = tokio::select! {
                 changed = app.changed() => changed,
                 changed = directory.changed() => changed,
@@ -80,7 +81,7 @@ impl HostMoves {
         host.is_some_and(|host| self.catalog.has_withdrawn(host, actor))
     }
 
-    /// Whether the host has stopped in order. A turn that was lost there counts as cut off by the
+    /// Whether the host has stopped gracefully. A turn that was lost there counts as cut off by the
     /// end of its grace time.
     pub fn has_stopped(&self, host: NodeId, actor: &ActorKey) -> bool {
         self.catalog.has_announced_stop(host) && self.must_leave(actor, Some(host))
@@ -93,7 +94,7 @@ impl HostMoves {
             && !self.catalog.has_announced_stop(host)
     }
 
-    /// Whether the host's node is told to stop, and still lets its turns end.
+    /// Whether the host's node is stopping, and still lets its turns end.
     fn is_leaving(&self, host: NodeId) -> bool {
         self.catalog.presence(host) == Some(NodePresence::Leaving)
     }
@@ -126,6 +127,7 @@ impl HostMoves {
                 .filter(|turn| turn.call.is_some() && self.must_leave(&turn.actor, turn.host))
                 .collect()
         };
+
         for turn in running {
             let Some(host) = turn.host else { continue };
             let cut = self
@@ -140,6 +142,7 @@ impl HostMoves {
     async fn cut_when_overdue(self, actor: ActorKey, activation: Activation, host: NodeId) {
         let drain_time = host_drain_time(&self.catalog.last_config(&actor).unwrap_or_default());
         let cuts_at = clock::monotonic().saturating_add(drain_time);
+
         while self
             .scheduler
             .table()
@@ -174,6 +177,7 @@ impl HostMoves {
     pub async fn rebalance(&self) {
         // A new owner moves nothing at first, even if the hosts have been the same for long.
         tokio::time::sleep(REBALANCE_DELAY).await;
+
         loop {
             let mut next_slot = self.catalog.has_other_hosts().then_some(0);
             while let Some(from) = next_slot {
@@ -197,6 +201,7 @@ impl HostMoves {
             .filter(|(actor, host)| self.catalog.belongs_elsewhere(now, actor, *host))
             .map(|(actor, _host)| actor)
             .collect();
+
         for batch in moving.chunks(MOVE_BATCH_SIZE) {
             let deactivations: Vec<_> = {
                 let (mut table, now) = (self.scheduler.table(), clock::monotonic());

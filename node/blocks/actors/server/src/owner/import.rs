@@ -68,6 +68,7 @@ impl OwnerImport<'_> {
             if plan.ops.is_empty() {
                 return Ok(plan.imported);
             }
+
             self.writes.check_disk(&plan.ops)?;
             let needs_turn = needs_turn(actor, &plan.ops);
             let kind = if replaces_actor(&plan.ops) {
@@ -76,6 +77,7 @@ impl OwnerImport<'_> {
                 RequestKind::Exclusive
             };
             partition::check_actor(actor).and_then(|()| partition::check_ops(&plan.ops))?;
+
             let actors = vec![LoadedActor {
                 actor: actor.clone(),
                 ops: plan.ops,
@@ -95,6 +97,7 @@ impl OwnerImport<'_> {
                 commit.await
             };
             self.services.notify_imported(actor);
+
             match result {
                 Ok(()) => return Ok(plan.imported),
                 Err(Error::Rejected(
@@ -138,6 +141,7 @@ impl OwnerImport<'_> {
                 .collect::<Result<Vec<_>, _>>()
         };
         let plans = self.reads.scan(plan_all).await?;
+
         let mut writes = Vec::new();
         for (index, actor, plan) in plans {
             let Some(ImportPlan { imported, ops, .. }) = plan else {
@@ -152,6 +156,7 @@ impl OwnerImport<'_> {
         if writes.is_empty() && load.revision_floor == 0 && load.hold.is_none() {
             return Ok(outcome);
         }
+
         let written: Vec<_> = writes.iter().map(|loaded| loaded.actor.clone()).collect();
         let planned = PartitionLoad {
             actors: writes,
@@ -162,6 +167,7 @@ impl OwnerImport<'_> {
         written
             .iter()
             .for_each(|actor| self.services.notify_imported(actor));
+
         match committed {
             // A row has changed since the comparison.
             Err(Error::Rejected(rejection)) if rejection != CommandRejection::Restoring => {
@@ -171,6 +177,7 @@ impl OwnerImport<'_> {
         }
     }
 
+    /// Plans the import of one actor, and checks the limit of its reminders.
     async fn plan(
         &self,
         actor: &ActorKey,
@@ -183,6 +190,7 @@ impl OwnerImport<'_> {
             .reads
             .scan(move |reader| compare(reader, &key, ops, overwrite, now))
             .await?;
+
         if plan.added_reminders > 0
             && self.reads.count_reminders(actor, limit).await? + plan.added_reminders > limit
         {
@@ -192,6 +200,8 @@ impl OwnerImport<'_> {
     }
 }
 
+/// Whether writing `ops` needs the actor's turn.
+///
 /// SDKs keep the state of an active actor in memory, but not its reminders. State buckets and
 /// services have no turns.
 fn needs_turn(actor: &ActorKey, ops: &[ActorOp]) -> bool {
@@ -206,8 +216,8 @@ fn replaces_actor(ops: &[ActorOp]) -> bool {
     ops.first() == Some(&ActorOp::DeleteActor)
 }
 
-/// What a batch writes for an actor that no app can change meanwhile. `None`: the rows break a
-/// limit.
+/// Plans what a batch writes for an actor that no app can change meanwhile. Returns `None` if the
+/// rows break a limit.
 fn plan_for_batch(
     reader: &PartitionReader,
     LoadedActor { actor, ops }: LoadedActor,
@@ -216,6 +226,7 @@ fn plan_for_batch(
     now: Timestamp,
 ) -> Result<Option<ImportPlan>, callboard_storage::Error> {
     let mut plan = compare(reader, &actor, ops, overwrite, now)?;
+
     let replaces = replaces_actor(&plan.ops);
     let needs_count = replaces || plan.added_reminders > 0;
     let reminders = if needs_count {
@@ -227,12 +238,14 @@ fn plan_for_batch(
     if replaces && reminders == 0 && reader.scan_state(Some(&actor), None, 1, now)?.is_empty() {
         plan.ops.remove(0);
     }
+
     let fits = partition::check_actor(&actor)
         .and_then(|()| partition::check_ops(&plan.ops))
         .is_ok();
     Ok((fits && reminders + plan.added_reminders <= max_reminders).then_some(plan))
 }
 
+/// Compares the imported rows with the stored ones, and plans the operations to commit.
 fn compare(
     reader: &PartitionReader,
     actor: &ActorKey,
@@ -263,9 +276,10 @@ fn compare(
         }
         return Ok(plan);
     }
+
     if replaces {
         plan.ops.push(ActorOp::DeleteActor);
-        // A stored answer must not report an effect that the restore takes back.
+        // A stored response must not report an effect that the restore takes back.
         if reader
             .state(&idempotency_storage_key(actor), USAGE_KEY, now)?
             .is_some()
@@ -273,6 +287,7 @@ fn compare(
             plan.ops.push(ActorOp::Key(KeyOp::ForgetAll));
         }
     }
+
     for op in ops {
         match &op {
             // It has expired since it was read.

@@ -40,11 +40,12 @@ use crate::protocol::{convert_handover, failure};
 
 /// How long the origin has to take a verdict.
 const SEND_VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
-/// If the origin has crashed, the actor waits for all these attempts.
+/// How often a request to the origin is tried. If the origin has crashed, the actor waits for all
+/// attempts.
 const MAX_ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Continues the turns of the epoch before.
+/// Continues the turns of the previous epoch.
 pub(super) struct InheritedTurns {
     node: NodeId,
     lease: OwnerLease,
@@ -60,7 +61,7 @@ pub(super) struct InheritedTurns {
 pub(super) struct InheritedTurn {
     pub actor: ActorKey,
     pub host: NodeId,
-    /// The host must get this before the turn can write.
+    /// The new token, which the host must get before the turn can write.
     pub renewal: TokenRenewal,
     start: TurnStart,
     purpose: InheritedPurpose,
@@ -92,8 +93,8 @@ impl InheritedTurns {
         }
     }
 
-    /// Gives the turn its lock and its gate. `None`: the actor has another turn of the same notice,
-    /// which also ends the activation if this one would.
+    /// Gives the turn its lock and its gate. Returns `None` if the actor has another turn of the
+    /// same notice, which also ends the activation if this one would.
     pub fn inherit(&self, turn: HandedTurn) -> Option<InheritedTurn> {
         let HandedTurn {
             actor,
@@ -178,6 +179,7 @@ impl InheritedTurns {
         }
     }
 
+    /// Waits for the outcome at the origin, ends the turn, and sends the verdict back.
     async fn follow(
         self: Arc<Self>,
         actor: ActorKey,
@@ -199,6 +201,7 @@ impl InheritedTurns {
         if !self.claim_verdict(start.turn) {
             return;
         }
+
         let verdict = match (outcome, ending) {
             (Some(outcome), TurnEnding::Here(_pending)) => {
                 self.finish(&actor, started, gated, outcome).await
@@ -211,7 +214,8 @@ impl InheritedTurns {
         self.send_verdict(origin, verdict).await;
     }
 
-    /// Whether this owner gives the verdict. False: it has handed the turn on.
+    /// Takes the turn out of the inherited ones, so that this owner gives its verdict. Returns
+    /// `false` if it has been handed over again.
     fn claim_verdict(&self, turn: TurnId) -> bool {
         self.scheduler.table().inherited.remove(&turn).is_some()
     }
@@ -268,6 +272,7 @@ impl InheritedTurns {
         if origin.node == self.node {
             return self.handed.conclude(origin.number, verdict);
         }
+
         let error = verdict.err().map(|error| failure::encode(&error, None));
         let message = wire::TurnVerdict {
             number: origin.number,
@@ -285,8 +290,8 @@ impl InheritedTurns {
     }
 }
 
-/// Sends a request to the origin until it is answered, [`MAX_ATTEMPTS`] times at most. Both
-/// requests are idempotent, and a link may break although its node lives.
+/// Sends a request to the origin until it succeeds, at most [`MAX_ATTEMPTS`] times. Both requests
+/// are idempotent, and a link may break although its node is alive.
 async fn send_with_retries<R, F: Future<Output = Result<R, LinkError>>>(
     send: impl Fn() -> F,
 ) -> Result<R, LinkError> {

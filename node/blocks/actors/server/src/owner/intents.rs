@@ -3,7 +3,7 @@
 //!
 //! A request without a context stays in the running turn, because it may be the turn's own. Another
 //! client would never learn that the turn has failed. So the owner commits an *intent* before it
-//! answers, and the turn's commit deletes the intent. Each intent that remains stands for a lost
+//! responds, and the turn's commit deletes the intent. Each intent that remains stands for a lost
 //! change, also after a crash: the owner logs it, reports a problem, and lists a registration with
 //! the dropped reminders.
 
@@ -29,18 +29,19 @@ use super::reads::OwnerReads;
 use super::writes::{OwnerWrites, StateWrite};
 use crate::protocol::owner_error::Error;
 
-/// So many intents wait for their check. Further ones are left to the next epoch.
+/// The maximum number of intents that wait for their check. Further ones are left to the next
+/// epoch.
 const MAX_ENDED: usize = 65_536;
-/// The pause after the store or the log has failed.
+/// The retry delay after the store or the log has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The intents of one epoch.
 pub(super) struct ReminderIntents {
     epoch: Epoch,
     range: HashRange,
-    /// Those of the epoch before whose turns go on in this one.
+    /// The intents of the previous epoch whose turns continue in this one.
     inherited: parking_lot::Mutex<BTreeSet<IntentId>>,
-    /// How many the epoch has begun.
+    /// The number of the epoch's next intent.
     next_number: AtomicU64,
     /// The intents whose changes are not held any more.
     ended: mpsc::Sender<IntentId>,
@@ -92,6 +93,7 @@ impl ReminderIntents {
                 }],
             )
             .await?;
+
             intents.push(Arc::new(HeldIntent {
                 id,
                 ended: self.ended.clone(),
@@ -148,6 +150,7 @@ impl ReminderIntents {
         }
     }
 
+    /// Reports the stored intents in `ids`, retrying until it succeeds.
     async fn report_all(&self, ids: Range<IntentId>) {
         while let Err(error) = self.try_report_all(&ids).await {
             tracing::debug!(%error, "cannot check for reminders that were lost with their turns");
@@ -166,6 +169,7 @@ impl ReminderIntents {
             if found.is_empty() {
                 return Ok(());
             }
+
             for (id, record) in found {
                 match IntentRecord::decode(&record) {
                     Some(_) if self.inherited.lock().contains(&id) => {}
@@ -188,6 +192,7 @@ impl ReminderIntents {
         }
     }
 
+    /// Deletes the intent of a lost change, logs the loss, and records a problem.
     async fn report(&self, id: IntentId, change: IntentRecord) -> Result<(), Error> {
         let IntentRecord {
             actor,
@@ -195,6 +200,7 @@ impl ReminderIntents {
             registered,
         } = change;
         let resolution = ActorOp::Intent { id, record: None };
+
         if let Some((due, data)) = registered {
             self.commit(
                 &actor,
@@ -252,6 +258,7 @@ impl IntentRecord {
                 registered: None,
             });
         };
+
         let data = Some(spec.data.clone().unwrap_or_default())
             .filter(|data| data.len() <= MAX_DROP_DATA_BYTES);
         Some(Self {
@@ -261,7 +268,7 @@ impl IntentRecord {
         })
     }
 
-    /// The bytes are part of the disk format.
+    /// Encodes the record. The bytes are part of the disk format.
     fn encode(self) -> Bytes {
         let ActorKey {
             namespace,

@@ -30,7 +30,7 @@ use super::table::MaintenanceWakes;
 const BATCH_SIZE: usize = 256;
 /// How long idle actors wait while their type has no permit for a deactivation.
 const PERMIT_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The task wakes at least this often, because the wall clock may be set forward.
+/// The maximum sleep of the task, because the wall clock may be set forward.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What one pass over the table found.
@@ -91,10 +91,12 @@ impl OwnerMaintenance {
                     self.reminders.clone().fire(firing),
                 );
             }
+
             if let Some(scan) = pass.refill {
                 self.refill(scan).await;
                 continue;
             }
+
             tokio::select! {
                 biased;
                 () = self.scheduler.maintenance_wake.notified() => {}
@@ -127,11 +129,13 @@ impl OwnerMaintenance {
             .unpark(|namespace, name| hosts.hosts_type(namespace, name));
     }
 
+    /// Takes the deactivations and firings that are due, and computes how long the task may sleep.
     fn take_due_work(&self) -> MaintenancePass {
         let (now, wall) = clock::monotonic_and_wall();
         let may_fire = self.lease.check().is_ok() && self.clock.is_trusted(now, wall);
         let mut table = self.scheduler.table();
         let may_fire = may_fire && !table.closing;
+
         let idle = table
             .mailboxes
             .expire_permitted(now, BATCH_SIZE, |actor_type| {
@@ -144,6 +148,7 @@ impl OwnerMaintenance {
             ),
             false => (Vec::new(), None),
         };
+
         let next_idle = table.mailboxes.next_idle_deadline().unwrap_or(Instant::MAX);
         // While too many deactivations run, others wait for them.
         let retry_at = now.saturating_add(PERMIT_RETRY_DELAY);
@@ -161,6 +166,7 @@ impl OwnerMaintenance {
             idle: next_idle,
             due: next_due,
         };
+
         let has_more = idle.len() == BATCH_SIZE || due.len() == BATCH_SIZE;
         let until_next = next_idle
             .saturating_since(now)
@@ -185,6 +191,7 @@ impl OwnerMaintenance {
         let limit = scan.limit;
         let rows =
             tokio::task::spawn_blocking(move || reader.scan_due(after.as_ref(), limit)).await;
+
         let error = match rows {
             Ok(Ok(rows)) => {
                 let exhausted = rows.len() < limit;
@@ -208,6 +215,7 @@ impl OwnerMaintenance {
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
+
         self.scheduler.table().due.refill_failed();
         tracing::error!(partition = %self.partition.id(), error, "cannot read the due reminders");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -238,6 +246,7 @@ impl OwnerMaintenance {
                         reminder_version: reminder.reminder_version,
                         occurrence: reminder.occurrence,
                     });
+
                     if reminder.due < table.next_wakes.due {
                         self.scheduler.maintenance_wake.notify_one();
                     }

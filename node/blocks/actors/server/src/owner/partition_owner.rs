@@ -8,9 +8,9 @@
 //! 4. Serve, until the owner lease ends. The epoch's [`OwnerState`] is then never used again: a
 //!    node that leads again later claims a new epoch.
 //!
-//! A planned move ([`PartitionOwner::hand_over`]) ends the epoch in order. Activations and running
-//! turns then continue at the next owner. A split is such a hand-over from this node to itself: it
-//! commits the split before step 2, and the halves claim their next epochs.
+//! A planned move ([`PartitionOwner::hand_over`]) ends the epoch gracefully. Activations and
+//! running turns then continue at the next owner. A split is such a hand-over from this node to
+//! itself: it commits the split before step 2, and the halves claim their next epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,12 +46,12 @@ use crate::protocol::owner_error::Error;
 /// less than one second, because the router assumes that an owner has accepted any attempt that
 /// takes longer.
 const EPOCH_START_TIMEOUT: Duration = Duration::from_millis(750);
-/// The pause after a failed claim doubles from the first to the longest. A new leader refuses
-/// proposals for some milliseconds, and the calls of the partition wait meanwhile.
+/// The first backoff after a failed claim, which doubles up to `MAX_CLAIM_BACKOFF`. A new leader
+/// refuses proposals for some milliseconds, and the calls of the partition wait meanwhile.
 const INITIAL_CLAIM_BACKOFF: Duration = Duration::from_millis(3);
 const MAX_CLAIM_BACKOFF: Duration = Duration::from_millis(50);
-/// A damaged copy that is elected claims this late. By then, the node knows whether a sound copy
-/// lives.
+/// How long an elected corrupt replica delays its claim. By then, the node knows whether an intact
+/// replica is alive.
 const CORRUPT_CLAIM_DELAY: Duration = Duration::from_secs(2);
 
 /// The owner of one partition. It exists as long as the node holds a replica, and owns the
@@ -60,7 +60,7 @@ pub struct PartitionOwner {
     partition: PartitionReplica,
     context: OwnerContext,
     services: OwnerServices,
-    /// `None` while this node does not own the partition.
+    /// The current epoch, or `None` while this node does not own the partition.
     state: RwLock<Option<Arc<OwnerState>>>,
     /// Notified when an epoch of this node begins.
     epoch_started: Notify,
@@ -68,9 +68,9 @@ pub struct PartitionOwner {
     claim_lock: Arc<AsyncMutex<()>>,
     /// The notice of the partition's last hand-over that this node has given or received.
     handover: Mutex<Option<HandoverNotice>>,
-    /// Until this time, this node tells hosts that it is handing the partition over.
+    /// The time until which this node tells hosts that it is handing the partition over.
     hands_over_until: Mutex<Instant>,
-    /// See [`PartitionOwner::set_has_intact_replica`].
+    /// Whether an intact replica on another node can take the partition.
     has_intact_replica: AtomicBool,
     /// Cancelled when the node drops its replica.
     retired: CancellationToken,
@@ -117,11 +117,13 @@ impl PartitionOwner {
             () = self.own_while_leading() => {}
             () = self.drain_for_splits() => {}
         }
+
         if let Some(state) = self.state.write().take() {
             state.end();
         }
     }
 
+    /// Claims and runs one epoch after another, whenever this replica leads.
     async fn own_while_leading(&self) {
         let (mut leading, mut backoff) = (self.partition.leading(), INITIAL_CLAIM_BACKOFF);
         loop {
@@ -135,6 +137,7 @@ impl PartitionOwner {
                     continue;
                 }
             }
+
             // A claim and a hand-over exclude each other. A hand-over that comes during a claim
             // waits until the epoch has begun, because only then are there turns that it can drain.
             let claiming = self.claim_lock.clone().lock_owned().await;
@@ -169,12 +172,15 @@ impl PartitionOwner {
             }
             self.partition.split(split).await?;
         }
+
         self.partition
             .claim(rand::random(), clock::wall(), self.context.max_clock_offset)
             .await
     }
 
-    /// A damaged copy could not make the child. It goes on with the whole partition until a sound
+    /// Returns the split that is due, if this replica can commit it.
+    ///
+    /// A corrupt replica could not create the child. It keeps the whole partition until an intact
     /// one leads.
     fn due_split(&self) -> Option<SplitCommand> {
         let split = self.context.meta.state().due_split(self.range())?;
@@ -185,7 +191,7 @@ impl PartitionOwner {
         (!split.forks || !self.partition.is_corrupt()).then_some(split)
     }
 
-    /// Ends the epoch in order whenever a split is due.
+    /// Ends the epoch gracefully whenever a split is due.
     async fn drain_for_splits(&self) {
         let mut table = self.context.meta.watch();
         loop {
@@ -196,6 +202,7 @@ impl PartitionOwner {
             {
                 self.hand_over(DrainCause::OwnerMove).await;
             }
+
             tokio::select! {
                 biased;
                 () = epoch_started => {}
@@ -217,6 +224,7 @@ impl PartitionOwner {
             async move { lease.ended().await }
         };
         tokio::pin!(ended);
+
         let takeover = EpochTakeover {
             partition: &self.partition,
             context: &self.context,
@@ -226,11 +234,13 @@ impl PartitionOwner {
             () = &mut ended => return self.stop_owning(epoch, OwnershipChange::Unplanned),
             state = takeover.begin_epoch(lease, &self.handover) => state,
         };
+
         tracing::debug!(partition = %self.id(), %epoch, "owns the partition");
         *self.hands_over_until.lock() = Instant::ZERO;
         *self.state.write() = Some(state.clone());
         drop(claiming);
         self.epoch_started.notify_waiters();
+
         tokio::select! {
             biased;
             () = &mut ended => tracing::info!(partition = %self.id(), %epoch, "no longer owns the partition"),
@@ -256,7 +266,7 @@ impl PartitionOwner {
         );
     }
 
-    /// Seals the partition at this node's own host. Activations in the own app have no lease that
+    /// Seals the partition at this node's own host. Activations in the local app have no lease that
     /// could expire, so the host must be told that the epoch is over. After a planned change it
     /// removes them only if the next owner does not take them over in time.
     fn stop_owning(&self, epoch: Epoch, change: OwnershipChange) {
@@ -269,8 +279,8 @@ impl PartitionOwner {
         });
     }
 
-    /// Says whether a sound copy on another node can take the partition. While one can, a damaged
-    /// copy claims nothing.
+    /// Records whether an intact replica on another node can take the partition. While one can, a
+    /// corrupt replica claims nothing.
     pub fn set_has_intact_replica(&self, has_intact_replica: bool) {
         self.has_intact_replica
             .store(has_intact_replica, Ordering::Release);
@@ -281,24 +291,25 @@ impl PartitionOwner {
         *self.handover.lock() = Some(notice);
     }
 
-    /// Ends this node's epoch in order, for a next owner that needs no notice from it, such as this
-    /// node itself.
+    /// Ends this node's epoch gracefully, for a next owner that needs no notice from it, such as
+    /// this node itself.
     pub(crate) async fn hand_over(&self, cause: DrainCause) -> EndedEpoch {
         let _no_jobs = self.finish_jobs(cause).await;
         self.end_epoch(cause).await
     }
 
-    /// The first step of a hand-over, in which calls go on. No job begins until the result is
-    /// dropped.
+    /// Waits for the running jobs while calls continue: the first step of a hand-over. No job
+    /// begins until the result is dropped.
     pub(crate) async fn finish_jobs(&self, cause: DrainCause) -> Option<JobPause> {
         Some(self.serving_state().ok()?.drain.finish_jobs(cause).await)
     }
 
-    /// The second step. Running turns go on, and waiting calls return to the router.
+    /// Ends the epoch: the second step of a hand-over. Running turns continue, and waiting calls
+    /// return to the router.
     ///
     /// This node claims no further epoch until the result is dropped. Meanwhile the caller sends
     /// the notice to the next owner, and makes that node the leader. If it does not, this node
-    /// follows itself, and inherits its own turns.
+    /// succeeds itself, and inherits its own turns.
     pub(crate) async fn end_epoch(&self, cause: DrainCause) -> EndedEpoch {
         // Held even if there is no epoch to end. Otherwise one could begin meanwhile, and the
         // transfer would fence its turns.
@@ -307,6 +318,7 @@ impl PartitionOwner {
             DrainCause::OwnerMove => clock::monotonic().saturating_add(MAX_DRAIN),
             DrainCause::Shutdown { by } => by,
         };
+
         if let Ok(state) = self.serving_state()
             && let Some(notice) = state.handover.end_epoch(by).await
         {
@@ -338,12 +350,13 @@ impl PartitionOwner {
         self.retired.cancel();
     }
 
-    /// Answers a host's ping: whether this node owns the partition at the moment. A yes extends the
-    /// host's lease.
+    /// Handles a host's ping. Returns whether this node owns the partition at the moment, which
+    /// extends the host's lease.
     pub(crate) fn confirm(&self, host: NodeId, lease_end: HostLeaseEnd) -> bool {
         let Ok(state) = self.serving_state() else {
             return false;
         };
+
         let mut table = state.scheduler.table();
         // Recorded before the response is sent, so that the host's lease never outlasts what this
         // owner remembers. A hand-over lists the hosts without a lease under the same lock, and the
@@ -351,10 +364,11 @@ impl PartitionOwner {
         table.host_leases.record_grant(clock::monotonic(), host);
         table.lease_ends.insert(host, lease_end);
         drop(table);
+
         state.lease.check().is_ok()
     }
 
-    /// Whether this node is handing the partition over in order. The next owner then says which
+    /// Whether this node is handing the partition over gracefully. The next owner then says which
     /// activations continue.
     pub fn is_handing_over(&self) -> bool {
         clock::monotonic() < *self.hands_over_until.lock()
@@ -381,8 +395,8 @@ impl PartitionOwner {
             .ok_or(Error::NotServing(self.id()))
     }
 
-    /// Like [`serving_state`](Self::serving_state), for a request about all keys of `range`. After
-    /// a split, the response would lack half of them.
+    /// Returns the [`serving_state`](Self::serving_state) for a request about all keys of `range`.
+    /// After a split, the response would lack half of them.
     pub(crate) fn serving_state_for_range(
         &self,
         range: HashRange,
@@ -391,13 +405,15 @@ impl PartitionOwner {
             .and_then(|state| state.requests.expect_range(range).map(|()| state))
     }
 
-    /// Like [`serving_state`](Self::serving_state), but if this node leads the partition and has
-    /// not begun its epoch yet, it waits for that, for [`EPOCH_START_TIMEOUT`] at most. Without the
-    /// wait, many calls would retry in a loop and slow the claim down.
+    /// Returns the [`serving_state`](Self::serving_state), waiting up to [`EPOCH_START_TIMEOUT`] if
+    /// this node leads the partition and has not begun its epoch yet.
+    ///
+    /// Without the wait, many calls would retry in a loop and slow the claim down.
     pub(crate) async fn wait_until_serving(&self) -> Result<Arc<OwnerState>, Error> {
         if let Ok(state) = self.serving_state() {
             return Ok(state);
         }
+
         let mut leading = self.partition.leading();
         if *leading.borrow() {
             let settled = async {

@@ -57,7 +57,7 @@ impl OwnerReads {
         }
     }
 
-    /// The value of one state key. `None` if there is none, or it has expired.
+    /// Reads the value of one state key. Returns `None` if there is none, or it has expired.
     pub async fn state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Error> {
         let from_disk = move || {
             let (actor, key) = (actor.clone(), key.to_owned());
@@ -70,13 +70,14 @@ impl OwnerReads {
         .await
     }
 
-    /// All values of an actor. `None` if it is not small, or if the store would need long to find
-    /// that out.
+    /// Reads all values of an actor. Returns `None` if it is not small, or if the store would need
+    /// long to find that out.
     pub async fn small_state(&self, actor: &ActorKey) -> Result<Option<Vec<StateRow>>, Error> {
         const LIMIT: RowLimit = RowLimit {
             rows: MAX_CARRIED_KEYS,
             bytes: MAX_CARRIED_BYTES,
         };
+
         let from_disk = move || {
             let actor = actor.clone();
             move |reader: &PartitionReader| match reader.try_actor_state(
@@ -89,6 +90,7 @@ impl OwnerReads {
                 CacheLookup::Miss => Ok(None),
             }
         };
+
         self.get(
             move |reader| reader.try_actor_state(actor, LIMIT, ScanReach::Memory, clock::wall()),
             from_disk,
@@ -109,7 +111,7 @@ impl OwnerReads {
             .await
     }
 
-    /// The first `limit` reminders of one actor, ordered by name, or an error if they are too large
+    /// Reads the first `limit` reminders of one actor, ordered by name. Fails if they are too large
     /// for one response.
     pub async fn reminders(
         &self,
@@ -124,6 +126,7 @@ impl OwnerReads {
             };
             fill_page(limit, read, ReminderRow::size)
         };
+
         let (rows, more) = self.scan(read).await?;
         if more {
             let reason = format!(
@@ -144,12 +147,13 @@ impl OwnerReads {
             .await
     }
 
-    /// One page of a list that covers all actors of the partition. No actor is activated.
+    /// Reads one page of a list that covers all actors of the partition. No actor is activated.
     pub async fn list(&self, scan: &PartitionScan) -> Result<ScanPage, Error> {
         if matches!(&scan.list, RowList::State { only_actor: Some(actor), .. } if self.partition.hold().covers(actor))
         {
             return Err(CommandRejection::Restoring.into());
         }
+
         let scan = scan.clone();
         self.scan(move |reader| read_page(reader, &scan, clock::wall()))
             .await
@@ -216,7 +220,7 @@ impl OwnerReads {
         &self.reader
     }
 
-    /// Reads on a blocking thread, and then checks the lease. The caller has asked
+    /// Reads on a blocking thread, and then checks the lease. The caller must have called
     /// [`check_ownership`](Self::check_ownership).
     async fn read_from_disk<R: Send + 'static>(
         &self,
@@ -251,6 +255,7 @@ fn storage_error(error: callboard_storage::Error) -> Error {
     Error::Storage(error.to_string())
 }
 
+/// Reads one page of the list that `scan` names.
 fn read_page(
     reader: &PartitionReader,
     scan: &PartitionScan,
@@ -314,8 +319,8 @@ fn read_page(
 }
 
 /// Fills a page: calls `read` with the last row until there are `limit` rows, no more rows, or
-/// [`PAGE_BYTES`]. Returns the rows, and whether there are more that the page has no room for.
-/// `read` may return fewer rows than asked for; none: there are no more.
+/// [`PAGE_BYTES`]. Returns the rows, and whether more did not fit. `read` may return fewer rows
+/// than requested, and returns none at the end.
 fn fill_page<R, E>(
     limit: usize,
     read: impl Fn(Option<&R>, usize) -> Result<Vec<R>, E>,
@@ -328,6 +333,7 @@ fn fill_page<R, E>(
         if found.is_empty() {
             break;
         }
+
         for row in found {
             if bytes >= PAGE_BYTES {
                 return Ok((rows, true));

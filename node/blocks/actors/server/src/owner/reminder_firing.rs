@@ -1,9 +1,9 @@
 //! Fires one due occurrence of a reminder: runs a turn of the actor, and commits the outcome to the
 //! log.
 //!
-//! The owner fires the occurrence until the log says that the app has answered it or that it was
+//! The owner fires the occurrence until the log says that the app has handled it or that it was
 //! dropped. So it fires at least once, never early, and is never skipped silently. An attempt of
-//! the failure policy is used up only if the app was asked and answered with an error or not at
+//! the failure policy is used up only if the app was called and responded with an error or not at
 //! all. A missing host, a quarantine, a full mailbox or a change of owner uses up no attempt.
 //!
 //! A reminder may choose to leave out missed firings. One step then covers several firings, and one
@@ -51,32 +51,33 @@ use crate::protocol::owner_error::Error;
 const DUE: HeaderName = HeaderName::from_static("callboard-reminder-due");
 /// The header that says how many firings before this one were left out, if any.
 const MISSED: HeaderName = HeaderName::from_static("callboard-reminder-missed");
-/// The same three headers for a run of a job. A run that is repeated has the same values again.
+/// The three corresponding headers for a run of a job. A run that is repeated has the same values
+/// again.
 const JOB_OCCURRENCE: HeaderName = HeaderName::from_static("callboard-job-occurrence");
 const JOB_DUE: HeaderName = HeaderName::from_static("callboard-job-due");
 const JOB_MISSED: HeaderName = HeaderName::from_static("callboard-job-missed");
 
-/// The pause before a try that uses up no attempt.
+/// The delay before a retry that uses up no attempt.
 const POSTPONE_DELAY: Duration = Duration::from_millis(500);
 /// How long a firing counts against `reminder_turns`. If its actor is busy or its handler slow, it
-/// then counts against `late_reminder_turns`, as soon as that has room. So slow firings do not
+/// then counts against `late_reminder_turns`, as soon as that has capacity. So slow firings do not
 /// delay the others.
 pub(super) const LATE_FIRING_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// The result of one try to fire an occurrence.
 enum FiringResult {
-    /// A hand-over waits until this response is dropped.
+    /// The app has handled the firing. A hand-over waits until this response is dropped.
     Handled(Response<Bytes>),
-    /// The app answered with an error, or did not answer. This uses up an attempt of the failure
+    /// The app responded with an error, or not at all. This uses up an attempt of the failure
     /// policy.
     Failed(String),
     /// The app says that it will never handle this reminder.
     Permanent(String),
-    /// The app was not asked, or has ended.
+    /// The app was not called, or has ended.
     Postponed,
     /// No app hosts the type.
     NoHost,
-    /// The app was not asked, because the reminder was deleted or replaced.
+    /// The app was not called, because the reminder was deleted or replaced.
     Unwanted,
 }
 
@@ -103,6 +104,7 @@ impl ReminderRunner {
         if !self.context.hosts.catalog().has_any_host() {
             return self.park(&firing);
         }
+
         // Take the permit before the turn. A firing that held the actor's turn while it waits for a
         // permit could wait for another firing that waits for that turn.
         let share = self
@@ -116,6 +118,7 @@ impl ReminderRunner {
         else {
             return;
         };
+
         let Some(reminder) = self.load_reminder(&firing).await else {
             return;
         };
@@ -127,6 +130,7 @@ impl ReminderRunner {
             );
             return self.conclude(&firing, &reminder, step, Some(reason)).await;
         }
+
         match self.call_app(&firing, &reminder, step, permit).await {
             FiringResult::Handled(_response) => self.conclude(&firing, &reminder, step, None).await,
             FiringResult::Postponed => self.postpone(&firing),
@@ -145,6 +149,7 @@ impl ReminderRunner {
         }
     }
 
+    /// Hands the firing to the service that owns the reminder, and acts on the outcome.
     async fn fire_at_service(&self, firing: &ReminderFiring) {
         if self.load_reminder(firing).await.is_none() {
             return;
@@ -185,7 +190,8 @@ impl ReminderRunner {
         }
     }
 
-    /// The stored reminder, if it may fire. Otherwise the due table has got the firing back.
+    /// Loads the stored reminder if it may fire. Otherwise resolves or postpones the firing, and
+    /// returns `None`.
     async fn load_reminder(&self, firing: &ReminderFiring) -> Option<StoredReminder> {
         let hold = self.partition.hold();
         if hold.covers(&firing.id.actor) {
@@ -197,6 +203,7 @@ impl ReminderRunner {
             self.postpone(firing);
             return None;
         }
+
         match self
             .partition
             .reader()
@@ -217,8 +224,8 @@ impl ReminderRunner {
         None
     }
 
-    /// Which firing of the schedule this try is for. Each try decides again, because more firings
-    /// may be due by then.
+    /// Decides which firing of the schedule this try is for. Each try decides again, because more
+    /// firings may be due by then.
     fn plan_step(&self, firing: &ReminderFiring, reminder: &StoredReminder) -> FiringStep {
         let (ReminderId { actor, name }, due, number) = (&firing.id, firing.due, reminder.number());
         let choice =
@@ -229,6 +236,7 @@ impl ReminderRunner {
         let schedule = (choice != MissedFirings::All)
             .then(|| parse_schedule(actor, reminder))
             .flatten();
+
         let overdue = OverdueFiring {
             due,
             number,
@@ -246,6 +254,7 @@ impl ReminderRunner {
         }
     }
 
+    /// Applies the failure policy: schedules another attempt, or drops the firing.
     async fn handle_failure(
         &self,
         firing: &ReminderFiring,
@@ -275,6 +284,8 @@ impl ReminderRunner {
         }
     }
 
+    /// Runs the firing as a turn or a job. If that takes long, trades `permit` for one of the late
+    /// turns.
     async fn call_app(
         &self,
         firing: &ReminderFiring,
@@ -289,6 +300,7 @@ impl ReminderRunner {
         let (stats, actor) = (self.context.hosts.local().stats(), &firing.id.actor);
         let is_job = job::parse_app_id(&actor.actor_type).is_some();
         let watch = (!is_job).then(|| stats.actor_call("", actor, "remind", None, &mut trace));
+
         let mut turn = pin!(async {
             match job::parse_app_id(&firing.id.actor.actor_type) {
                 Some(app_id) => self.run_job(firing, reminder, step, app_id).await,
@@ -303,6 +315,7 @@ impl ReminderRunner {
             tokio::time::sleep(LATE_FIRING_THRESHOLD).await;
             self.context.late_reminder_turns.acquire().await
         };
+
         let response = tokio::select! {
             biased;
             response = &mut turn => response,
@@ -311,10 +324,11 @@ impl ReminderRunner {
                 turn.await
             }
         };
+
         span.set_outcome(&response);
         match (watch, &response) {
             (Some(watch), Ok(_) | Err(Error::App(_))) => watch.end(response_status(&response)),
-            // The app was not asked, and the firing is tried again.
+            // The app was not called, and the firing is tried again.
             (Some(watch), Err(_)) => watch.discard(),
             (None, _) => {}
         }
@@ -352,7 +366,7 @@ impl ReminderRunner {
         }
     }
 
-    /// The turn in which the actor handles the reminder.
+    /// Builds the turn in which the actor handles the reminder.
     fn build_turn(
         &self,
         firing: &ReminderFiring,
@@ -400,6 +414,7 @@ impl ReminderRunner {
         if !self.scheduler.table().due.is_current(firing) {
             return Err(Error::Unwanted);
         }
+
         let running = RunningJob::begin(&self.scheduler)?;
         let data = jobs::decode_data(job.spec.data.as_deref());
         let result = tokio::select! {
@@ -433,8 +448,8 @@ impl ReminderRunner {
             .await;
     }
 
-    /// Returns when the log has the outcome, or when the epoch is over; the next owner then fires
-    /// the occurrence again.
+    /// Commits the operation, with retries. Returns when the log has the outcome, or when the epoch
+    /// is over; the next owner then fires the occurrence again.
     async fn commit(&self, firing: &ReminderFiring, op: ActorOp) {
         loop {
             let write = StateWrite {
@@ -482,7 +497,7 @@ impl ReminderRunner {
     }
 }
 
-/// The operation that ends the occurrence. `dropped` says why it was dropped, if it was.
+/// Builds the operation that ends the occurrence. `dropped` says why it was dropped, if it was.
 fn outcome_op(
     firing: &ReminderFiring,
     row: &StoredReminder,
@@ -498,6 +513,7 @@ fn outcome_op(
         occurrence,
         ..
     } = *firing;
+
     match dropped {
         None => ActorOp::ReminderFired {
             name,
@@ -517,7 +533,7 @@ fn outcome_op(
     }
 }
 
-/// The schedule as the app registered it.
+/// Parses the schedule as the app registered it. Logs an error if it is invalid.
 fn parse_schedule(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredSchedule> {
     let spec = &reminder.spec;
     let texts = (&*spec.due_time, &*spec.period, &*spec.ttl);
@@ -530,8 +546,8 @@ fn parse_schedule(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredS
     }
 }
 
-/// The request for a reminder. Without a step, the firing is not one of the schedule, and has no
-/// number.
+/// Builds the request for a reminder. Without a step, the firing is not one of the schedule, and
+/// has no number.
 pub(crate) fn reminder_callback(
     actor: &ActorKey,
     name: &str,
@@ -564,8 +580,8 @@ pub(crate) fn job_error(error: HostError) -> Error {
     }
 }
 
-/// Headers of these names that tell the app the number of the firing, when it was due, and how many
-/// it has missed.
+/// Builds the headers, under these names, that tell the app the number of the firing, when it was
+/// due, and how many it has missed.
 fn step_headers(
     step: FiringStep,
     [number_name, due_name, missed_name]: [HeaderName; 3],
@@ -575,6 +591,7 @@ fn step_headers(
     if step.missed > 0 {
         headers.insert(missed_name, HeaderValue::from(step.missed));
     }
+
     let due = chrono::DateTime::from_timestamp_micros(step.due.as_micros())
         .map(|due| due.to_rfc3339_opts(chrono::SecondsFormat::Micros, true))
         .and_then(|due| HeaderValue::from_str(&due).ok());

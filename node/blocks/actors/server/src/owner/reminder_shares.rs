@@ -16,7 +16,7 @@ use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// With more types, those without a running or waiting turn are removed.
+/// The number of types at which those without a running or waiting turn are removed.
 const MAX_TYPES: usize = 1_024;
 /// The shortest time between two warnings about the same type.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ impl ReminderShares {
 }
 
 impl TypeShare {
-    /// Waits for a shared permit or a reserved one. `None`: the node stops.
+    /// Waits for a shared permit or a reserved one. Returns `None` if the node stops.
     pub async fn permit(
         &self,
         permits: &PermitShares,

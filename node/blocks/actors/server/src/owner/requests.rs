@@ -1,4 +1,4 @@
-//! Answers an [`ActorRequest`] at the owner of the actor. Requests from this node and from other
+//! Handles an [`ActorRequest`] at the owner of the actor. Requests from this node and from other
 //! nodes are handled in the same way.
 
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use crate::protocol::load::{BatchOutcome, PartitionLoad};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorRequest, ActorResponse};
 
-/// How long a last save waits for the end of the actor's activation. The app has already answered
-/// its `DELETE`.
+/// How long a last save waits for the end of the actor's activation. The app has already responded
+/// to its `DELETE`.
 const ACTIVATION_END_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -65,7 +65,10 @@ impl OwnerRequests {
         }
     }
 
-    /// Rare requests are boxed: otherwise each call would copy a future that has room for them.
+    /// Handles one request about an actor.
+    ///
+    /// Rare requests are boxed: otherwise each call would copy a future that is large enough for
+    /// them.
     pub async fn handle(
         &self,
         actor: &ActorKey,
@@ -222,6 +225,8 @@ impl OwnerRequests {
         await_commit(self.writes.commit(actor, write)).await
     }
 
+    /// Commits the last save of an actor whose activation has ended.
+    ///
     /// An app may begin to host the actor during the commit. Its first turn must not begin with the
     /// state before it.
     async fn commit_last_save(
@@ -241,6 +246,7 @@ impl OwnerRequests {
     ) -> Result<StateWrite, Error> {
         self.writes.check_disk(&write.ops)?;
         self.check_reminder_limit(actor, &write.ops).await?;
+
         let expires = write.ops.iter().any(|op| {
             matches!(
                 op,
@@ -255,6 +261,7 @@ impl OwnerRequests {
         } else {
             Duration::ZERO
         };
+
         // A conditional write uses the owner's clock. A key that a read has shown as expired must
         // be expired for the condition, too, and a lock must not end early because the clock of its
         // holder's node is behind.
@@ -285,6 +292,7 @@ impl OwnerRequests {
         let has_ended = tokio::time::timeout(ACTIVATION_END_TIMEOUT, ended)
             .await
             .is_ok();
+
         if !has_ended || self.may_be_hosted(actor) {
             Err(Error::Fenced)
         } else {
@@ -315,7 +323,7 @@ impl OwnerRequests {
     }
 }
 
-/// Waits for a commit, for [`COMMIT_TIMEOUT`] at most. After that, the write goes on without its
+/// Waits for a commit, for [`COMMIT_TIMEOUT`] at most. After that, the write continues without its
 /// caller.
 async fn await_commit(
     committed: impl Future<Output = Result<(), Error>>,
@@ -342,6 +350,7 @@ fn correct_times(
     {
         return write;
     }
+
     let ops = write.ops.into_iter().map(|op| match op {
         ActorOp::Upsert {
             key,
@@ -397,6 +406,7 @@ fn correct_times(
         | ActorOp::Key(_)
         | ActorOp::Topic { .. }) => op,
     });
+
     StateWrite {
         author: write.author,
         ops: ops.collect(),

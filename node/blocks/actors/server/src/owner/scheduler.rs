@@ -1,4 +1,4 @@
-//! Says whose turn it is, and ends activations.
+//! Decides which call of an actor runs next, and ends activations.
 //!
 //! A call asks the actor's mailbox for a turn. It gets the turn at once, waits in the queue, or is
 //! refused. A caller that leaves while it waits is removed from the queue, and the order of the
@@ -44,10 +44,10 @@ use crate::protocol::{ActorTurn, CrowdedHost};
 
 /// How many slots of the mailbox table are checked under one lock.
 pub(super) const SLOTS_PER_LOCK: usize = 512;
-/// The pause before a host that did not answer a deactivation is asked again.
+/// The delay before a deactivation is sent again to a host that did not respond.
 const DEACTIVATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The turns of one epoch, and the table that has them.
+/// Schedules the turns of one epoch, and holds the lock of its table.
 pub(crate) struct TurnScheduler {
     partition: PartitionId,
     table: Mutex<OwnerTable>,
@@ -77,6 +77,7 @@ impl TurnScheduler {
             epoch,
             ..LiveCallId::default()
         };
+
         Self {
             partition,
             calls: Arc::new(CallTracker::new(ids, context.hosts.catalog().clone())),
@@ -102,7 +103,7 @@ impl TurnScheduler {
         self.table.lock()
     }
 
-    /// Asks the mailbox for the turn, and waits until it begins.
+    /// Requests a turn from the actor's mailbox, and waits until it begins.
     pub(super) async fn wait_for_turn(
         self: &Arc<Self>,
         turn: &Arc<ActorTurn>,
@@ -123,6 +124,7 @@ impl TurnScheduler {
                     call,
                     has_left_queue: false,
                 };
+
                 let timeout = turn.begins_by.saturating_since(clock::monotonic());
                 match tokio::time::timeout(timeout, granted).await {
                     Ok(Ok(start)) => {
@@ -140,7 +142,7 @@ impl TurnScheduler {
         }
     }
 
-    /// Takes charge of a turn that has begun, so that it ends in any case.
+    /// Wraps a started turn in a guard, which ends the turn even after a panic.
     pub(super) fn guard_turn(self: &Arc<Self>, turn: TurnId) -> StartedTurn {
         StartedTurn {
             scheduler: self.clone(),
@@ -148,7 +150,7 @@ impl TurnScheduler {
         }
     }
 
-    /// Asks for another turn for the same call, under a new activation and ahead of all waiting
+    /// Requests another turn for the same call, under a new activation and ahead of all waiting
     /// calls.
     pub(super) async fn reopen(
         self: &Arc<Self>,
@@ -159,6 +161,7 @@ impl TurnScheduler {
         let Some(previous_turn) = started.turn.take() else {
             return Err(Error::NotServing(self.partition));
         };
+
         let (sender, granted) = oneshot::channel();
         let (admission, effects) = {
             let mut table = self.table.lock();
@@ -176,6 +179,7 @@ impl TurnScheduler {
             (admission, effects)
         };
         self.run_effects(effects);
+
         match admission {
             TurnAdmission::Start(start) => Ok(start),
             TurnAdmission::Queued { .. } => granted
@@ -237,7 +241,7 @@ impl TurnScheduler {
         self.run_effects(effects);
     }
 
-    /// Carries out the effects that the mailboxes returned. The caller must not hold the table's
+    /// Runs the effects that the mailboxes returned. The caller must not hold the table's
     /// lock.
     pub(super) fn run_effects(self: &Arc<Self>, effects: impl IntoIterator<Item = MailboxEffect>) {
         for effect in effects {
@@ -262,7 +266,7 @@ impl TurnScheduler {
         }
     }
 
-    /// Ends a turn in the mailbox, and carries out the effects: the next call may start.
+    /// Ends a turn in the mailbox, and runs the effects: the next call may start.
     fn finish(self: &Arc<Self>, turn: TurnId, end: TurnEnd) {
         let effects = {
             let mut table = self.table.lock();
@@ -270,6 +274,7 @@ impl TurnScheduler {
                 // The next owner must not wait for an outcome that will not come.
                 table.handed.remove(&turn);
             }
+
             let effects = table.mailboxes.finish(clock::monotonic(), turn, end);
             if table
                 .mailboxes
@@ -280,6 +285,7 @@ impl TurnScheduler {
             }
             effects
         };
+
         if !effects.is_empty() {
             self.run_effects(effects);
         }
@@ -309,6 +315,7 @@ impl TurnScheduler {
                 clock::monotonic_and_wall(),
             );
             tracked.mark_running(host);
+
             let token = scheduler.table.lock().mailboxes.token(activation);
             tracing::debug!(%actor, ?reason, "deactivate");
             if let Some(host) = host {
@@ -321,13 +328,14 @@ impl TurnScheduler {
                     .deactivate_at_host(host, &actor, token, ongoing)
                     .await;
             }
+
             started.finish(TurnEnd::Done);
             scheduler.cut_activations.forget(activation);
             drop(permit);
         });
     }
 
-    /// Ends an activation at its host. If the host does not answer, this waits until the host's
+    /// Ends an activation at its host. If the host does not respond, this waits until the host's
     /// lease has expired. The host then runs no more turns of this owner, and removes the instance
     /// before it uses the actor again. The activation is remembered as left behind, so that the
     /// next owner does not take it over.
@@ -339,6 +347,7 @@ impl TurnScheduler {
         ongoing: OngoingTurns,
     ) {
         self.gates.retire(actor).await;
+
         while self.hosts.deactivate(host, actor, token, ongoing).await == CloseOutcome::Unresponsive
         {
             let expires_at = self.table.lock().host_leases.lease_expires_at(host);
@@ -355,8 +364,8 @@ impl TurnScheduler {
     }
 
     /// Ends the activations that `selects` returns true for, within the node's limit for
-    /// deactivations. An activation with a running turn ends after the turn. Each actor type goes
-    /// on at its own pace.
+    /// deactivations. An activation with a running turn ends after the turn. Each actor type
+    /// proceeds at its own pace.
     pub async fn end_activations(
         self: &Arc<Self>,
         reason: EndReason,
@@ -371,6 +380,7 @@ impl TurnScheduler {
                 .lock()
                 .mailboxes
                 .find_matching((from, SLOTS_PER_LOCK), &selects);
+
             for (actor_type, slot) in selected {
                 by_type.entry(actor_type).or_default().push(slot);
             }
@@ -378,6 +388,7 @@ impl TurnScheduler {
                 tokio::task::yield_now().await;
             }
         }
+
         let mut per_type_work = Vec::new();
         for (actor_type, slots) in by_type {
             per_type_work.push(self.end_activations_in_slots(reason, actor_type, slots, &selects));
@@ -401,6 +412,7 @@ impl TurnScheduler {
                 () = self.tasks.stopping() => return,
                 permit = self.deactivations.permit(&actor_type) => permit,
             };
+
             let (deactivation, _next_slot) = self.table.lock().mailboxes.end_next(
                 clock::monotonic(),
                 reason,
@@ -414,7 +426,7 @@ impl TurnScheduler {
         }
     }
 
-    /// Whether an activation that has just begun needs the place of another one.
+    /// Whether an idle activation must be evicted to free capacity for the one that has just begun.
     pub(super) fn needs_eviction(&self, response: &Result<Response<Bytes>, HostError>) -> bool {
         match response {
             Ok(response) if response.extensions().get::<CrowdedHost>().is_some() => true,
@@ -468,6 +480,7 @@ impl TurnScheduler {
         table.mailboxes.end_all();
         table.grants.clear();
         drop(table);
+
         self.gates.end();
         // A hand-over may be waiting for these turns, and it blocks the next claim.
         self.drained.notify_waiters();
@@ -505,7 +518,7 @@ pub(super) struct StartedTurn {
     turn: Option<TurnId>,
 }
 
-/// Who ends a turn whose request has ended.
+/// Which owner is responsible for ending a turn whose request has finished.
 pub(super) enum TurnEnding {
     /// This owner. No hand-over takes the turn while the guard exists.
     Here(PendingCommit),
@@ -515,8 +528,8 @@ pub(super) enum TurnEnding {
     EpochOver,
 }
 
-/// A write, or the end of a turn, that takes several steps. A hand-over waits until this is
-/// dropped.
+/// A guard for a write, or the end of a turn, that takes several steps. A handover waits until it
+/// is dropped.
 pub(super) struct PendingCommit(Arc<TurnScheduler>);
 
 impl PendingCommit {
@@ -537,7 +550,9 @@ impl Drop for PendingCommit {
 }
 
 impl StartedTurn {
-    /// The rule "one owner ends a turn". It is decided under the table's lock, as is a hand-over.
+    /// Decides which owner ends this turn.
+    ///
+    /// Only one owner may end a turn, so this is decided under the table's lock, as is a handover.
     pub fn begin_end(&self) -> TurnEnding {
         let mut table = self.scheduler.table.lock();
         if !table.mailboxes.is_ended() {
@@ -547,6 +562,7 @@ impl StartedTurn {
         handed.map_or(TurnEnding::EpochOver, TurnEnding::HandedOver)
     }
 
+    /// Ends the turn, so that the actor's next call may start.
     pub fn finish(mut self, end: TurnEnd) {
         if let Some(turn) = self.turn.take() {
             self.scheduler.finish(turn, end);

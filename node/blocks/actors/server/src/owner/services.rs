@@ -1,10 +1,9 @@
-//! Work other than turns that another crate does wherever this node owns a partition, for the
-//! length of the epoch.
+//! Lets other crates run work at the owner of a partition, for the length of an epoch.
 //!
 //! A crate adds an [`OwnerService`] to the node. For each epoch, the service gets an [`OwnedEpoch`]
-//! and makes an [`EpochService`]. That reads rows and proposes commands under the owner's lease,
-//! hears of applied entries, and answers the requests that the router brings to the partition. The
-//! owner does not know what any of this means.
+//! and makes an [`EpochService`]. That reads rows and proposes commands under the owner's lease, is
+//! notified of applied entries, and handles the requests that the router brings to the partition.
+//! The owner does not know what any of this means.
 //!
 //! A service has no task or timer of its own here: the owner's task polls it, and drops it at the
 //! end of the epoch.
@@ -29,40 +28,44 @@ use super::writes::{OwnerWrites, StateWrite};
 use crate::protocol::ServiceRequest;
 use crate::protocol::owner_error::Error;
 
-/// How often a service that waits during a hand-over checks whether it may go on.
+/// How often a service that waits during a hand-over checks whether it may continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a crate adds to all owners of a node, with
+/// A service that a crate adds to all owners of a node, with
 /// [`Actors::add_service`](crate::Actors::add_service).
 pub trait OwnerService: Send + Sync {
-    /// Called once for each epoch of each partition. It must not wait, and should read nothing: the
-    /// service hears of applied entries only after this has returned.
+    /// Creates the service's instance for one epoch of one partition.
+    ///
+    /// It must not wait, and should read nothing: the service is notified of applied entries only
+    /// after this has returned.
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService>;
 }
 
 /// One service in one epoch of one partition.
 pub trait EpochService: Send + Sync {
-    /// The work without a caller. It is dropped at the end of the epoch. No entry is missed between
-    /// the rows that it reads and [`Self::notify_applied`], but an entry may show in both.
+    /// Runs the service's background work. The future is dropped at the end of the epoch. No entry
+    /// is missed between the rows that it reads and [`Self::notify_applied`], but an entry may show
+    /// in both.
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
     /// Receives the effects of each entry that has some. The log calls this while it applies, so it
     /// must never wait.
     fn on_applied(&self, effects: &[PartitionEffect]);
 
-    /// Answers a [`ServiceRequest`]. The future is dropped if the caller leaves. After
+    /// Handles a [`ServiceRequest`]. The future is dropped if the caller leaves. After
     /// [`Error::NotServing`] the router tries again, so that error must mean that nothing has
     /// happened.
     fn handle_request(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>>;
 
-    /// Handles a due reminder of a [key of a service](ActorKey::is_service_key). `None`: it is not
-    /// of this service. Such a reminder fires once, takes no permit, and is never given up.
+    /// Handles a due reminder of a [key of a service](ActorKey::is_service_key). Returns `None` if
+    /// the key does not belong to this service. Such a reminder fires once, takes no permit, and is
+    /// never given up.
     fn fire(self: Arc<Self>, _firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
         None
     }
 
-    /// A restore or an import may have written the rows of this key, so a copy in memory is out of
-    /// date. It must not wait.
+    /// Notifies the service that a restore or an import may have written the rows of this key, so
+    /// that a cached copy is stale. It must not wait.
     fn on_imported(&self, _actor: &ActorKey) {}
 }
 
@@ -71,7 +74,7 @@ pub trait EpochService: Send + Sync {
 pub struct ServiceFiring {
     /// The key that has the reminder.
     pub actor: ActorKey,
-    /// It is not later than the owner's clock.
+    /// When the reminder became due. This is never later than the owner's clock.
     pub due: Timestamp,
 }
 
@@ -86,12 +89,12 @@ pub enum FiringOutcome {
     /// No reminder of this type can be handled until [`OwnedEpoch::refire`]. They take no memory
     /// meanwhile.
     NoHost,
-    /// It fires again after a short pause.
+    /// The reminder fires again after a short delay.
     Again,
 }
 
-/// What a service may do as the owner of a partition. Clones share it. Reads and commits fail after
-/// the epoch.
+/// The handle through which a service acts as the owner of a partition. Clones share it. Reads and
+/// commits fail after the epoch.
 #[derive(Clone)]
 pub struct OwnedEpoch {
     pub(super) range: HashRange,
@@ -128,8 +131,9 @@ impl OwnedEpoch {
         Ok(self.lease.check()?)
     }
 
-    /// The wall clock, to decide what is due. `None`: it was set forward a moment ago, and may be
-    /// wrong.
+    /// Returns the wall-clock time by which to decide what is due.
+    ///
+    /// Returns `None` if the clock was set forward a moment ago, and may be wrong.
     pub fn trusted_time(&self) -> Option<Timestamp> {
         let (now, wall) = clock::monotonic_and_wall();
         self.clock.is_trusted(now, wall).then_some(wall)
@@ -147,14 +151,16 @@ impl OwnedEpoch {
         self.reads.scan(read).await
     }
 
-    /// For rows that never change, and on a worker only for lookups that do not block. It does not
-    /// check the lease.
+    /// Returns a reader that does not check the lease.
+    ///
+    /// Use it for rows that never change, and on a worker thread only for lookups that do not
+    /// block.
     pub fn reader(&self) -> &PartitionReader {
         self.reads.reader()
     }
 
     /// Proposes one command, and waits until it has been applied. It waits for no mailbox and no
-    /// other command, and is taken although the disk is nearly full. Only a full disk refuses one
+    /// other command, and is accepted even if the disk is nearly full. Only a full disk refuses one
     /// that adds rows. If the caller stops waiting, it may still be applied.
     ///
     /// # Errors
@@ -165,9 +171,9 @@ impl OwnedEpoch {
         self.commit_with(key, ops, Vec::new()).await
     }
 
-    /// As [`Self::commit`]. The same entry changes
-    /// [companions](callboard_types::companion_storage_key) of `key`, unless `ops` are rejected.
-    /// The operations of the companions must have no conditions.
+    /// Commits operations on `key` and on its companions, like [`Self::commit`]. The same entry
+    /// changes [companions](callboard_types::companion_storage_key) of `key`, unless `ops` are
+    /// rejected. The operations of the companions must have no conditions.
     ///
     /// # Errors
     ///
@@ -192,7 +198,8 @@ impl OwnedEpoch {
             .await
     }
 
-    /// Call it before a commit that takes new work from an app.
+    /// Checks that the disks have space for writes. Call it before a commit that accepts new work
+    /// from an app.
     ///
     /// # Errors
     ///
@@ -201,7 +208,7 @@ impl OwnedEpoch {
         self.writes.check_disk_space()
     }
 
-    /// Call it before a read of rows that belong together.
+    /// Checks that no restore holds the key. Call it before reading rows that belong together.
     ///
     /// # Errors
     ///
@@ -215,8 +222,8 @@ impl OwnedEpoch {
     }
 
     /// Ends [`FiringOutcome::Held`] for all reminders, and [`FiringOutcome::NoHost`] for the actor
-    /// types that `has_host` accepts. Call it after each change of its responses. `has_host` runs
-    /// under the lock of the owner's table.
+    /// types that `has_host` accepts. Call it whenever the result of `has_host` changes. `has_host`
+    /// runs under the lock of the owner's table.
     ///
     /// It takes a scan of the due reminders, and no commit. After a long scan, the next one waits.
     pub fn refire(&self, has_host: impl Fn(&str) -> bool) {
@@ -227,7 +234,7 @@ impl OwnedEpoch {
         self.scheduler.maintenance_wake.notify_one();
     }
 
-    /// Begins work that a planned move and a stop wait for, up to 20 s. Turns go on meanwhile.
+    /// Begins work that a planned move and a stop wait for, up to 20 s. Turns continue meanwhile.
     ///
     /// # Errors
     ///
@@ -240,8 +247,8 @@ impl OwnedEpoch {
         RunningJob::begin(&self.scheduler)
     }
 
-    /// Waits for the next check of the disks after which a copy of the partition needs the room of
-    /// retained events.
+    /// Waits until a disk check finds that a replica of the partition needs the space that retained
+    /// events occupy.
     pub async fn eviction_due(&self) {
         self.writes.eviction_due().await;
     }
@@ -295,6 +302,7 @@ impl EpochServices {
                 .cloned()
                 .collect();
             seen_count += new_services.len();
+
             for (name, service) in new_services {
                 if let Some(service) = service.upgrade() {
                     let instance = service.begin(self.epoch.clone());
@@ -302,6 +310,7 @@ impl EpochServices {
                     running.push(instance.run());
                 }
             }
+
             tokio::select! {
                 biased;
                 // `services` has a sender, so this cannot fail.
@@ -326,6 +335,7 @@ impl EpochServices {
         }
     }
 
+    /// Passes a due reminder to the service to which it belongs.
     pub async fn fire(&self, firing: &ServiceFiring) -> FiringOutcome {
         let handler = self
             .instances
@@ -334,12 +344,14 @@ impl EpochServices {
             .find_map(|(_, service)| service.clone().fire(firing));
         match handler {
             Some(outcome) => outcome.await,
-            // The node may still start.
+            // The node may still be starting.
             None => FiringOutcome::Again,
         }
     }
 
-    /// The router tries again if the service has not begun: the node may still start.
+    /// Passes a request to the service that it names.
+    ///
+    /// The router retries if the service has not begun, because the node may still be starting.
     pub async fn handle_request(&self, request: &ServiceRequest) -> Result<Bytes, Error> {
         let service = self
             .instances

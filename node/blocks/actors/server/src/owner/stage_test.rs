@@ -1,5 +1,5 @@
 //! The fixture for tests of the owner: a partition with a real log in memory, and an app behind a
-//! real socket that answers when the test tells it to.
+//! real socket that responds when the test tells it to.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -74,11 +74,12 @@ impl PendingAppRequest {
     }
 }
 
+/// A partition owner under test, with its replica and its app.
 pub struct Stage {
     pub memory: MemoryDisk,
     /// The state of an epoch that ends only when the test ends it.
     pub owner: Arc<OwnerState>,
-    /// Begins another epoch if the test runs its loop.
+    /// The owner's loop. It begins another epoch if the test runs it.
     pub partition: Arc<PartitionOwner>,
     pub context: OwnerContext,
     pub replica: PartitionReplica,
@@ -174,6 +175,7 @@ impl Stage {
         let directory = tempfile::tempdir().expect("a folder");
         drop(read_left_actors(directory.path()));
         std::fs::write(directory.path().join("opened"), journal).expect("writes the journal");
+
         let (request_sender, app_requests) = mpsc::unbounded_channel();
         let app = App::hosting(&["Cat"]).await;
         app.on("/actors/", move |call| {
@@ -192,6 +194,7 @@ impl Stage {
                 )
             }
         });
+
         let groups = bootstrap_groups(&memory).await;
         let context = build_context(
             change(AppConfig::new(app.port())),
@@ -201,6 +204,7 @@ impl Stage {
             &tasks,
         )
         .await;
+
         let replica = groups.partition(PARTITION).expect("the partition is here");
         let partition =
             PartitionOwner::new(replica.clone(), context.clone(), OwnerServices::default());
@@ -210,6 +214,7 @@ impl Stage {
             () = partition.wait_for_epoch() => {}
         }
         let owner = partition.serving_state().expect("it owns the partition");
+
         Self {
             memory,
             owner,
@@ -224,8 +229,9 @@ impl Stage {
         }
     }
 
-    /// Ends the epoch in order. `Self::owner` then is the next one, which has inherited the running
-    /// turns.
+    /// Ends the epoch with a graceful handover, and returns its state.
+    ///
+    /// `Self::owner` is then the next epoch, which has inherited the running turns.
     pub async fn hand_over(&mut self) -> Arc<OwnerState> {
         let notice = with_timeout(self.partition.hand_over(DrainCause::OwnerMove))
             .await
@@ -245,21 +251,23 @@ impl Stage {
                 }
             }
         };
+
         let next = tokio::select! {
             () = self.partition.clone().run_until_retired() => panic!("the owner stops"),
             next = with_timeout(next_epoch) => next,
         };
+
         let former = std::mem::replace(&mut self.owner, next);
         former.end();
         former
     }
 
-    /// A call of the actor. It begins when it is first polled.
+    /// Returns a call of the actor, which begins when it is first polled.
     pub fn call(&self, id: &str) -> Call {
         self.turn(id, None)
     }
 
-    /// Like [`Self::call`]. With a mark, the turn handles that event.
+    /// Returns a turn of the actor, like [`Self::call`]. With a mark, the turn handles that event.
     pub fn turn(&self, id: &str, event: Option<EventMark>) -> Call {
         let uri = format!("/actors/Cat/{id}/method/stroke")
             .parse()
@@ -276,11 +284,12 @@ impl Stage {
             clock::monotonic().saturating_add(TIMEOUT),
         );
         turn.event = event.map(Box::new);
+
         let turns = self.owner.maintenance.reminders.turns.clone();
         Box::pin(async move { turns.run(Arc::new(turn)).await })
     }
 
-    /// One try to fire the occurrence. It begins when it is first polled.
+    /// Returns one attempt to fire the occurrence, which begins when it is first polled.
     pub fn fire(&self, firing: ReminderFiring) -> impl Future<Output = ()> + use<> {
         self.owner.maintenance.reminders.clone().fire(firing)
     }
@@ -298,7 +307,7 @@ impl Stage {
         }
     }
 
-    /// Answers all requests of the app until no turn runs, and returns them. Deactivations are
+    /// Responds to all requests to the app until no turn runs, and returns them. Deactivations are
     /// turns, too.
     pub async fn respond_until_idle(&mut self) -> Vec<String> {
         let (mut lines, scheduler) = (Vec::new(), self.owner.scheduler.clone());
@@ -311,11 +320,12 @@ impl Stage {
                 tokio::task::yield_now().await;
             }
         };
+
         with_timeout(responding).await;
         lines
     }
 
-    /// The response of a call that must not reach the app.
+    /// Awaits the response of a call that must not reach the app.
     pub async fn complete_without_app<T>(&mut self, call: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
@@ -357,6 +367,7 @@ impl Stage {
             reported: ReportingNodes::All,
             ..HostDirectory::default()
         });
+
         self.app.respond_with("/healthz", 503, "");
         hosts
             .local()
@@ -366,7 +377,7 @@ impl Stage {
             .expect("the app is watched");
     }
 
-    /// The stored value, read without a check of the owner lease.
+    /// Reads the stored value without checking the owner lease.
     pub fn stored(&self, id: &str, key: &str) -> Option<StateValue> {
         self.replica
             .reader()
@@ -399,7 +410,7 @@ pub async fn with_timeout<T>(response: impl Future<Output = T>) -> T {
         .expect("an answer in time")
 }
 
-/// A cluster of one with one partition.
+/// Bootstraps a single-node cluster with one partition.
 async fn bootstrap_groups(memory: &MemoryDisk) -> Groups {
     let config = GroupsConfig {
         node: NODE,
@@ -436,6 +447,7 @@ async fn bootstrap_groups(memory: &MemoryDisk) -> Groups {
         operator_secret: None,
         wants_name_owners: false,
     };
+
     let groups = Groups::open(
         config,
         memory.open(),
@@ -461,7 +473,7 @@ fn read_left_actors(directory: &Path) -> LeftoverActors {
     .expect("the files are read")
 }
 
-/// The owner's context. Waits until the app is reached.
+/// Builds the owner's context, and waits until the app is reachable.
 async fn build_context(
     app: AppConfig,
     committing: Vec<String>,
@@ -478,6 +490,7 @@ async fn build_context(
     };
     let channel = AppChannel::start(Some(app), "own", None, tasks, limits, AppCalls::default());
     let channel = channel.with_commit_at_turn_end(committing);
+
     let limits = HostLimits {
         timers: 100,
         turn: 6 * TIMEOUT,
@@ -490,11 +503,13 @@ async fn build_context(
         limits,
         tasks.clone(),
     );
+
     channel
         .watch()
         .wait_for(|view| view.hosted.is_some())
         .await
         .expect("the app is reached");
+
     OwnerContext {
         meta: groups.meta(),
         partitions: crate::known_partitions::KnownPartitions::new(

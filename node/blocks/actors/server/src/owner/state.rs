@@ -1,5 +1,4 @@
-//! One epoch of an owner: the types that do its jobs, all under the same lease and around the same
-//! table.
+//! Assembles the components of an owner for one epoch. They all share one lease and one table.
 
 use std::sync::Arc;
 
@@ -45,6 +44,7 @@ pub struct OwnerState {
 }
 
 impl OwnerState {
+    /// Creates the components of the epoch, each after those that it depends on.
     pub(super) fn new(
         context: &OwnerContext,
         partition: &PartitionReplica,
@@ -54,6 +54,7 @@ impl OwnerState {
         let range = partition.range(context.partitions.map());
         let table = OwnerTable::new(context, partition.id(), lease.epoch(), host_leases);
         let scheduler = Arc::new(TurnScheduler::new(context, partition.id(), table));
+
         let reads = OwnerReads::new(partition.clone(), lease.clone(), context.reads);
         let writes = Arc::new(OwnerWrites::new(
             context,
@@ -63,6 +64,7 @@ impl OwnerState {
         ));
         let drain = Arc::new(OwnerDrain::new(context, scheduler.clone()));
         let moves = HostMoves::new(context, scheduler.clone());
+
         let commits = TurnCommits::new(
             context,
             lease.clone(),
@@ -81,6 +83,7 @@ impl OwnerState {
             commits,
         );
         let turns = Arc::new(turns);
+
         let services = Arc::new(EpochServices::new(OwnedEpoch {
             range,
             clock: context.clock.clone(),
@@ -89,6 +92,7 @@ impl OwnerState {
             reads: reads.clone(),
             writes: writes.clone(),
         }));
+
         let handover = EpochHandover::new(context, lease.clone(), scheduler.clone());
         let inherited = InheritedTurns::new(
             context,
@@ -98,6 +102,7 @@ impl OwnerState {
             writes.clone(),
         );
         let inherited = Arc::new(inherited);
+
         let reminders = Arc::new(ReminderRunner {
             partition: partition.clone(),
             lease: lease.clone(),
@@ -115,6 +120,7 @@ impl OwnerState {
             scheduler.clone(),
             reminders,
         );
+
         let requests = OwnerRequests::new(
             context,
             range,
@@ -124,6 +130,7 @@ impl OwnerState {
             reads.clone(),
             services.clone(),
         );
+
         Self {
             lease,
             scheduler,
@@ -169,7 +176,7 @@ impl OwnerState {
         self.scheduler.table().mailboxes.activation(actor)
     }
 
-    /// The activations in some slots, and where to continue.
+    /// Returns the matching activations in a range of slots, and the slot at which to continue.
     pub(crate) fn activations_from(
         &self,
         slots: (usize, usize),
@@ -192,7 +199,7 @@ impl OwnerState {
     }
 
     /// Waits for a moment in which none of these partitions has a running turn. From that moment
-    /// on, none begins. Returns false if there is no such moment until `deadline`.
+    /// on, none begins. Returns false if there is no such moment before `deadline`.
     pub async fn quiesce(
         partitions: &[Arc<Self>],
         next_owner: NextOwner,

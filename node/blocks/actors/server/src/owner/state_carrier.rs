@@ -1,6 +1,6 @@
 //! Reads the state of a small actor for a turn whose host is on another node.
 //!
-//! [`callboard_actors_core::carried_state`] says why the host may answer reads from these rows. A
+//! [`callboard_actors_core::carried_state`] says why the host may serve reads from these rows. A
 //! turn without rows is always correct, so no error leaves this module.
 
 use std::collections::BTreeMap;
@@ -30,8 +30,8 @@ pub(super) struct StateCarrier {
     scheduler: Arc<TurnScheduler>,
     reads: OwnerReads,
     mode: ReadMode,
-    /// How far the clock of the log may advance before rows end. Another node's write may set it
-    /// ahead.
+    /// How far the log's clock may advance while carried rows are valid. Another node's write may
+    /// set that clock ahead.
     max_clock_advance: Duration,
 }
 
@@ -46,19 +46,20 @@ impl StateCarrier {
         }
     }
 
-    /// The rows that travel with the turn, if any. The caller has the actor's turn, and has entered
-    /// its gate.
+    /// Returns the rows to send with the turn, if any. The caller has the actor's turn, and has
+    /// entered its gate.
     pub async fn rows_for(
         &self,
         turn: &ActorTurn,
         start: &TurnStart,
         host: NodeId,
     ) -> Option<DispatchRows> {
-        // Another call of the chain may write while these rows are on their way.
+        // Another call of the chain may write while these rows are in transit.
         let may_be_nested = turn.chain.is_some() && start.chain.is_some();
         if may_be_nested || self.mode == ReadMode::Index {
             return None;
         }
+
         let lease = {
             let mut table = self.scheduler.table();
             if !table.mailboxes.carry_plan(start.turn)?.begin_turn() {
@@ -66,6 +67,7 @@ impl StateCarrier {
             }
             *table.lease_ends.get(&host)?
         };
+
         let state = self
             .visible_rows(&turn.actor)
             .await
@@ -80,6 +82,7 @@ impl StateCarrier {
             self.change_plan(start, CarryPlan::record_unfit);
             return None;
         };
+
         Some(DispatchRows {
             session: lease.session,
             state,
@@ -105,8 +108,9 @@ impl StateCarrier {
         }
     }
 
-    /// All that the turn can read. The gate is asked before the store: a commit may move a row from
-    /// one to the other.
+    /// Returns all rows that the turn can read.
+    ///
+    /// The gate is read before the store, because a commit may move a row from one to the other.
     async fn visible_rows(&self, actor: &ActorKey) -> Option<BTreeMap<String, CarriedValue>> {
         let held = self.held_values(actor)?;
         let stored = self.reads.small_state(actor).await.ok()??;
@@ -114,6 +118,7 @@ impl StateCarrier {
             .into_iter()
             .map(|row| (row.key, to_carried_value(row.value)))
             .collect();
+
         for (key, value) in held {
             match value {
                 Some(value) => rows.insert(key, to_carried_value(value)),
@@ -123,13 +128,15 @@ impl StateCarrier {
         Some(rows)
     }
 
-    /// What earlier turns have written and is not durable yet, by key. `None` if that is too much,
-    /// or if a commit has failed: its outcome may be unknown.
+    /// Returns the values that earlier turns have written and that are not durable yet, by key.
+    ///
+    /// Returns `None` if there are too many, or if a commit has failed: its outcome may be unknown.
     fn held_values(&self, actor: &ActorKey) -> Option<BTreeMap<String, Option<StateValue>>> {
         let mut values = BTreeMap::new();
         let Some(gate) = self.scheduler.gates.get(actor) else {
             return Some(values);
         };
+
         let held = gate.held();
         for write in held.values() {
             if let ActorOp::Upsert { key, .. } | ActorOp::Delete { key } = &write.op {
@@ -139,6 +146,7 @@ impl StateCarrier {
                 return None;
             }
         }
+
         held.is_in_turn().then_some(values)
     }
 }

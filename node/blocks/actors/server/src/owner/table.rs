@@ -1,4 +1,4 @@
-//! All that changes during one epoch.
+//! The mutable state of an owner during one epoch.
 //!
 //! It is one value behind one lock, because decisions span its parts: a hand-over takes the running
 //! turns at a moment without a commit, and a job begins only while the mailboxes are open.
@@ -27,8 +27,8 @@ use crate::protocol::{ActorTurn, HostLeaseEnd};
 /// The table of one epoch. [`TurnScheduler`](super::scheduler::TurnScheduler) has its lock.
 pub(super) struct OwnerTable {
     pub mailboxes: Mailboxes,
-    /// Tells each waiting call that its turn begins. The senders are dropped at the end of the
-    /// epoch, which wakes the calls.
+    /// The senders that notify each waiting call that its turn begins. The senders are dropped at
+    /// the end of the epoch, which wakes the calls.
     pub grants: HashMap<CallId, TurnGrant>,
     pub due: DueTable,
     /// One due reminder of each type of an app that `due` has parked. It proves that the type still
@@ -38,13 +38,14 @@ pub(super) struct OwnerTable {
     pub next_wakes: MaintenanceWakes,
     /// When each host's lease expires, and what hosts with an expired lease may still have.
     pub host_leases: HostLeases,
-    /// What each host has named in a ping that `host_leases` has counted.
+    /// The lease end that each host has reported in a ping that `host_leases` has counted.
     pub lease_ends: HashMap<NodeId, HostLeaseEnd>,
-    /// The node stops, so no reminder fires.
+    /// Whether the node is stopping, in which case no reminder fires.
     pub closing: bool,
     /// How many jobs of apps and of services run: see [`RunningJob`](super::RunningJob).
     pub running_jobs: usize,
-    /// While this is not 0, no job begins, because a hand-over waits for the running ones.
+    /// The number of active pauses of jobs. While it is not 0, no job begins, because a handover
+    /// waits for the running ones.
     pub job_pauses: usize,
     /// How many [`PendingCommit`](super::scheduler::PendingCommit)s exist.
     pub pending_commits: usize,
@@ -53,7 +54,7 @@ pub(super) struct OwnerTable {
     pub inherited: HashMap<TurnId, TurnOrigin>,
     /// The actors with an inherited turn whose host has not confirmed the new token.
     pub unrenewed: HashSet<ActorKey>,
-    /// After a hand-over: the entries that were dispatched under this epoch, and that the next
+    /// The handed-over entries that were dispatched under this epoch, and that the next
     /// owner ends.
     pub handed: HashMap<TurnId, HandedRequest>,
 }
@@ -70,7 +71,7 @@ pub(super) enum HandoverPhase {
     Serving,
     /// Activations may begin no write. The router sends it again, to this owner or to the next.
     Settling,
-    /// The epoch has ended in order.
+    /// The epoch has ended gracefully.
     HandedOver,
 }
 
@@ -82,7 +83,7 @@ pub(super) struct MaintenanceWakes {
 }
 
 impl OwnerTable {
-    /// An empty table, whose activations get tokens of `epoch`.
+    /// Creates an empty table, whose activations get tokens of `epoch`.
     pub fn new(
         context: &OwnerContext,
         partition: PartitionId,
@@ -100,6 +101,7 @@ impl OwnerTable {
             mailbox: context.limits.mailbox,
             ..MailboxLimits::default()
         };
+
         Self {
             mailboxes: Mailboxes::new(base, limits),
             grants: HashMap::new(),
@@ -141,8 +143,8 @@ impl OwnerTable {
         is_parked
     }
 
-    /// A reminder was replaced or deleted. If it was the proof for a parked type, the due table
-    /// looks for another one.
+    /// Handles a reminder that was replaced or deleted. If it was the proof for a parked type, the
+    /// due table looks for another one.
     pub fn recheck_parked(&mut self, changed: &ReminderId) {
         if self.parked.is_empty() {
             return;
@@ -159,13 +161,13 @@ impl OwnerTable {
         }
     }
 
-    /// An id that no other call of the epoch has.
+    /// Returns an id that no other call of the epoch has.
     pub fn next_call(&mut self) -> CallId {
         self.last_call += 1;
         CallId(self.last_call)
     }
 
-    /// Asks the mailbox for a turn. If the call has to wait, the receiver gets its turn later.
+    /// Requests a turn from the mailbox. If the call has to wait, the receiver gets its turn later.
     ///
     /// If `max_turns` turns are running, only calls from inside a turn are admitted: running turns
     /// may need them to end.
@@ -183,6 +185,7 @@ impl OwnerTable {
                 None,
             );
         }
+
         let config = mailbox_config(config);
         let request = TurnRequest {
             actor: &turn.actor,
@@ -194,6 +197,7 @@ impl OwnerTable {
         let admission = self
             .mailboxes
             .admit(clock::monotonic(), request, new_chain_id);
+
         let granted = matches!(admission, TurnAdmission::Queued { .. }).then(|| {
             let (sender, granted) = oneshot::channel();
             self.grants.insert(
@@ -209,7 +213,7 @@ impl OwnerTable {
     }
 }
 
-/// The part of a type's configuration that the mailbox needs.
+/// Extracts the part of a type's configuration that the mailbox needs.
 pub(super) fn mailbox_config(config: ActorTypeConfig) -> MailboxConfig {
     let reentrancy = config.reentrancy;
     MailboxConfig {
@@ -221,7 +225,7 @@ pub(super) fn mailbox_config(config: ActorTypeConfig) -> MailboxConfig {
     }
 }
 
-/// The id of a call chain that begins with this turn.
+/// Generates the id of a call chain that begins with this turn.
 fn new_chain_id() -> ReentrancyId {
     ReentrancyId::from(uuid::Uuid::new_v4().to_string())
 }

@@ -1,7 +1,7 @@
-//! What a node does between its claim of an epoch and the first turn.
+//! Takes over a partition: the steps between a node's claim of an epoch and its first turn.
 //!
 //! 1. It seals the partition at every host: from then on hosts refuse tokens of older epochs. If a
-//!    host does not answer, the node waits until its lease from any earlier owner must have
+//!    host does not respond, the node waits until its lease from any earlier owner must have
 //!    expired. A server of leases recovers in the same way (Gray and Cheriton, "Leases", 1989,
 //!    section 2).
 //! 2. After a planned move, it inherits the running turns and the activations that hosts have
@@ -33,7 +33,7 @@ use super::table::mailbox_config;
 use crate::host::OngoingTurns;
 use crate::protocol::handover::{EpochSeal, HandoverNotice};
 
-/// The pause before a host that did not answer the seal is asked again.
+/// The delay before a seal or a token renewal is sent again to a host that did not respond.
 const SEAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What each host reported when it sealed the partition.
@@ -41,7 +41,7 @@ type SealReports = Vec<(NodeId, SealReport)>;
 /// The new tokens for one host.
 type TokenRenewals = Vec<(ActorKey, TokenRenewal)>;
 
-/// The beginning of one epoch.
+/// The procedure that begins one epoch.
 pub(super) struct EpochTakeover<'a> {
     pub partition: &'a PartitionReplica,
     pub context: &'a OwnerContext,
@@ -58,6 +58,7 @@ impl EpochTakeover<'_> {
     ) -> Arc<OwnerState> {
         let epoch = lease.epoch();
         let host_leases = HostLeases::new(self.context.session, clock::monotonic());
+
         // A notice counts only if it comes from the epoch right before this one.
         let notice = handover
             .lock()
@@ -68,6 +69,7 @@ impl EpochTakeover<'_> {
             .as_ref()
             .map(|notice| notice.expired.clone())
             .unwrap_or_default();
+
         let seal = EpochSeal {
             partition: self.partition.id(),
             recovery_generation: self.context.recovery_generation,
@@ -76,6 +78,7 @@ impl EpochTakeover<'_> {
             ancestors: self.partition.lineage().ancestors.clone(),
         };
         let mut sealed = self.seal(&seal, &host_leases, &expired).await;
+
         // Tokens from before a split do not say in which half their actors are.
         let range = self.partition.range(self.context.partitions.map());
         for (_, report) in &mut sealed {
@@ -104,12 +107,13 @@ impl EpochTakeover<'_> {
             }
             self.inherit(&state, &sealed, notice).await;
         }
+
         self.hold_busy_actors(&state.scheduler, &sealed);
         state
     }
 
-    /// Seals the partition at every node. Each node is asked until it answers, or until its lease
-    /// from any earlier owner must have expired.
+    /// Seals the partition at every node. Each node is retried until it responds, or until its
+    /// lease from any earlier owner must have expired.
     async fn seal(
         &self,
         seal: &EpochSeal,
@@ -121,6 +125,7 @@ impl EpochTakeover<'_> {
             .other_nodes()
             .into_iter()
             .partition(|host| expired.hosts.contains(host));
+
         // The former owner says that these hosts hold no lease, so there is no need to wait for
         // them. They still get the seal, because it tells them at once where to forward calls.
         for host in without_lease {
@@ -131,6 +136,7 @@ impl EpochTakeover<'_> {
                     drop(hosts.seal(host, &seal).await)
                 });
         }
+
         // The former owner may have given leases to hosts that this node does not know.
         let min_other_hosts = usize::from(!hosts.is_only_node());
         let leases_end = seal.change.leases_end(
@@ -138,6 +144,7 @@ impl EpochTakeover<'_> {
             host_leases,
             others.len().max(min_other_hosts),
         );
+
         let seals = std::iter::once(self.context.node)
             .chain(others)
             .map(|host| async move {
@@ -173,6 +180,7 @@ impl EpochTakeover<'_> {
         // A deactivation gives way to a request of the same actor that is in the app, and follows
         // it.
         turns.sort_by_key(|turn| turn.origin.is_none());
+
         let turns: Vec<_> = turns
             .into_iter()
             .filter_map(|turn| state.inherited.inherit(turn))
@@ -208,7 +216,7 @@ impl EpochTakeover<'_> {
         }
     }
 
-    /// Takes over an activation at rest. `None` if its actor has an inherited turn.
+    /// Takes over an idle activation. Returns `None` if its actor has an inherited turn.
     fn adopt(
         &self,
         scheduler: &TurnScheduler,
@@ -230,6 +238,7 @@ impl EpochTakeover<'_> {
                 activation.idle_deadline,
             )
             .ok()?;
+
         Some((
             activation.actor.clone(),
             TokenRenewal {
@@ -274,6 +283,7 @@ impl EpochTakeover<'_> {
                 {
                     tokio::time::sleep(SEAL_RETRY_DELAY).await;
                 }
+
                 let mut table = scheduler.table();
                 for (actor, _) in &renewals {
                     table.unrenewed.remove(actor);
@@ -300,6 +310,7 @@ impl EpochTakeover<'_> {
                 busy.entry(&turn.actor).or_default().push(host);
             }
         }
+
         for (actor, hosts) in busy {
             let release = release_after_old_turn(
                 scheduler.clone(),
@@ -334,6 +345,7 @@ async fn release_after_old_turn(
         hosts.settle(host, &actor, timeout, ongoing)
     });
     join_all(settled).await;
+
     let effects = scheduler
         .table()
         .mailboxes

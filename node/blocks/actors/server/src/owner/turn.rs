@@ -1,6 +1,6 @@
-//! One turn of an actor: admission, dispatch, end.
+//! Runs one turn of an actor: admission, dispatch, end.
 //!
-//! A turn that has started goes on if its caller leaves. It ends when the app has answered or is
+//! A turn that has started continues if its caller leaves. It ends when the app has responded or is
 //! gone; only then can the actor's next turn begin.
 //!
 //! The lease is checked three times: before the dispatch, before the first byte goes to this node's
@@ -49,7 +49,8 @@ use crate::protocol::handover::TurnOutcome;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
 
-/// A write does not name its turn, so a gate cannot hold the writes of turns that overlap.
+/// The error message for an event to a reentrant actor type. A write does not name its turn, so a
+/// gate cannot hold the writes of turns that overlap.
 const REENTRANT_EVENT: &str = "a reentrant actor type cannot commit an event together with its \
      turn: switch reentrancy off, or give the subscription the metadata `transactional: false`";
 
@@ -62,7 +63,7 @@ pub(super) struct TurnRunner {
     writes: Arc<OwnerWrites>,
     pub commits: Arc<TurnCommits>,
     carrier: StateCarrier,
-    /// The turns that wait or run, by actor type.
+    /// The permits for turns that wait or run, by actor type.
     permits: Arc<FairShares>,
     hosts: HostClient,
     tasks: Tasks,
@@ -95,13 +96,15 @@ impl TurnRunner {
     pub async fn run(self: &Arc<Self>, mut turn: Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
         let (config, permit) = self.accept(&turn)?;
         self.writes.expect_write();
+
         let mut record =
             TurnRecord::begin(&mut turn, &self.scheduler.calls, self.hosts.local().stats());
         let (call, start) = record
             .wait(pin!(self.scheduler.wait_for_turn(&turn, config)))
             .await?;
         let gate = self.gate_for(&turn, config);
-        // The turn goes on if the caller leaves.
+
+        // The turn continues if the caller leaves.
         let mut caller = WaitingCaller(Some(&turn));
         let work = {
             let runner = self.clone();
@@ -114,6 +117,7 @@ impl TurnRunner {
                 response
             }
         };
+
         tokio::select! {
             biased;
             response = self.tasks.run_to_completion("turn", work).until_stop() => {
@@ -132,8 +136,8 @@ impl TurnRunner {
         }
     }
 
-    /// The checks before the mailbox. Returns the configuration of the actor's type, and the call's
-    /// permit.
+    /// Validates a turn before it enters the mailbox. Returns the configuration of the actor's
+    /// type, and the call's permit.
     fn accept(&self, turn: &ActorTurn) -> Result<(ActorTypeConfig, Option<FairPermit>), Error> {
         let hosts = self.hosts.catalog();
         let last_config = || turn.last_host.and_then(|_| hosts.last_config(&turn.actor));
@@ -141,12 +145,14 @@ impl TurnRunner {
             .type_config(&turn.actor)
             .or_else(last_config)
             .ok_or(Error::NoHost)?;
+
         if turn.key.is_some() && config.reentrancy.enabled {
             return Err(turn_keys::refusal_error(KeyRefusal::Reentrant));
         }
         if turn.event.is_some() && config.reentrancy.enabled {
             return Err(Error::App(AppError::Invalid(REENTRANT_EVENT.to_owned())));
         }
+
         self.moves.leave_if_withdrawn(&turn.actor);
         // A call from inside a turn needs no permit: the running turn may need it to end.
         let take = || {
@@ -177,7 +183,7 @@ impl TurnRunner {
         }
     }
 
-    /// Dispatches the turn until the app has answered or the turn has failed. Ends the turn before
+    /// Dispatches the turn until the app has responded or the turn has failed. Ends the turn before
     /// it returns the response, so that the caller's next call does not find the actor busy.
     async fn run_turn(
         &self,
@@ -196,9 +202,10 @@ impl TurnRunner {
                 started.finish(TurnEnd::NotDispatched);
                 return Err(Error::Quarantined);
             }
+
             let mut gated = None;
             if gate.is_present() {
-                // The caller's timeout goes on if the turn begins again.
+                // The caller's timeout keeps running if the turn restarts.
                 gated = Box::pin(self.commits.enter(turn, &start, record.admitted_at())).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
@@ -244,6 +251,7 @@ impl TurnRunner {
                 ))
                 .await;
             }
+
             avoided.extend(
                 start
                     .host
@@ -257,8 +265,8 @@ impl TurnRunner {
         }
     }
 
-    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns what the
-    /// caller gets.
+    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns the
+    /// result for the caller.
     async fn end_turn(
         &self,
         turn: &ActorTurn,
@@ -301,6 +309,7 @@ impl TurnRunner {
                 "another node may own the partition by now".into(),
             )),
         };
+
         if has_response {
             verdict?;
         }
@@ -342,10 +351,12 @@ impl TurnRunner {
         Ok(())
     }
 
-    /// Reminders, timers and events are not listed as a problem: they come again.
+    /// Logs a turn that was cut off, and records a problem if it was a call. Reminders, timers and
+    /// events are not recorded, because they are delivered again.
     fn report_cut(&self, turn: &ActorTurn) {
         tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, \
              or the stop of its app or a node");
+
         if turn.kind == RequestKind::Call && turn.event.is_none() {
             let actor_type = &*turn.actor.actor_type;
             let summary = format!(
@@ -377,8 +388,9 @@ impl TurnRunner {
             Some(host) => Box::pin(self.carrier.rows_for(turn, start, host)).await,
             None => None,
         };
+
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
-        // A restore may have begun while the call has waited.
+        // A restore may have begun while the call was waiting.
         if self.writes.hold().covers(&turn.actor) {
             return (Err(CommandRejection::Restoring.into()), not_dispatched);
         }
@@ -401,6 +413,7 @@ impl TurnRunner {
                 not_dispatched,
             );
         };
+
         let mut dispatch = TurnDispatch {
             token,
             opens: start.opens,
@@ -417,6 +430,7 @@ impl TurnRunner {
                 .with_chain(start.chain.as_ref().or(turn.chain.as_ref())),
         };
         record.record_dispatch(turn, start, host, &mut dispatch.call.headers);
+
         let result = if self.hosts.catalog().is_local(host) {
             let lease = self.lease.clone();
             self.hosts
@@ -427,6 +441,7 @@ impl TurnRunner {
             let result = Box::pin(self.hosts.dispatch(host, &turn.actor, dispatch, rows)).await;
             result.map(|response| self.carrier.record_response(start, response))
         };
+
         if start.opens && self.scheduler.needs_eviction(&result) {
             self.scheduler.evict_idle_activations(host);
         }
@@ -436,7 +451,8 @@ impl TurnRunner {
         self.classify_response(turn, host, result)
     }
 
-    /// What the host's response means for the caller, and for the turn.
+    /// Maps the host's response to the caller's result and to the way in which the dispatch has
+    /// ended.
     fn classify_response(
         &self,
         turn: &ActorTurn,
@@ -481,7 +497,7 @@ impl TurnRunner {
         }
     }
 
-    /// The host of the turn's activation. Chooses one for a new activation.
+    /// Returns the host of the turn's activation, choosing one if the activation is new.
     fn choose_host(
         &self,
         turn: &ActorTurn,
@@ -491,6 +507,7 @@ impl TurnRunner {
         if let Some(host) = start.host {
             return Some(host);
         }
+
         let last_host = turn.last_host.filter(|host| !avoided.contains(host));
         let host = self
             .hosts
@@ -505,8 +522,8 @@ impl TurnRunner {
     }
 
     /// Commits a write that comes from outside the app in a turn of its own, after the actor's
-    /// instance has been removed from the app. `write` is called in that turn. The write goes on if
-    /// the caller leaves.
+    /// instance has been removed from the app. `write` is called in that turn. The write continues
+    /// if the caller leaves.
     pub async fn write_exclusively(
         &self,
         actor: &ActorKey,
@@ -520,12 +537,13 @@ impl TurnRunner {
             .await
     }
 
-    /// A turn for a write from outside the app, if the actor has no activation and gets the turn at
-    /// once. No activation begins until the turn is finished or dropped.
+    /// Starts a turn for a write from outside the app, if the actor has no activation and gets the
+    /// turn at once. No activation begins until the turn is finished or dropped.
     pub async fn try_turn_if_inactive(&self, actor: &ActorKey) -> Option<StartedTurn> {
         if self.scheduler.has_activation(actor) {
             return None;
         }
+
         let turn = turn_without_call(RequestKind::Exclusive, actor, clock::monotonic());
         let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
         let (_call, start) = self.scheduler.wait_for_turn(&turn, config).await.ok()?;
@@ -538,7 +556,8 @@ impl TurnRunner {
         Some(started)
     }
 
-    /// As [`Self::write_exclusively`]. `kind` says whether the write waits for a running turn.
+    /// Runs `commit` in a turn of its own, after the actor's instance has been removed from the
+    /// app. `kind` says whether the write waits for a running turn.
     pub async fn run_exclusive_turn(
         &self,
         kind: RequestKind,
@@ -549,6 +568,7 @@ impl TurnRunner {
         let turn = turn_without_call(kind, actor, deadline);
         let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
         let (_call, start) = self.scheduler.wait_for_turn(&turn, config).await?;
+
         let (reply, response) = oneshot::channel();
         let scheduler = self.scheduler.clone();
         let writes = self.writes.clone();
@@ -562,6 +582,7 @@ impl TurnRunner {
                 clock::monotonic_and_wall(),
             );
             tracked.mark_running(start.host);
+
             if let (false, Some(host)) = (start.opens, start.host) {
                 let token = scheduler.table().mailboxes.token(start.activation);
                 scheduler
@@ -569,17 +590,19 @@ impl TurnRunner {
                     .await;
                 writes.end_writes(&actor, start.activation).await;
             }
+
             let result = commit.await;
             started.finish(TurnEnd::Done);
             let _ = reply.send(result);
         });
+
         response
             .await
             .unwrap_or(Err(Error::Unknown("the turn's task has ended".into())))
     }
 }
 
-/// A turn that sends nothing to the app.
+/// Creates a turn that sends nothing to the app.
 fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> Arc<ActorTurn> {
     let call = AppCall {
         uri: Uri::default(),
@@ -589,8 +612,8 @@ fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> 
     Arc::new(ActorTurn::new(kind, actor.clone(), call, deadline))
 }
 
-/// Exists while a caller waits. After the caller has left, the body still counts as held memory
-/// until the turn ends. Otherwise callers that leave at once could use up all memory.
+/// A guard that exists while a caller waits. After the caller has left, the body still counts as
+/// held memory until the turn ends. Otherwise callers that leave at once could use up all memory.
 struct WaitingCaller<'a>(Option<&'a ActorTurn>);
 
 impl Drop for WaitingCaller<'_> {
@@ -604,7 +627,8 @@ impl Drop for WaitingCaller<'_> {
     }
 }
 
-/// Returns the time after it has passed. Without a time, this makes no timer.
+/// Sleeps for `timeout` and returns it. Without a timeout, returns `None` at once and creates no
+/// timer.
 async fn sleep_if_some(timeout: Option<Duration>) -> Option<Duration> {
     tokio::time::sleep(timeout?).await;
     timeout

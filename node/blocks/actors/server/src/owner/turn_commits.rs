@@ -1,9 +1,9 @@
 //! Commits at the end of a turn, for the types that `--commit-at-turn-end` names, and for turns
 //! that handle an event.
 //!
-//! The writes of a turn wait in the gate of its activation. When the app has answered with success,
-//! the turn ends and the next one starts. The response waits until all that the turn has written or
-//! could read is durable.
+//! The writes of a turn wait in the gate of its activation. When the app has responded with
+//! success, the turn ends and the next one starts. The response waits until all that the turn has
+//! written or could read is durable.
 //!
 //! SDKs keep state in memory. So if held writes are lost, because their turn or their commit has
 //! failed, the activation ends and may not write any more: its `DELETE` handler could save them
@@ -52,7 +52,7 @@ use crate::protocol::handover::{HandedGate, HandedWrite, HeldWrites, TurnOutcome
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorTurn, EventMark, WriteAuthor};
 
-/// Dapr's SDK for .NET answers an exception with status 200 and this header.
+/// The header with which Dapr's SDK for .NET marks an exception, in a response with status 200.
 const ACTOR_ERROR: HeaderName = HeaderName::from_static("x-daprerrorresponseheader");
 /// The memory that a held operation needs beside its key and value, in bytes.
 const OP_OVERHEAD: usize = 256;
@@ -89,6 +89,7 @@ impl TurnCommits {
             writes.clone(),
             problems,
         ));
+
         Self {
             lease,
             scheduler,
@@ -101,9 +102,11 @@ impl TurnCommits {
         }
     }
 
-    /// Begins the turn in the gate of its activation, when that has room. `None`: the turn has no
-    /// host, or it is an ordinary turn and its host does not have the flag. A gate for all turns
-    /// stays, whatever is known about the host later.
+    /// Begins the turn in the gate of its activation, once the gate has capacity.
+    ///
+    /// Returns `None` if the turn has no host, or if it is an ordinary turn and its host does not
+    /// have `--commit-at-turn-end`. A gate for all turns stays, whatever is known about the host
+    /// later.
     ///
     /// The error means that the activation must end. The turn has had no effect, so it may be tried
     /// again.
@@ -117,6 +120,7 @@ impl TurnCommits {
         let response_deadline = turn
             .response_timeout
             .map(|limit| (admitted_at.saturating_add(limit), limit));
+
         let gate = match gates
             .get(actor)
             .filter(|gate| gate.token.activation == start.activation)
@@ -140,6 +144,7 @@ impl TurnCommits {
                 gates.open(actor, token, host, scope)
             }
         };
+
         if turn.event.is_some() || turn.key.is_some() {
             // Reading the mark or the key needs the lease, and a failure would cost the actor its
             // activation.
@@ -159,6 +164,7 @@ impl TurnCommits {
             Some(key) => Some(turn_keys::look_up(&gate, &self.reads, &self.writes, key).await?),
             None => None,
         };
+
         // An earlier turn may have deleted the reminder, and the due table learns that only from
         // the log.
         let is_reminder = turn.kind == RequestKind::Reminder;
@@ -243,7 +249,7 @@ impl TurnCommits {
         })
     }
 
-    /// The gate that the turn needs at this host, if it needs one.
+    /// Returns the scope of the gate that the turn needs at this host, if it needs one.
     fn scope_for(&self, turn: &ActorTurn, host: NodeId) -> Option<GateScope> {
         // The directory does not list a host that stops, but the last configuration of the type is
         // known.
@@ -260,8 +266,8 @@ impl TurnCommits {
         turn.needs_gate().then_some(GateScope::EventTurns)
     }
 
-    /// The way of a read through the actor's gate, if it has one and the read comes from the app
-    /// that hosts it.
+    /// Returns a reader that sees the writes held in the actor's gate, if the actor has a gate and
+    /// the read comes from the app that hosts it.
     pub fn held_reads_for(&self, actor: &ActorKey, app: Option<NodeId>) -> Option<HeldReads<'_>> {
         let gate = self
             .scheduler
@@ -275,8 +281,8 @@ impl TurnCommits {
         })
     }
 
-    /// Takes a write of an actor that has a gate. In a turn, `Ok` means that it is held. Otherwise
-    /// it is on disk.
+    /// Accepts a write of an actor that has a gate. In a turn, `Ok` means that it is held.
+    /// Otherwise it is on disk.
     pub async fn write(
         self: &Arc<Self>,
         gate: Arc<ActivationGate>,
@@ -288,9 +294,11 @@ impl TurnCommits {
             }
             return with_commit_timeout(self.writes.commit(&gate.actor, write)).await;
         };
+
         self.lease.check()?;
         let _pending = self.scheduler.begin_write()?;
         let mut batch = self.build_batch(&gate, &write).await;
+
         let mut intents = Vec::new();
         if let Ok(batch) = &mut batch
             && author.origin != WriteOrigin::Turn
@@ -305,6 +313,7 @@ impl TurnCommits {
                 );
             }
         }
+
         let (hold_result, is_repeat) = {
             let mut held = gate.held();
             // A repeated write gets its first response, although its own reminder exists by now.
@@ -316,6 +325,7 @@ impl TurnCommits {
         if is_repeat || hold_result.is_err() {
             with_commit_timeout(self.intents.cancel(&gate.actor, &intents)).await?;
         }
+
         match hold_result {
             Ok(HeldWrite::InTurn) => Ok(()),
             Ok(HeldWrite::Until(commit)) => {
@@ -339,6 +349,8 @@ impl TurnCommits {
         }
     }
 
+    /// Converts a write into a batch for the gate.
+    ///
     /// Checks the write as the log would, because a later refusal would fail all turns of its
     /// commit.
     async fn build_batch(
@@ -350,6 +362,7 @@ impl TurnCommits {
         let origin = write
             .author
             .map_or(WriteOrigin::Unknown, |author| author.origin);
+
         let mut batch = GateBatch::default();
         for op in &write.ops {
             let (bytes, mut op) = (partition::check_op(op)?, op.clone());
@@ -387,6 +400,7 @@ impl TurnCommits {
                     ));
                 }
             };
+
             let memory = HeldMemory::for_body((bytes + OP_OVERHEAD) as u64).map_err(|full| {
                 Error::TooLarge(format!("cannot hold the write until its commit: {full}"))
             })?;
@@ -422,6 +436,7 @@ impl TurnCommits {
             Some(value) => value,
             None => self.reads.state(&gate.actor, key).await?,
         };
+
         let revision = value.map(|value| value.revision);
         if revision != expected {
             return Err(CommandRejection::Unexpected {
@@ -447,6 +462,7 @@ impl TurnCommits {
             Some(reminder) => reminder.is_some(),
             None => self.reads.reminder(&gate.actor, name).await?.is_some(),
         };
+
         if exists && !*overwrite {
             return Err(CommandRejection::ReminderExists {
                 name: name.to_owned(),
@@ -516,7 +532,7 @@ enum HandledEvent {
     None,
     /// No turn of the actor has handled it with success.
     First(Box<EventMark>),
-    /// An earlier turn has, so the app is not called.
+    /// An earlier turn has handled it, so the app is not called.
     Repeat,
 }
 
@@ -524,7 +540,7 @@ enum HandledEvent {
 pub(super) struct GatedTurn {
     commits: Arc<TurnCommits>,
     gate: Arc<ActivationGate>,
-    /// See [`TurnStart::opens`].
+    /// Whether the turn opens its activation. See [`TurnStart::opens`].
     opens: bool,
     /// When the caller's timeout ends, and how long it is.
     response_deadline: Option<(Instant, Duration)>,
@@ -632,7 +648,7 @@ impl GatedTurn {
         self.commits.scheduler.gates.retire(&self.gate.actor).await;
     }
 
-    /// The response, unless the caller has been told that the turn has timed out.
+    /// Returns the response, or a timeout error if the caller's timeout has already expired.
     fn check_response_deadline(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
         match self
             .response_deadline
@@ -660,6 +676,7 @@ impl GatedTurn {
             let bytes = partition::check_op(&op)?;
             batch.put(row, owner_op(op, bytes, None), bytes);
         }
+
         let hold_result = self.gate.held().hold(None, batch);
         match hold_result {
             Ok(_in_turn) => Ok(()),
@@ -675,6 +692,7 @@ impl GatedTurn {
         }
     }
 
+    /// Discards the turn's writes and ends its activation.
     fn discard(&mut self) -> CommitNumber {
         self.is_running = false;
         self.commits.end_activation(&self.gate);
@@ -690,7 +708,7 @@ impl Drop for GatedTurn {
     }
 }
 
-/// An operation that the owner adds to a turn.
+/// Wraps an operation that the owner adds to a turn.
 fn owner_op(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
     let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
     HeldOp {
@@ -717,6 +735,7 @@ async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<()
     if gate.held().get(&row).is_none() {
         return Ok(());
     }
+
     wait_for_ended_turns(gate).await?;
     {
         let mut held = gate.held();
@@ -765,8 +784,9 @@ pub fn is_success(response: &Response<Bytes>) -> bool {
     response.status().is_success() && !response.headers().contains_key(ACTOR_ERROR)
 }
 
-/// The next batch as one write. It has the number of its last write, so that the log knows a late
-/// repetition, too.
+/// Begins the commit of the gate's next batch, and returns the batch as one write.
+///
+/// It carries the number of its last write, so that the log also recognises a late repetition.
 fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
     let mut held = gate.held();
     let batch = held.begin_commit()?;
@@ -780,6 +800,7 @@ fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
         .max()
         .unwrap_or_else(clock::wall);
     let ops = batch.values().map(|held_op| held_op.op.clone()).collect();
+
     Some(StateWrite {
         author: Some(WriteAuthor {
             token: gate.token,
@@ -791,6 +812,7 @@ fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
     })
 }
 
+/// Waits until a commit of the gate is durable.
 async fn wait_until_durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Error> {
     let outcome = async {
         match gate.wait_until(move |held| held.outcome(commit)).await {
@@ -803,6 +825,7 @@ async fn wait_until_durable(gate: &ActivationGate, commit: CommitNumber) -> Resu
     with_commit_timeout(outcome).await
 }
 
+/// Limits the wait for a commit. After a timeout, its outcome is unknown.
 async fn with_commit_timeout<T>(
     committed: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {

@@ -1,5 +1,4 @@
-//! What the output gate checks about events: the one that a turn handles, and those that it
-//! publishes.
+//! The output gate's checks on the event that a turn handles, and on the events that it publishes.
 //!
 //! The log checks both, too. But there a refusal fails all turns that share the commit.
 
@@ -16,7 +15,7 @@ use crate::protocol::EventMark;
 use crate::protocol::owner_error::Error;
 
 /// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be
-/// on its way, so the gate is asked before the store.
+/// in flight, so the gate is read before the store.
 ///
 /// Another subscription begins without marks. If the actor may have had the event under a similar
 /// one, this is listed as a problem. The turn runs all the same, because the older mark does not
@@ -38,6 +37,7 @@ pub(super) async fn has_seen(
     {
         return Ok(stamp <= highest);
     }
+
     let mut other_marks = held_marks(gate, &mark.shard);
     let actor = gate.actor.clone();
     let EventMark { shard, group, .. } = mark.clone();
@@ -54,6 +54,7 @@ pub(super) async fn has_seen(
     });
     let (highest, stored) = read.await?;
     other_marks.extend(stored);
+
     if other_marks
         .iter()
         .any(|(name, highest)| stamp <= *highest && is_similar(name, &mark.group))
@@ -63,7 +64,7 @@ pub(super) async fn has_seen(
     Ok(highest.is_some_and(|highest| stamp <= highest))
 }
 
-/// The marks of a shard that wait in the gate, by name.
+/// Returns the marks of a shard that wait in the gate, by name.
 fn held_marks(gate: &ActivationGate, target_shard: &ShardKey) -> Vec<(String, EventStamp)> {
     let to_mark = |op: &ActorOp| {
         let ActorOp::Topic {
@@ -77,6 +78,7 @@ fn held_marks(gate: &ActivationGate, target_shard: &ShardKey) -> Vec<(String, Ev
             .filter(|_| shard == target_shard)
             .map(|stamp| (group.clone(), stamp))
     };
+
     gate.held()
         .values()
         .filter_map(|held| to_mark(&held.op))
@@ -106,12 +108,13 @@ fn repeated_events_problem(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) 
         .with_subject(format!("{}/{topic}/{kind}", topic.namespace))
 }
 
-/// A later mark of the same shard and group replaces an earlier one.
+/// Returns the gate's row for a mark. A later mark of the same shard and group replaces an earlier
+/// one.
 fn seen_row(mark: &EventMark) -> HeldRow {
     HeldRow::Seen(Box::new((mark.shard.clone(), mark.group.clone())))
 }
 
-/// The operation that commits the mark.
+/// Returns the operation that commits the mark.
 pub(super) fn seen_op(mark: &EventMark) -> ActorOp {
     let op = TopicOp::Seen {
         group: mark.group.clone(),
@@ -140,9 +143,9 @@ fn seen_stamp(op: &ActorOp) -> Option<EventStamp> {
     })
 }
 
-/// Refuses events for which the shard has no room now. Otherwise it lifts a limit that refuses, so
-/// that the commit cannot fail by it. The shard may then exceed its limit by the events that gates
-/// hold at this moment.
+/// Refuses events for which the shard has no capacity now. Otherwise it lifts a limit that refuses,
+/// so that the commit cannot fail by it. The shard may then exceed its limit by the events that
+/// gates hold at this moment.
 pub(super) async fn admit_events(
     reads: &OwnerReads,
     shard: &ShardKey,
@@ -153,6 +156,7 @@ pub(super) async fn admit_events(
     let backlog_limit = *limit;
     let count = events.len() as u64;
     let bytes: u64 = events.iter().map(|event| event.size() as u64).sum();
+
     let has_capacity = reads.scan(move |reader| {
         let ShardProgress { head, groups } = reader.shard(&shard_key)?;
         let fits_beside = |kept_events: u64, kept_bytes: u64| {
@@ -165,6 +169,7 @@ pub(super) async fn admit_events(
         if fits_beside(head.waiting(), head.waiting_bytes()) {
             return Ok(true);
         }
+
         // The head does not know of the latest deliveries.
         let Some(slowest) = groups.values().map(|group| group.cursor).min() else {
             return Ok(false);
@@ -178,10 +183,12 @@ pub(super) async fn admit_events(
             head.next_offset.saturating_sub(offset),
         ))
     });
+
     if !has_capacity.await? {
         let topic = shard.topic.name.to_string();
         return Err(CommandRejection::Topic(TopicRejection::BacklogFull { topic }).into());
     }
+
     if limit.overflow == BacklogOverflow::Refuse {
         limit.overflow = BacklogOverflow::Admit;
     }

@@ -1,5 +1,5 @@
-//! Whether a turn runs behind an output gate, and whether its writes may be on their way to the
-//! log.
+//! Tracks whether a turn runs behind an output gate, and whether a commit of its writes may be in
+//! flight.
 //!
 //! The turn and its caller share this. A caller that stops waiting must not report a failure while
 //! a commit is possible.
@@ -17,13 +17,15 @@ pub(super) enum TurnGate {
 }
 
 impl TurnGate {
-    /// The gate of a call, a reminder or a timer.
+    /// Creates the gate of a call, a reminder or a timer.
     pub fn for_call() -> Self {
         Self::Present {
             is_committing: Arc::new(AtomicBool::new(false)),
         }
     }
 
+    /// Creates the gate of a turn that handles an event.
+    ///
     /// An earlier turn of the same event may still commit. So this gate counts as committing until
     /// the turn has found that the actor has no mark of the event.
     pub fn for_event() -> Self {

@@ -30,7 +30,7 @@ use crate::protocol::owner_error::Error;
 /// Marks a response that comes from the store.
 const REPLAYED: HeaderName = HeaderName::from_static("callboard-idempotency-replayed");
 
-/// What its key means for a call.
+/// The result of looking up a call's idempotency key.
 pub(super) enum KeyedCall {
     /// The key is free, so the app is called.
     First(Box<IdempotencyKey>),
@@ -38,7 +38,7 @@ pub(super) enum KeyedCall {
     Resolved(Box<Result<Response<Bytes>, Error>>),
 }
 
-/// Looks the key up. The commit of the first attempt may still be on its way, so the gate is asked
+/// Looks the key up. The commit of the first attempt may still be in flight, so the gate is read
 /// before the store.
 pub(super) async fn look_up(
     gate: &ActivationGate,
@@ -62,6 +62,7 @@ pub(super) async fn look_up(
     if let Some(used) = used {
         return Ok(KeyedCall::Resolved(Box::new(replay(used, key))));
     }
+
     let usage = KeyUsage::decode(
         reads.state(&keys_location, USAGE_KEY).await?.as_ref(),
         clock::wall(),
@@ -78,8 +79,8 @@ fn key_row(key: &IdempotencyKey) -> HeldRow {
     HeldRow::Key(key.id.clone())
 }
 
-/// The operation that commits the key with this response. Of a response that is too large, only the
-/// key is kept.
+/// Returns the operation that commits the key with this response. If the response is too large,
+/// only the key is stored.
 pub(super) fn store_response_op(key: &IdempotencyKey, response: &Response<Bytes>) -> ActorOp {
     let wire_response = wire::AppResponse {
         crowded: false,
@@ -96,7 +97,9 @@ pub(super) fn refusal_error(refusal: KeyRefusal) -> Error {
     CommandRejection::Key(refusal).into()
 }
 
-/// The limits are checked before the turn, because a refusal by the log would fail all turns of the
+/// Checks the limits on an actor's idempotency keys.
+///
+/// They are checked before the turn, because a refusal by the log would fail all turns of the
 /// commit. So an actor may exceed them by what its gate holds.
 fn check_usage(keys: u64, bytes: u64) -> Result<(), Error> {
     if keys < MAX_IDEMPOTENCY_KEYS && bytes < MAX_KEPT_RESPONSE_BYTES {
@@ -124,10 +127,12 @@ fn to_used_key(op: &ActorOp) -> Option<UsedKey> {
     })
 }
 
+/// Returns the stored response for a call that repeats an earlier one.
 fn replay(used: UsedKey, key: &IdempotencyKey) -> Result<Response<Bytes>, Error> {
     if !used.is_repeated_by(key) {
         return Err(refusal_error(KeyRefusal::Reused));
     }
+
     let stored = used
         .response
         .ok_or_else(|| refusal_error(KeyRefusal::Repeated))?;
@@ -136,6 +141,7 @@ fn replay(used: UsedKey, key: &IdempotencyKey) -> Result<Response<Bytes>, Error>
         .and_then(|stored| convert::decode_response(stored).ok());
     let mut response = response
         .ok_or_else(|| Error::Storage("the answer of an idempotency key is damaged".into()))?;
+
     response
         .headers_mut()
         .insert(REPLAYED, HeaderValue::from_static("true"));

@@ -1,4 +1,4 @@
-//! The record of one call at its owner. A turn reports each of its moments here, once. The record
+//! The record of one call at its owner. A turn reports each of its stages here, once. The record
 //! passes them on to the call tracker, the statistics and the trace.
 
 use std::pin::Pin;
@@ -27,8 +27,8 @@ pub(super) struct TurnRecord {
 }
 
 impl TurnRecord {
-    /// The call arrives at the mailbox. If its trace is recorded, `turn` becomes a copy whose
-    /// headers name the new span.
+    /// Records that the call arrives at the mailbox. If its trace is recorded, `turn` becomes a
+    /// copy whose headers name the new span.
     pub fn begin(turn: &mut Arc<ActorTurn>, tracker: &Arc<CallTracker>, stats: &CallStats) -> Self {
         let span = begin_span(turn);
         let context = if span.is_recorded() {
@@ -36,6 +36,7 @@ impl TurnRecord {
         } else {
             turn.cause
         };
+
         let arrived = clock::monotonic_and_wall();
         let tracked = tracker.track(&turn.actor, turn.kind.into(), Some(turn.clone()), arrived);
         let watch = stats.mailbox(&turn.actor, turn.call.uri.path(), context, arrived.0);
@@ -61,8 +62,8 @@ impl TurnRecord {
         self.watch.waited_until()
     }
 
-    /// The turn goes to its host. `headers` get the mark by which the turn's own calls and writes
-    /// are recognised.
+    /// Records that the turn is sent to its host. `headers` get the mark by which the turn's own
+    /// calls and writes are recognised.
     pub fn record_dispatch(
         &self,
         turn: &ActorTurn,
@@ -73,23 +74,25 @@ impl TurnRecord {
         self.tracked.mark_dispatched(turn, start, host, headers);
     }
 
-    /// The call has lost its turn, and waits for another one.
+    /// Records that the call has lost its turn, and waits for another one.
     pub fn record_restart(&self) {
         self.tracked.mark_restarting();
     }
 
-    /// The turn has ended.
+    /// Records the outcome of the turn.
     pub fn end(mut self, response: &Result<Response<Bytes>, Error>) {
         self.span.set_outcome(response);
         self.watch.end(response.as_ref().ok().map(Response::status));
     }
 }
 
-/// A reminder gets no span here: its firing has one on this node already.
+/// Starts the turn's span, if its trace is recorded. A reminder gets no span here: its firing has
+/// one on this node already.
 fn begin_span(turn: &mut Arc<ActorTurn>) -> Span {
     if turn.kind == RequestKind::Reminder || !span::is_recorded(&turn.call.headers) {
         return Span::none();
     }
+
     let ActorTurn { actor, call, .. } = Arc::make_mut(turn);
     let mut span = Span::turn(&mut call.headers, || format!("Turn/{}", actor.actor_type));
     span.set_attribute("callboard.actor", actor);

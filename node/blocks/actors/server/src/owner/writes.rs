@@ -1,5 +1,5 @@
-//! Writes of one actor: the owner proposes a command under its epoch, and answers when the command
-//! has been applied. A write goes on if its caller leaves.
+//! Commits the writes of actors. The owner proposes a command under its epoch, and responds when
+//! the command has been applied. A write continues if its caller leaves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,22 +25,23 @@ use crate::protocol::WriteAuthor;
 use crate::protocol::load::{LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
 
-/// The pause before a command that did not enter the log is proposed again.
+/// The delay before a command that did not enter the log is proposed again.
 const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// A claim lowers the clock of the log within this time after the wall clock was set back.
+/// The time within which a claim lowers the log's clock after the wall clock was set back.
 const CLOCK_CORRECTION_TIMEOUT: Duration = JUMP_QUARANTINE.saturating_mul(2);
-/// How long a write waits for the log. A leader that has just lost its majority still takes
-/// commands, and answers them only when the majority is back.
+/// How long a write waits for the log. A leader that has just lost its majority still accepts
+/// commands, and responds only when the majority is back.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a response or a commit waits if the owner lease has lapsed and may still be renewed. In
 /// an overloaded cluster the renewal can take seconds.
 pub(super) const LEASE_CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most companions in one entry. Their keys add less than 1 MiB to it.
+/// The maximum number of companions in one entry. Their keys add less than 1 MiB to it.
 const MAX_COMPANIONS: usize = 160;
 
 /// Operations on one actor that become one command in the log.
 pub(super) struct StateWrite {
-    /// `None` if the write comes from the node itself or from outside the actor.
+    /// The activation that makes the write, or `None` if the write comes from the node itself or
+    /// from outside the actor.
     pub author: Option<WriteAuthor>,
     pub ops: Vec<ActorOp>,
     /// The wall-clock time against which relative times were resolved.
@@ -83,7 +84,7 @@ impl OwnerWrites {
         }
     }
 
-    /// Wakes a partition that has rested, so that the write of a turn need not wait for that.
+    /// Wakes an idle partition, so that the write of a turn need not wait for that.
     pub fn expect_write(&self) {
         self.partition.expect_write();
     }
@@ -94,6 +95,7 @@ impl OwnerWrites {
         if added_bytes(ops) > 0 {
             self.check_disk_space()?;
         }
+
         for op in ops {
             if let ActorOp::Topic {
                 shard,
@@ -107,6 +109,7 @@ impl OwnerWrites {
         Ok(())
     }
 
+    /// Refuses a write while a disk of the partition is nearly full.
     pub fn check_disk_space(&self) -> Result<(), Error> {
         if self
             .disk
@@ -118,6 +121,7 @@ impl OwnerWrites {
         }
     }
 
+    /// Whether the disk budget of topics allows more events in this shard.
     fn accepts_events(&self, shard: &ShardKey) -> Result<bool, Error> {
         match self
             .disk
@@ -136,8 +140,8 @@ impl OwnerWrites {
         }
     }
 
-    /// Waits for the next check of the disks after which a copy of the partition needs the room of
-    /// retained events.
+    /// Waits until a disk check finds that a replica of the partition needs the space that retained
+    /// events occupy.
     pub async fn eviction_due(&self) {
         loop {
             clock::next_beat(self.disk.check_interval()).await;
@@ -165,6 +169,7 @@ impl OwnerWrites {
                     }
                 )
         };
+
         if self.disk.is_full() && ops.iter().any(needs_space) {
             Err(Error::DiskFull)
         } else {
@@ -172,7 +177,7 @@ impl OwnerWrites {
         }
     }
 
-    /// What the latest restore holds.
+    /// Returns the hold that the latest restore has placed on the partition.
     pub fn hold(&self) -> Arc<RestoreHold> {
         self.partition.hold()
     }
@@ -211,7 +216,7 @@ impl OwnerWrites {
         self.commit_announced(actor, write, announced).await
     }
 
-    /// Tells the mailbox of a write under this token, if the token may write.
+    /// Notifies the mailbox of a write under this token, if the token may write.
     fn announce(
         self: &Arc<Self>,
         actor: &ActorKey,
@@ -233,6 +238,7 @@ impl OwnerWrites {
         if !table.mailboxes.may_write(actor, token.activation) {
             return Err(Error::Fenced);
         }
+
         table.mailboxes.begin_write(actor)?;
         Ok(AnnouncedWrite {
             writes: self.clone(),
@@ -254,6 +260,7 @@ impl OwnerWrites {
             actor: actor.clone(),
             resolved: false,
         };
+
         let mut result = turn.await;
         if result.is_ok() {
             result = self
@@ -267,6 +274,7 @@ impl OwnerWrites {
                 )
                 .await;
         }
+
         // The operation changes nothing that an instance may have in its memory.
         announced.resolve(WriteOutcome::Definite);
         result
@@ -289,6 +297,7 @@ impl OwnerWrites {
             }
             table.mailboxes.begin_write(actor)?;
         }
+
         let announced = AnnouncedWrite {
             writes: self.clone(),
             actor: actor.clone(),
@@ -297,6 +306,7 @@ impl OwnerWrites {
         self.commit_announced(actor, write, Some(announced)).await
     }
 
+    /// Commits a write and reports its outcome to the mailbox, even if the caller leaves.
     async fn commit_announced(
         self: &Arc<Self>,
         actor: &ActorKey,
@@ -314,7 +324,7 @@ impl OwnerWrites {
         self.tasks.run_to_completion("commit", command).await
     }
 
-    /// Commits a write without a look at the mailbox. The caller keeps it in order with the turns
+    /// Commits a write without consulting the mailbox. The caller keeps it in order with the turns
     /// of the actor.
     pub fn propose(
         &self,
@@ -324,7 +334,8 @@ impl OwnerWrites {
         self.propose_with(actor, write, Vec::new())
     }
 
-    /// As [`Self::propose`]. The same entry changes companions of the actor.
+    /// Commits a write like [`Self::propose`], and changes companions of the actor in the same
+    /// entry.
     pub async fn propose_with(
         &self,
         actor: ActorKey,
@@ -342,6 +353,7 @@ impl OwnerWrites {
         };
         partition::check(&command)?;
         let command = Arc::new(with_companions(command, companions)?);
+
         let deadline = clock::monotonic().saturating_add(self.retry_timeout);
         loop {
             self.lease.check()?;
@@ -387,6 +399,7 @@ impl OwnerWrites {
             terms,
             actors,
         } = load;
+
         self.lease.check()?;
         let _pending = self
             .disk
@@ -407,6 +420,7 @@ impl OwnerWrites {
             run: terms.run,
             commands,
         };
+
         let commit = async move {
             let response = partition.propose(PartitionCommand::Batch(batch)).await;
             turns
@@ -439,12 +453,13 @@ impl OwnerWrites {
     }
 
     /// Refuses more writes of an activation whose instance is gone, and waits for those that are
-    /// under way. Otherwise such a write could be applied after the next write of the turn.
+    /// in flight. Otherwise such a write could be applied after the next write of the turn.
     pub async fn end_writes(&self, actor: &ActorKey, activation: Activation) {
         self.scheduler
             .table()
             .mailboxes
             .close_writes(actor, activation);
+
         loop {
             let settled = self.settled.notified();
             tokio::pin!(settled);
@@ -485,6 +500,7 @@ impl Drop for AnnouncedWrite {
     }
 }
 
+/// Combines an actor's command and the operations on its companions into one log command.
 fn with_companions(
     primary: ActorCommand,
     companions: Vec<(ActorKey, ActorOp)>,
@@ -497,6 +513,7 @@ fn with_companions(
             "one step changes more than {MAX_COMPANIONS} index entries and wake-ups"
         )));
     }
+
     let ActorCommand { epoch, now, .. } = primary;
     let mut commands = vec![primary];
     for (actor, op) in companions {
@@ -510,6 +527,7 @@ fn with_companions(
         partition::check(&command)?;
         commands.push(command);
     }
+
     Ok(PartitionCommand::Batch(BatchCommand {
         epoch,
         revision_floor: 0,

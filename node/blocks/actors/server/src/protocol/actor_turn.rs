@@ -20,7 +20,7 @@ use callboard_util::Instant;
 /// How long a call waits for its turn. Shorter than the timeouts of the SDKs, so that their
 /// clients get the reason.
 pub(crate) const TURN_WAIT: Duration = Duration::from_secs(55);
-/// No call waits for longer, whatever its caller allows.
+/// The maximum time for which a call waits, whatever its caller allows.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(5 * 60);
 /// How many bytes of a method are reported.
 const MAX_REPORTED_METHOD_BYTES: usize = 200;
@@ -28,18 +28,18 @@ const MAX_REPORTED_METHOD_BYTES: usize = 200;
 /// A request for a turn: of a call, a timer, a reminder or an exclusive write.
 #[derive(Clone)]
 pub struct ActorTurn {
-    /// It need not be active.
+    /// The target actor, which need not be active.
     pub actor: ActorKey,
     /// The reentrancy id that came with the call. `None`: the call comes from outside any turn.
     pub chain: Option<ReentrancyId>,
     /// How long the caller waits for the response after the turn has begun. `None`: without a
-    /// limit. The turn itself lasts until the app has answered.
+    /// limit. The turn itself lasts until the app has responded.
     pub response_timeout: Option<Duration>,
     /// The event that the call brings. The turn's writes then commit together with its mark, and
     /// the app is not called if the actor has that mark already.
     pub event: Option<Box<EventMark>>,
     /// The idempotency key of the call. The turn's writes then commit together with the key and the
-    /// answer, and the app is not called if the key is in use.
+    /// response, and the app is not called if the key is in use.
     pub key: Option<Box<IdempotencyKey>>,
     pub(crate) kind: RequestKind,
     /// The request that the app gets.
@@ -47,25 +47,27 @@ pub struct ActorTurn {
     /// The span that came with the call. Its mark names the turn that has caused the call, if one
     /// has.
     pub(crate) cause: Option<SpanContext>,
-    /// When the caller gives up, if it has said so. The router does not retry after that.
+    /// The caller's deadline, if it has set one. The router does not retry after that.
     pub(crate) caller_deadline: Option<Instant>,
-    /// Until when the call may wait for its turn. Retries keep it, unless its turn had begun.
+    /// The deadline by which the call must get its turn. Retries keep it, unless its turn had
+    /// begun.
     pub(crate) begins_by: Instant,
     /// The node that the call comes from, if it stops and its app is the only host of the actor's
     /// type. A turn that runs there may need this call to end.
     pub(crate) last_host: Option<NodeId>,
-    /// Called right before the dispatch, because a reminder may be deleted while its turn waits.
+    /// Checks that the turn is still needed. Called right before the dispatch, because a reminder
+    /// may be deleted while its turn waits.
     pub(crate) is_still_needed: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
     /// The operation that ends the firing of a reminder. If the turn is handed over and succeeds,
     /// the next owner commits it, so that it does not fire the reminder again.
     pub(crate) fired_op: Option<Box<ActorOp>>,
-    /// The tick of a timer that asks for this turn.
+    /// The tick of a timer that requests this turn.
     pub(crate) tick: Option<TickRef>,
     pub(crate) abandoned_body: AbandonedBodyMemory,
 }
 
 impl ActorTurn {
-    /// The call of a method. `deadline`: when the caller gives up, if it has said so.
+    /// Creates the request for a method call. `deadline` is the caller's, if it has set one.
     pub fn call(actor: ActorKey, call: AppCall, deadline: Option<Instant>) -> Self {
         Self {
             caller_deadline: deadline,
@@ -128,7 +130,7 @@ impl ActorTurn {
         !matches!(self.kind, RequestKind::Reminder | RequestKind::Timer) && needed.contains(call)
     }
 
-    /// The same request for another turn. Its wait for the turn begins now.
+    /// Returns a copy of the request for another turn. Its wait for the turn begins now.
     #[must_use]
     pub fn for_retry(&self) -> Self {
         Self {
@@ -139,7 +141,7 @@ impl ActorTurn {
 }
 
 impl fmt::Debug for ActorTurn {
-    /// Headers and body must not appear in logs.
+    /// Omits headers and body, which must not appear in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ActorTurn")
             .field("actor", &self.actor)
@@ -148,7 +150,7 @@ impl fmt::Debug for ActorTurn {
     }
 }
 
-/// The part of a span that names a turn.
+/// Extracts the part of a span that names a turn.
 pub(crate) fn turn_mark(span: SpanContext) -> TurnMark {
     TurnMark {
         trace: span.trace,
@@ -156,7 +158,7 @@ pub(crate) fn turn_mark(span: SpanContext) -> TurnMark {
     }
 }
 
-/// When a call that arrives now stops waiting for its turn.
+/// Returns when a call that arrives now stops waiting for its turn.
 fn admission_deadline(deadline: Option<Instant>) -> Instant {
     let now = clock::monotonic();
     deadline
@@ -194,9 +196,9 @@ pub struct EventMark {
 pub struct TickRef {
     /// The node that keeps the timer.
     pub node: NodeId,
-    /// Unique among the timers of the actor.
+    /// The timer's name, unique among the timers of the actor.
     pub name: String,
-    /// Changes each time a timer of this name is created.
+    /// A number that changes each time a timer of this name is created.
     pub instance: u64,
     /// Counts the ticks of this instance.
     pub occurrence: u64,

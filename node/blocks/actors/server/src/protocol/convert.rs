@@ -51,10 +51,12 @@ pub enum InvalidMessage {
     },
 }
 
+/// Returns a required field, or an error that names it.
 pub(super) fn require<T>(name: &'static str, field: Option<T>) -> Result<T, InvalidMessage> {
     field.ok_or(InvalidMessage::Missing(name))
 }
 
+/// Returns a function that turns a parser's error into an error about the named field.
 pub(super) fn malformed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> InvalidMessage {
     move |error| InvalidMessage::Malformed {
         what,
@@ -62,8 +64,8 @@ pub(super) fn malformed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) 
     }
 }
 
-/// Milliseconds, rounded up so that a short wait does not become zero. `u64::MAX` stands for "no
-/// limit".
+/// Encodes a duration as milliseconds, rounded up so that a short wait does not become zero.
+/// `u64::MAX` stands for "no limit".
 pub(crate) fn encode_duration(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
@@ -105,7 +107,8 @@ pub(crate) fn encode_token(token: &FencingToken) -> wire::Token {
     }
 }
 
-/// The message does not name the cluster, because only nodes of the same cluster can connect.
+/// Decodes a fencing token of `cluster`. The message does not name the cluster, because only nodes
+/// of the same cluster can connect.
 pub(crate) fn decode_token(
     cluster: ClusterId,
     token: Option<wire::Token>,
@@ -175,6 +178,7 @@ pub(crate) fn encode_response(response: Response<Bytes>) -> wire::AppResponse {
     let crowded = head.extensions.get::<CrowdedHost>().is_some();
     let state_was_read = head.extensions.get::<StateWasRead>().is_some();
     let status = u32::from(head.status.as_u16());
+
     wire::AppResponse {
         status,
         headers: encode_headers(&head.headers),
@@ -191,12 +195,14 @@ pub(crate) fn decode_response(
     let mut decoded = Response::new(response.body);
     *decoded.status_mut() = StatusCode::from_u16(status).map_err(malformed("status"))?;
     *decoded.headers_mut() = decode_headers(response.headers)?;
+
     if response.crowded {
         decoded.extensions_mut().insert(CrowdedHost);
     }
     if response.state_was_read {
         decoded.extensions_mut().insert(StateWasRead);
     }
+
     Ok(decoded)
 }
 
@@ -305,8 +311,8 @@ fn decode_key(
     }
 }
 
-/// The time left until `deadline`. An instant of this machine's clock means nothing on another
-/// machine.
+/// Encodes a deadline as the milliseconds left until it. An instant of this machine's clock means
+/// nothing on another machine.
 fn encode_deadline(deadline: Instant) -> u64 {
     encode_duration(deadline.saturating_since(clock::monotonic()))
 }
@@ -315,9 +321,10 @@ fn decode_deadline(timeout_ms: u64) -> Instant {
     clock::monotonic().saturating_add(decode_duration(timeout_ms))
 }
 
-/// The message for the actor's owner. Its deadline is sent as the time that is left.
+/// Encodes a request for the actor's owner. Its deadline is sent as the time that is left.
 pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::ActorRequest {
     use wire::actor_request::Request as WireRequest;
+
     let encoded = match request {
         ActorRequest::Turn(turn) => WireRequest::Turn(wire::Turn {
             kind: if turn.tick.is_some() {
@@ -374,6 +381,7 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
             body: request.body.clone(),
         }),
     };
+
     let app_node = if let ActorRequest::State { app, .. }
     | ActorRequest::Reminder { app, .. }
     | ActorRequest::Reminders { app, .. } = request
@@ -382,6 +390,7 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
     } else {
         None
     };
+
     wire::ActorRequest {
         actor: Some(encode_actor(actor)),
         request: Some(encoded),
@@ -411,11 +420,11 @@ pub(super) fn decode_ops(actor: &ActorKey, record: &Bytes) -> Result<ActorComman
     }
 }
 
-/// The actor, and what is asked of its owner. A deadline counts from now.
+/// Decodes the actor and the request to its owner. A deadline counts from now.
 ///
 /// # Errors
 ///
-/// A required field is missing, a URI or header is not valid in HTTP, or the command is damaged or
+/// A required field is missing, a URI or header is not valid in HTTP, or the command is corrupt or
 /// names another actor.
 pub fn decode_actor_request(
     cluster: ClusterId,
@@ -508,9 +517,10 @@ pub fn decode_actor_request(
     Ok((actor, request))
 }
 
-/// The owner's response, for the node that has forwarded the request.
+/// Encodes the owner's response for the node that has forwarded the request.
 pub fn encode_actor_response(response: ActorResponse) -> wire::ActorResponse {
     use wire::actor_response::Outcome as WireOutcome;
+
     let encoded = match response {
         ActorResponse::Response(response) => WireOutcome::Response(encode_response(response)),
         ActorResponse::Done => WireOutcome::Done(wire::Nothing {}),
@@ -541,22 +551,24 @@ pub fn encode_actor_response(response: ActorResponse) -> wire::ActorResponse {
         ActorResponse::Imported(rows) => WireOutcome::Imported(encode_imported(rows)),
         ActorResponse::Service(body) => WireOutcome::Service(body),
     };
+
     wire::ActorResponse {
         outcome: Some(encoded),
     }
 }
 
-/// The response of an owner on another node.
+/// Decodes the response of an owner on another node.
 ///
 /// # Errors
 ///
 /// A required field is missing, a status or header is not valid in HTTP, or a stored reminder is
-/// damaged.
+/// corrupt.
 pub fn decode_actor_response(
     message: wire::ActorResponse,
 ) -> Result<ActorResponse, InvalidMessage> {
     use wire::actor_response::Outcome as WireOutcome;
     let reminder = |record: &Bytes| StoredReminder::decode(record).map_err(malformed("reminder"));
+
     Ok(match require("outcome", message.outcome)? {
         WireOutcome::Response(response) => ActorResponse::Response(decode_response(response)?),
         WireOutcome::Done(wire::Nothing {}) => ActorResponse::Done,
@@ -627,7 +639,7 @@ pub(super) fn decode_imported(imported: wire::Imported) -> Result<ImportedRows, 
     })
 }
 
-/// An instant is sent as the time that is left until it.
+/// Encodes an instant as the milliseconds left until it.
 pub(crate) fn encode_instant(instant: Instant, now: Instant) -> u64 {
     if instant == Instant::MAX {
         u64::MAX
@@ -644,13 +656,14 @@ pub(crate) fn decode_instant(millis: u64, now: Instant) -> Instant {
     }
 }
 
-/// A seal for a host on another node.
+/// Encodes a seal for a host on another node.
 pub fn encode_seal(seal: &EpochSeal) -> wire::Seal {
     let ancestor = |ancestor: &AncestorEpoch| wire::AncestorEpoch {
         partition: ancestor.partition.0,
         generation: ancestor.recovery_generation,
         epoch: ancestor.epoch.0,
     };
+
     wire::Seal {
         partition: seal.partition.0,
         generation: seal.recovery_generation,
@@ -660,13 +673,14 @@ pub fn encode_seal(seal: &EpochSeal) -> wire::Seal {
     }
 }
 
-/// The inverse of [`encode_seal`].
+/// Decodes a seal that [`encode_seal`] has encoded.
 pub fn decode_seal(seal: wire::Seal) -> EpochSeal {
     let ancestor = |ancestor: wire::AncestorEpoch| AncestorEpoch {
         partition: PartitionId(ancestor.partition),
         recovery_generation: ancestor.generation,
         epoch: Epoch(ancestor.epoch),
     };
+
     EpochSeal {
         partition: PartitionId(seal.partition),
         recovery_generation: seal.generation,
@@ -680,7 +694,7 @@ pub fn decode_seal(seal: wire::Seal) -> EpochSeal {
     }
 }
 
-/// A host's response to a seal. Idle deadlines are sent as the time that is left at `now`.
+/// Encodes a host's response to a seal. Idle deadlines are sent as the time that is left at `now`.
 /// `session` is the number of its session with that owner, or 0.
 pub fn encode_seal_report(report: &SealReport, session: u64, now: Instant) -> wire::SealReport {
     let activations = report
@@ -695,6 +709,7 @@ pub fn encode_seal_report(report: &SealReport, session: u64, now: Instant) -> wi
         actor: Some(encode_actor(&turn.actor)),
         chain: encode_chain(turn.chain.as_ref()),
     });
+
     wire::SealReport {
         activations: activations.collect(),
         running: running.collect(),
@@ -702,7 +717,8 @@ pub fn encode_seal_report(report: &SealReport, session: u64, now: Instant) -> wi
     }
 }
 
-/// What a host has of a partition. Idle deadlines count from `now`.
+/// Decodes a host's report of its activations and turns in a partition. Idle deadlines count from
+/// `now`.
 ///
 /// # Errors
 ///
@@ -728,6 +744,7 @@ pub fn decode_seal_report(
             chain: decode_chain(turn.chain),
         })
     };
+
     Ok(SealReport {
         activations: report
             .activations
@@ -742,8 +759,8 @@ pub fn decode_seal_report(
     })
 }
 
-/// The types of an app, with their configuration. A time too long for 64 bits of nanoseconds means
-/// "no limit".
+/// Encodes the actor types of an app, with their configuration. A time too long for 64 bits of
+/// nanoseconds means "no limit".
 pub fn encode_hosted(hosted: &HostedTypes) -> wire::Hosted {
     wire::Hosted {
         types: hosted
@@ -754,7 +771,7 @@ pub fn encode_hosted(hosted: &HostedTypes) -> wire::Hosted {
     }
 }
 
-/// The types of another node's app. A stack depth of 0 becomes 1.
+/// Decodes the actor types of another node's app. A stack depth of 0 becomes 1.
 pub fn decode_hosted(hosted: wire::Hosted) -> HostedTypes {
     HostedTypes::new(
         hosted.types.into_iter().map(decode_type).collect(),

@@ -15,7 +15,7 @@ use super::handover::{
     TurnOutcome,
 };
 
-/// The notice for the next owner of the partition.
+/// Encodes the notice for the next owner of the partition.
 pub fn encode_notice(partition: PartitionId, notice: &HandoverNotice) -> wire::HandoverNotice {
     let left_behind = notice.expired.left_behind.iter();
     wire::HandoverNotice {
@@ -32,11 +32,11 @@ pub fn encode_notice(partition: PartitionId, notice: &HandoverNotice) -> wire::H
     }
 }
 
-/// The partition, and the notice of its former owner.
+/// Decodes the partition and the notice of its former owner.
 ///
 /// # Errors
 ///
-/// A turn lacks its actor, token or origin, or one of its writes is damaged.
+/// A turn is missing its actor, token or origin, or one of its writes is corrupt.
 pub fn decode_notice(
     cluster: ClusterId,
     mut message: wire::HandoverNotice,
@@ -68,8 +68,8 @@ fn decode_notice_without_turns(message: wire::HandoverNotice) -> (PartitionId, H
     )
 }
 
-/// The record that a process leaves in the directory of the shared store. Its notices have no
-/// turns.
+/// Encodes the record that a process leaves in the directory of the shared store. Its notices have
+/// no turns.
 pub fn encode_store_handover(handover: &StoreHandover) -> wire::StoreHandover {
     let partitions = handover
         .partitions
@@ -82,13 +82,15 @@ pub fn encode_store_handover(handover: &StoreHandover) -> wire::StoreHandover {
             namespace: namespace.as_ref().into(),
             r#type: Some(convert::encode_type(name, config)),
         });
+
     wire::StoreHandover {
         partitions: partitions.collect(),
         types: types.collect(),
     }
 }
 
-/// Reads that record. An entry without a type is left out.
+/// Decodes the record that a process has left in the shared store's directory. An entry without a
+/// type is left out.
 pub fn decode_store_handover(message: wire::StoreHandover) -> StoreHandover {
     let types = message.types.into_iter().filter_map(|entry| {
         let (name, config) = convert::decode_type(entry.r#type?);
@@ -111,6 +113,7 @@ fn encode_turn(turn: &HandedTurn) -> wire::HandedTurn {
         TurnKind::Timer => handed_turn::Kind::Timer,
         TurnKind::Deactivate | TurnKind::Exclusive => handed_turn::Kind::Deactivation,
     };
+
     wire::HandedTurn {
         actor: Some(convert::encode_actor(&turn.actor)),
         kind: kind.into(),
@@ -251,6 +254,7 @@ pub(crate) fn decode_outcome(
         Some(turn_outcome::HeldWrites::Discard) => Some(HeldWrites::Discard),
     };
     let after_turn = decode(&outcome.after_turn)?.pop().map(Box::new);
+
     Ok(TurnOutcome {
         end,
         has_response: outcome.has_response,

@@ -16,10 +16,12 @@ use super::convert::encode_duration;
 use super::host_error::Error as HostError;
 use super::owner_error::Error;
 
-/// `owner` is the partition's owner, as far as this node knows.
+/// Encodes an owner's error for another node. `owner` is the partition's owner, as far as this node
+/// knows.
 pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
     let owner = owner.map_or(0, |owner| owner.0);
     let plain = |code| (code, String::new(), 0, 0);
+
     let (code, text, number, other) = match error {
         Error::NotServing(partition) => {
             (Code::NotServing, String::new(), u64::from(partition.0), 0)
@@ -78,6 +80,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         Error::DiskFull => plain(Code::DiskFull),
         Error::Storage(text) => (Code::Storage, text.clone(), 0, 0),
     };
+
     ActorError {
         code: code.into(),
         text,
@@ -93,6 +96,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
     let owner = (error.owner != 0).then_some(NodeId(error.owner));
     let (code, text, number) = (error.code(), error.text, error.number);
     let partition = || PartitionId(u32::try_from(number).unwrap_or(u32::MAX));
+
     let error = match code {
         Code::NotServing => Error::NotServing(partition()),
         Code::Cut => Error::Cut,
@@ -176,6 +180,7 @@ pub fn encode_host_error(error: &HostError) -> ActorError {
     }
 }
 
+/// Decodes the error of a host on another node.
 pub fn decode_host_error(error: ActorError) -> HostError {
     match error.code() {
         Code::NotActive => HostError::NotActive,

@@ -1,5 +1,5 @@
-//! What an owner that ends in order tells the next one, so that activations and running turns can
-//! continue there.
+//! The data that an owner passes to the next one in a planned handover, so that activations and
+//! running turns can continue there.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -19,14 +19,14 @@ use callboard_types::{
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);
 
-/// What a former owner tells the next one about the end of its epoch.
+/// A former owner's notice to the next one about the end of its epoch.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HandoverNotice {
     /// The epoch that ends. Only the owner of the very next epoch uses the notice.
     pub epoch: Epoch,
     /// Hosts that hold no lease of this epoch, so that the next owner need not wait for them.
     pub expired: ExpiredHosts,
-    /// The requests that apps still work on.
+    /// The turns whose requests are still running in apps.
     pub turns: Vec<HandedTurn>,
 }
 
@@ -35,22 +35,22 @@ pub struct HandoverNotice {
 pub struct HandedTurn {
     /// The actor whose lock it holds.
     pub actor: ActorKey,
-    /// Never [`TurnKind::Exclusive`].
+    /// The kind of the turn, never [`TurnKind::Exclusive`].
     pub kind: TurnKind,
-    /// Calls of this chain join the turn.
+    /// The chain whose calls may join the turn.
     pub chain: Option<ReentrancyId>,
     /// The node whose app runs it.
     pub host: NodeId,
     /// The token that the instance has at that host.
     pub token: FencingToken,
-    /// How far the activation has come.
+    /// The lifecycle status of the activation.
     pub status: ActivationStatus,
-    /// `None` for a deactivation: it has no caller, and the next owner sends its own request to the
-    /// host.
+    /// The node that has dispatched the turn. `None` for a deactivation: it has no caller, and the
+    /// next owner sends its own request to the host.
     pub origin: Option<TurnOrigin>,
-    /// `None`: each write of the turn commits by itself.
+    /// The turn's output gate, or `None` if each of its writes commits by itself.
     pub gate: Option<HandedGate>,
-    /// What operators and the search for deadlocks know of the turn.
+    /// The description of the turn for operators and for deadlock detection.
     pub description: Option<Box<LiveCall>>,
 }
 
@@ -58,7 +58,7 @@ pub struct HandedTurn {
 /// caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TurnOrigin {
-    /// It stays the same through all further hand-overs.
+    /// The dispatching node, which stays the same through all further handovers.
     pub node: NodeId,
     /// Names the turn at that node.
     pub number: u64,
@@ -76,11 +76,11 @@ pub struct HandedGate {
 /// One held operation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HandedWrite {
-    /// It has passed the checks of the former owner.
+    /// The operation, which has passed the checks of the former owner.
     pub op: ActorOp,
     /// The wall-clock time against which relative times in `op` were resolved.
     pub now: Timestamp,
-    /// Decides whether its loss is reported.
+    /// The origin of the write, which decides whether its loss is reported.
     pub origin: WriteOrigin,
 }
 
@@ -90,14 +90,15 @@ pub(crate) struct TurnOutcome {
     pub end: TurnEnd,
     /// Whether a response waits until the writes are durable and the owner has checked its lease.
     pub has_response: bool,
-    /// `None`: the turn has no gate.
+    /// What to do with the turn's held writes, or `None` if it has no gate.
     pub held_writes: Option<HeldWrites>,
-    /// Commits after the turn, and before the actor's next one.
+    /// An operation to commit after the turn, and before the actor's next one.
     pub after_turn: Option<Box<ActorOp>>,
 }
 
 impl TurnOutcome {
-    /// A request that has ended without a response. Held writes are discarded.
+    /// Creates the outcome of a request that has ended without a response. Held writes are
+    /// discarded.
     pub const fn without_response(end: TurnEnd) -> Self {
         Self {
             end,
@@ -114,20 +115,20 @@ pub(crate) enum HeldWrites {
     /// The turn has succeeded. These operations join the commit: the mark of its event, or its
     /// idempotency key.
     Commit(Vec<ActorOp>),
-    /// The turn has failed. If it has written nothing, its activation goes on.
+    /// The turn has failed. If it has written nothing, its activation continues.
     DiscardIfAny,
     /// The activation ends in any case, because the instance may have changes in its memory.
     Discard,
 }
 
-/// What a new owner tells every host.
+/// The message by which a new owner fences earlier epochs at every host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EpochSeal {
-    /// The partition that it has claimed.
+    /// The partition that the owner has claimed.
     pub partition: PartitionId,
-    /// Its recovery generation.
+    /// The owner's recovery generation.
     pub recovery_generation: u64,
-    /// Hosts refuse the tokens of earlier epochs from here on.
+    /// The claimed epoch. Hosts refuse the tokens of earlier epochs from here on.
     pub epoch: Epoch,
     /// Whether activations may continue.
     pub change: OwnershipChange,
@@ -136,8 +137,8 @@ pub struct EpochSeal {
     pub ancestors: Vec<AncestorEpoch>,
 }
 
-/// What a process that held the shared store leaves for the process that opens the same directory
-/// next.
+/// The record that a process that held the shared store leaves for the process that opens the same
+/// directory next.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StoreHandover {
     /// One notice for each partition that the process owned.

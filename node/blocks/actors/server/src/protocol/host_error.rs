@@ -23,7 +23,7 @@ pub enum Error {
     /// The lease from the owner has expired. Nothing reached the app.
     #[error("the owner has not confirmed its ownership")]
     Lapsed,
-    /// The app had closed its port to shut down, and has ended before it has answered.
+    /// The app had closed its port to shut down, and ended before it responded.
     #[error("the app has shut down before the end of the turn")]
     Cut,
     /// The timer of this tick no longer exists. Nothing reached the app.

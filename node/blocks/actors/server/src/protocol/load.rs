@@ -1,5 +1,5 @@
-//! Rows of many actors in one request: from a command to a node, and from there to the owner of
-//! each partition.
+//! Requests that carry the rows of many actors: from a command to a node, and from there to the
+//! owner of each partition.
 
 use bytes::Bytes;
 use callboard_machine::partition::{ActorCommand, ActorOp, RestoreHold};
@@ -17,31 +17,32 @@ use super::{ImportedRows, LoadTerms};
 /// Rows of one actor or bucket. They are committed together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LoadedActor {
-    /// The actor, or the place of the bucket.
+    /// The actor, or the key of the bucket.
     pub actor: ActorKey,
-    /// `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they replace all that
-    /// the actor has.
+    /// The rows, as `Upsert` and `PutReminder`. After a leading `DeleteActor`, they replace all
+    /// that the actor has.
     pub ops: Vec<ActorOp>,
 }
 
 impl LoadedActor {
-    /// The bytes of a request for this actor alone.
+    /// Encodes the body of a request for this actor alone.
     pub fn encode(&self) -> Bytes {
         // The owner uses its own clock.
         encode_ops(&self.actor, Timestamp::default(), &self.ops)
     }
 
-    /// The inverse of [`Self::encode`].
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
     ///
-    /// The bytes are damaged, the actor has no type or id, or an operation writes no row.
+    /// The bytes are corrupt, the actor has no type or id, or an operation writes no row.
     pub fn decode(record: &[u8]) -> Result<Self, InvalidMessage> {
         let ActorCommand { actor, ops, .. } =
             ActorCommand::decode(record).map_err(malformed("command"))?;
         if actor.actor_type.is_empty() || actor.actor_id.is_empty() {
             return Err(InvalidMessage::Missing("actor type or id"));
         }
+
         let mut rows = ops
             .iter()
             .skip(usize::from(ops.first() == Some(&ActorOp::DeleteActor)));
@@ -56,7 +57,7 @@ impl LoadedActor {
     }
 }
 
-/// The body of a request with these actors.
+/// Encodes the body of a request with these actors.
 pub fn encode_actors(actors: &[LoadedActor]) -> Bytes {
     let commands = actors.iter().map(LoadedActor::encode).collect();
     wire::Load {
@@ -67,11 +68,11 @@ pub fn encode_actors(actors: &[LoadedActor]) -> Bytes {
     .into()
 }
 
-/// The inverse of [`encode_actors`].
+/// Decodes the output of [`encode_actors`].
 ///
 /// # Errors
 ///
-/// The bytes are damaged, or as for [`LoadedActor::decode`].
+/// The bytes are corrupt, or as for [`LoadedActor::decode`].
 pub fn decode_actors(body: Bytes) -> Result<Vec<LoadedActor>, InvalidMessage> {
     Ok(
         decode_load(wire::Load::decode(body).map_err(malformed("load"))?)?
@@ -80,7 +81,7 @@ pub fn decode_actors(body: Bytes) -> Result<Vec<LoadedActor>, InvalidMessage> {
     )
 }
 
-/// What has become of the actors of one request.
+/// The result of loading the actors of one request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BatchOutcome {
@@ -93,7 +94,7 @@ pub struct BatchOutcome {
 }
 
 impl BatchOutcome {
-    /// All of `count` actors are left.
+    /// Creates an outcome in which each of the `count` actors needs a request of its own.
     pub fn all_deferred(count: usize) -> Self {
         Self {
             left: (0..count).collect(),
@@ -101,7 +102,8 @@ impl BatchOutcome {
         }
     }
 
-    /// Counts the rows of an actor or bucket. Users know nothing of companions.
+    /// Counts the rows of an actor or bucket. Companions are not counted, because users do not see
+    /// them.
     pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
         if actor.is_companion() {
             return;
@@ -114,12 +116,12 @@ impl BatchOutcome {
     }
 }
 
-/// What one entry of a partition's log is to do.
+/// The part of a load that becomes one entry of a partition's log.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct PartitionLoad {
-    /// Values that the partition writes from now on have at least this revision.
+    /// The minimum revision of the values that the partition writes from now on.
     pub revision_floor: u64,
-    /// Replaces the hold of the partition.
+    /// The hold that replaces the partition's current one, if any.
     pub hold: Option<RestoreHold>,
     pub terms: LoadTerms,
     pub actors: Vec<LoadedActor>,
@@ -161,6 +163,7 @@ pub(crate) fn decode_load(
         .iter()
         .map(|record| LoadedActor::decode(record))
         .collect::<Result<_, _>>()?;
+
     let range = HashRange {
         partition: PartitionId(partition),
         modulus,

@@ -34,11 +34,11 @@ pub enum Error {
          --orphan-timeout"
     )]
     Quarantined,
-    /// The mailbox has no room for the call, or its chain is too deep. Nothing happened.
+    /// The mailbox has no capacity for the call, or its chain is too deep. Nothing happened.
     #[error(transparent)]
     Refused(#[from] TurnRefusal),
-    /// The call waited for its turn until its deadline. Nothing happened. The text is empty, or ".
-    /// " and what the actor does.
+    /// The call waited for its turn until its deadline. Nothing happened. The text is either empty,
+    /// or a full stop and a space followed by what the actor is doing.
     #[error("the actor is busy: the call has waited {0:.0?} for its turn{1}")]
     NoTurn(Duration, String),
     /// The call closed a cycle of calls that wait for each other; the field names them. Nothing
@@ -48,7 +48,7 @@ pub enum Error {
          and has not run"
     )]
     Deadlock(String),
-    /// The app has not answered. The error's class says whether it may have got the request.
+    /// The app has not responded. The error's class says whether it may have received the request.
     #[error(transparent)]
     App(AppError),
     /// The request may have had an effect: its response was lost, or this node lost the partition
@@ -65,7 +65,7 @@ pub enum Error {
     /// The command or the response would be larger than allowed. Nothing was written.
     #[error("{0}")]
     TooLarge(String),
-    /// The reminder or timer that asked for the turn no longer exists. Nothing happened.
+    /// The reminder or timer that requested the turn no longer exists. Nothing happened.
     #[error("the reminder or timer no longer exists")]
     Unwanted,
     /// The call comes from the ingress, and its method is not open. Nothing reached the app.
@@ -81,7 +81,7 @@ pub enum Error {
     /// The actor has as many reminders as it may; the field is the limit. Nothing was written.
     #[error("an actor has at most {0} reminders")]
     TooManyReminders(usize),
-    /// Nothing was written.
+    /// The disks that store the actor are nearly full. Nothing was written.
     #[error("the disks that store this actor are nearly full: only what is deleted can be written")]
     DiskFull,
     /// The owner's replica cannot read its rows.
@@ -90,7 +90,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// What the caller may conclude, and whether it may retry.
+    /// Returns the error's class: what the caller may conclude, and whether it may retry.
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::NotServing(_) => ErrorClass::Redirected,

@@ -1,8 +1,8 @@
 //! Scans: lists of rows of one partition, read by its owner.
 //!
 //! A response is one page, limited in rows and in bytes, so that it fits in a message. If a page
-//! says [`ScanPage::more`], the caller asks again from its last row. Owners on this node answer
-//! with the same pages, so a list does not depend on where the owners are.
+//! says [`ScanPage::more`], the caller requests the next page after its last row. Owners on this
+//! node respond with the same pages, so a list does not depend on where the owners are.
 
 use bytes::Bytes;
 use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder};
@@ -12,7 +12,7 @@ use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp};
 
 use super::convert::{InvalidMessage, decode_actor, encode_actor, malformed, require};
 
-/// The row with which a list reaches this size is the last one of its page.
+/// The size limit of a page, in bytes. The row that reaches it is the page's last one.
 pub const PAGE_BYTES: usize = 4 << 20;
 
 /// Where a scan continues: after this actor and state key or reminder name.
@@ -23,36 +23,36 @@ pub type ScanPosition = (ActorKey, String);
 pub struct PartitionScan {
     /// Which rows, and where they begin.
     pub list: RowList,
-    /// How many rows at most. A page may have fewer, because of [`PAGE_BYTES`].
+    /// The maximum number of rows. A page may have fewer, because of [`PAGE_BYTES`].
     pub limit: usize,
 }
 
-/// Which rows, in which order.
+/// The kind of rows that a scan lists, and their order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RowList {
-    /// State, ordered by actor and key; only that of one actor if `only_actor` is given.
+    /// State, ordered by actor and key.
     State {
-        /// An actor or a bucket. `None`: all of them.
+        /// The actor or bucket to list, or `None` for all of them.
         only_actor: Option<ActorKey>,
-        /// The list begins behind this key. `None`: at the first one.
+        /// The key after which the list begins, or `None` to begin at the first one.
         after: Option<ScanPosition>,
     },
     /// Actors, ordered by key.
     Actors {
-        /// Only actors that match, and that have state or reminders.
+        /// The filter that actors must match. Only actors with state or reminders are listed.
         filter: ActorFilter,
-        /// The list begins behind this actor. `None`: at the first one.
+        /// The actor after which the list begins, or `None` to begin at the first one.
         after: Option<ActorKey>,
     },
     /// Reminders, ordered by actor and name.
     Reminders {
-        /// The list begins behind this reminder. `None`: at the first one.
+        /// The reminder after which the list begins, or `None` to begin at the first one.
         after: Option<ScanPosition>,
     },
     /// Reminders without their data, ordered by their next firing. They come from the due-time
     /// index.
     Due {
-        /// The list begins behind this reminder. `None`: at the first one.
+        /// The reminder after which the list begins, or `None` to begin at the first one.
         after: Option<DueCursor>,
     },
     /// Dropped firings of reminders, the latest first.
@@ -62,11 +62,11 @@ pub enum RowList {
 /// Which actors are listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActorFilter {
-    /// Must be equal.
+    /// The namespace, which must match exactly.
     pub namespace: String,
-    /// `None`: every type.
+    /// The actor type, or `None` for every type.
     pub actor_type: Option<String>,
-    /// Empty: every id.
+    /// The prefix of the actor id. An empty one matches every id.
     pub id_prefix: String,
 }
 
@@ -85,13 +85,13 @@ pub fn due_cursor((actor, name, reminder): &ReminderRow) -> DueCursor {
 /// One page of a scan.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ScanPage {
-    /// In the order of their list.
+    /// The rows, in the order of their list.
     pub rows: ScanRows,
     /// Whether rows were left out because the page was full.
     pub more: bool,
 }
 
-/// The rows of a page. The variant is that of the [`RowList`] that was asked for.
+/// The rows of a page. The variant is that of the [`RowList`] that was requested.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScanRows {
     /// Keys with their values, without those that have expired.
@@ -106,13 +106,13 @@ pub enum ScanRows {
 
 /// A kind of row that can be listed.
 pub trait ListedRow: Sized {
-    /// The rows of this kind. `None` if the page has rows of another kind.
+    /// Extracts the rows of this kind. Returns `None` if the page has rows of another kind.
     fn take(rows: ScanRows) -> Option<Vec<Self>>;
 
-    /// The same list, continued after this row.
+    /// Returns the same list, continued after this row.
     fn list_after(&self, list: &RowList) -> RowList;
 
-    /// What the row takes of [`PAGE_BYTES`].
+    /// The number of bytes that the row counts towards [`PAGE_BYTES`].
     fn size(&self) -> usize;
 }
 
@@ -214,14 +214,14 @@ impl ListedRow for DroppedFiring {
         RowList::Dropped
     }
 
-    /// A partition keeps only a few of them, and their texts are short. So their number is limit
-    /// enough.
+    /// Returns 0. A partition keeps only a few dropped firings and their texts are short, so
+    /// limiting their number is enough.
     fn size(&self) -> usize {
         0
     }
 }
 
-/// The request for the partition's owner on another node.
+/// Encodes a scan for the partition's owner on another node.
 pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
     use wire::scan::List as Asked;
     let nothing = wire::Nothing {};
@@ -263,6 +263,7 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
         ),
         RowList::Dropped => (Asked::Dropped(nothing), None),
     };
+
     wire::Scan {
         partition: range.partition.0,
         modulus: range.modulus,
@@ -273,7 +274,7 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
     }
 }
 
-/// Lowers the limit to [`MAX_SCAN`] if the other node asks for more.
+/// Decodes a scan, and lowers its limit to [`MAX_SCAN`] if the other node asks for more.
 ///
 /// # Errors
 ///
@@ -327,7 +328,8 @@ fn encode_position((actor, key): &ScanPosition) -> wire::ScanPosition {
     }
 }
 
-/// The actor key may be incomplete: a scan may start before the first actor of a type.
+/// Decodes a scan position. The actor key may be incomplete: a scan may start before the first
+/// actor of a type.
 fn decode_position(position: wire::ScanPosition) -> Result<ScanPosition, InvalidMessage> {
     let actor = require("actor", position.actor)?;
     Ok((
@@ -336,12 +338,13 @@ fn decode_position(position: wire::ScanPosition) -> Result<ScanPosition, Invalid
     ))
 }
 
-/// The owner's response to a scan.
+/// Encodes the owner's response to a scan.
 pub fn encode_page(page: ScanPage) -> wire::Scanned {
     let mut message = wire::Scanned {
         more: page.more,
         ..wire::Scanned::default()
     };
+
     match page.rows {
         ScanRows::State(rows) => {
             let row = |row: StateRow| wire::ScannedState {
@@ -372,6 +375,7 @@ pub fn encode_page(page: ScanPage) -> wire::Scanned {
         }
         ScanRows::Dropped(rows) => message.dropped = rows.iter().map(Storable::encode).collect(),
     }
+
     message
 }
 
@@ -379,7 +383,7 @@ pub fn encode_page(page: ScanPage) -> wire::Scanned {
 ///
 /// # Errors
 ///
-/// A row has no complete actor key, or its stored record is damaged.
+/// A row has no complete actor key, or its stored record is corrupt.
 pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, InvalidMessage> {
     let rows = match list {
         RowList::State { .. } => {
@@ -444,6 +448,7 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
             ScanRows::Dropped(rows.collect::<Result<_, InvalidMessage>>()?)
         }
     };
+
     Ok(ScanPage {
         rows,
         more: message.more,

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
 
-/// Bytes of all files of a bundle together.
+/// The maximum total size of the files of a bundle.
 const MAX_UNPACKED_BYTES: u64 = 64 << 20;
 const MAX_FILES: usize = 5_000;
 const MAX_PATH_BYTES: usize = 512;
 
-/// What a bundle defines. Its top directory tells.
+/// The kind of a bundle, which its top directory determines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BundleKind {
     /// An API proxy: it has base paths, and takes requests.
@@ -34,7 +34,7 @@ impl BundleKind {
 /// Why a zip cannot be read as a bundle, or a bundle cannot be packed.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
-    /// The archive is damaged, or is none.
+    /// The archive is corrupt, or is not a zip.
     #[error("this is no zip file: {0}")]
     Zip(#[from] zip::result::ZipError),
     /// The file with this path cannot be unpacked or packed.
@@ -60,17 +60,17 @@ pub enum BundleError {
     NoBundle,
 }
 
-/// The files by their path below the top directory.
+/// The files of a bundle, by their path below the top directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleFiles {
-    /// Decides the top directory.
+    /// The kind of the bundle, which determines the top directory.
     pub kind: BundleKind,
-    /// By paths such as `policies/Quota.xml`.
+    /// The file contents, by paths such as `policies/Quota.xml`.
     pub files: BTreeMap<String, Bytes>,
 }
 
 impl BundleFiles {
-    /// A bundle without files.
+    /// Creates a bundle without files.
     pub fn new(kind: BundleKind) -> Self {
         Self {
             kind,
@@ -78,10 +78,12 @@ impl BundleFiles {
         }
     }
 
+    /// Unpacks a bundle from a zip.
+    ///
     /// # Errors
     ///
-    /// It is no zip of a bundle, it has a symbolic link or a path twice, or it is too large when
-    /// unpacked.
+    /// The data is not a zip of a bundle, contains a symbolic link or a duplicate path, or is too
+    /// large when unpacked.
     pub fn from_zip(bytes: &[u8]) -> Result<Self, BundleError> {
         let mut archive = ZipArchive::new(Cursor::new(bytes))?;
         if archive.len() > MAX_FILES {
@@ -99,9 +101,10 @@ impl BundleFiles {
             if entry.is_dir() {
                 continue;
             }
+
             let path = entry.name()?.replace('\\', "/");
             let mut content = Vec::new();
-            // The declared size may be false, so what is read counts.
+            // The declared size may be false, so the limit applies to the bytes that are read.
             let read = entry.take(remaining_bytes + 1).read_to_end(&mut content);
             read.map_err(|error| BundleError::Read(path.clone(), error))?;
             remaining_bytes = remaining_bytes
@@ -109,15 +112,17 @@ impl BundleFiles {
                 .ok_or(BundleError::TooLarge)?;
             unpacked.push((path, Bytes::from(content)));
         }
+
         Self::from_paths(unpacked)
     }
 
-    /// The files of a directory. Those outside of the bundle's top directory are left out.
+    /// Builds a bundle from paths and their contents. Files outside of the bundle's top directory
+    /// are left out.
     ///
     /// # Errors
     ///
-    /// None is in a bundle's top directory, a path leaves it, or two different files have the same
-    /// path.
+    /// No file is in a bundle's top directory, a path leaves it, or two different files have the
+    /// same path.
     pub fn from_paths(
         files: impl IntoIterator<Item = (String, Bytes)>,
     ) -> Result<Self, BundleError> {
@@ -139,6 +144,7 @@ impl BundleFiles {
             {
                 continue;
             }
+
             let kinds = [BundleKind::Proxy, BundleKind::SharedFlow];
             // Some tools put the top directory into another directory, which has the name of the
             // bundle.
@@ -152,6 +158,7 @@ impl BundleFiles {
             let Some((kind, relative_path)) = found else {
                 continue;
             };
+
             let bundle = bundle.get_or_insert_with(|| Self::new(kind));
             if bundle.kind != kind {
                 continue;
@@ -165,10 +172,11 @@ impl BundleFiles {
             }
             bundle.files.insert(relative_path, content);
         }
+
         bundle.ok_or(BundleError::NoBundle)
     }
 
-    /// The same files always give the same bytes.
+    /// Packs the bundle as a zip. The same files always give the same bytes.
     ///
     /// # Errors
     ///
@@ -185,8 +193,8 @@ impl BundleFiles {
         Ok(writer.finish()?.into_inner())
     }
 
-    /// The XML files directly in `directory`, by path. An empty `directory` means the top directory
-    /// of the bundle.
+    /// Returns the XML files directly in `directory`, ordered by path. An empty `directory` means
+    /// the top directory of the bundle.
     pub fn documents<'a>(
         &'a self,
         directory: &'a str,

@@ -30,8 +30,8 @@ pub(crate) fn correct_flows(root: &mut XmlElement, problems: &mut ProblemList) {
     drop_empty_duplicates(root, problems);
 }
 
-/// Corrects a policy: a header or parameter that stands directly in `Set` or `Remove` gets its
-/// list.
+/// Corrects a policy: a header or parameter that is directly in `Set` or `Remove` is wrapped in its
+/// list element.
 pub(crate) fn correct_policy(element: &mut XmlElement, problems: &mut ProblemList) {
     let is_change = matches!(&*element.name, "Set" | "Remove");
     for child in &mut element.children {
@@ -51,11 +51,12 @@ pub(crate) fn correct_policy(element: &mut XmlElement, problems: &mut ProblemLis
     }
 }
 
-/// `<Postflow>` is `<PostFlow>` if it has steps.
+/// Corrects the case of the names of elements that have steps: `<Postflow>` becomes `<PostFlow>`.
 fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
     let Some(schema) = ChildSchema::for_element(element) else {
         return;
     };
+
     for child in element
         .children
         .iter_mut()
@@ -78,7 +79,7 @@ fn correct_case(element: &mut XmlElement, problems: &mut ProblemList) {
     }
 }
 
-/// A section inside a list, such as `DefaultFaultRule` in `FaultRules`, belongs to the endpoint.
+/// Moves a section inside a list, such as `DefaultFaultRule` in `FaultRules`, up to the endpoint.
 fn lift_sections(root: &mut XmlElement, problems: &mut ProblemList) {
     let mut lifted = Vec::new();
     for list in root
@@ -90,17 +91,19 @@ fn lift_sections(root: &mut XmlElement, problems: &mut ProblemList) {
             SECTIONS.contains(&&*child.name) && has_content(child)
         }));
     }
+
     for section in lifted {
         warn_of_move(&section, &root.name, problems);
         root.children.push(section);
     }
 }
 
-/// Items outside their list form the list, unless that has items of its own.
+/// Wraps items that are outside their list in a new list, unless the list has items of its own.
 fn wrap_items(root: &mut XmlElement, list: &str, item: &str, problems: &mut ProblemList) {
     if root.children_named(list).any(has_content) || !root.children_named(item).any(has_content) {
         return;
     }
+
     let children: Vec<_> = root
         .children
         .extract_if(.., |child| child.name == item)
@@ -116,7 +119,8 @@ fn wrap_items(root: &mut XmlElement, list: &str, item: &str, problems: &mut Prob
     });
 }
 
-/// Editors write an empty `<Request/>`, and authors add their own behind it.
+/// Removes empty duplicates of an element. Editors generate an empty `<Request/>`, and authors add
+/// their own after it.
 fn drop_empty_duplicates(element: &mut XmlElement, problems: &mut ProblemList) {
     for name in SECTIONS
         .into_iter()
@@ -134,12 +138,14 @@ fn drop_empty_duplicates(element: &mut XmlElement, problems: &mut ProblemList) {
             }
         }
     }
+
     for child in &mut element.children {
         drop_empty_duplicates(child, problems);
     }
 }
 
-/// Any element in a `Request` or a `Response` may be meant as a step.
+/// Whether the element contains text or steps. Any element in a `Request` or a `Response` may be
+/// meant as a step.
 fn has_content(element: &XmlElement) -> bool {
     let has_steps =
         matches!(&*element.name, "Request" | "Response") && !element.children.is_empty();

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// Further problems are dropped.
+/// The maximum number of errors, and of warnings. Further problems are dropped.
 const MAX_PROBLEMS: usize = 200;
 
 /// An error or a warning. It is shown as `file: code: message`.
@@ -31,16 +31,17 @@ impl fmt::Display for BundleProblem {
 /// each line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProblemList {
-    /// The bundle cannot be deployed because of these.
+    /// The problems that prevent deployment.
     pub errors: Vec<BundleProblem>,
-    /// The bundle can be deployed, but may not do what its author expects.
+    /// The problems despite which the bundle can be deployed. It may not do what its author
+    /// expects.
     pub warnings: Vec<BundleProblem>,
     /// The file that is being read.
     file: String,
 }
 
 impl ProblemList {
-    /// The next problems belong to this file.
+    /// Sets the file to which the following problems belong.
     pub(crate) fn enter_file(&mut self, file: &str) {
         file.clone_into(&mut self.file);
     }
@@ -54,7 +55,7 @@ impl ProblemList {
         self.add_error(None, message.into());
     }
 
-    /// An error that the vendor has a name for.
+    /// Adds an error with the vendor's error code.
     pub(crate) fn error_with_code(&mut self, code: &'static str, message: impl Into<String>) {
         self.add_error(Some(code), message.into());
     }

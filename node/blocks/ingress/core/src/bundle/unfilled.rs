@@ -1,4 +1,4 @@
-//! Finds the places of a template that a build has not filled. Such a bundle would deploy, and lack
+//! Finds template placeholders that a build has not filled in. Such a bundle would deploy without
 //! its checks.
 
 use std::sync::LazyLock;
@@ -8,14 +8,14 @@ use regex::Regex;
 use super::problems::ProblemList;
 use super::xml::XmlElement;
 
-/// `#name#`, `@name@`, `{{ name }}` or `${NAME}`. In `${name}`, a flow variable may follow a dollar
-/// sign.
+/// Matches `#name#`, `@name@`, `{{ name }}` or `${NAME}`. In `${name}`, a flow variable may follow
+/// a dollar sign.
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?-u)# ?[\w.-]+ ?#|@[\w.-]+@|\{\{ *[\w.-]+ *\}\}|\$\{[A-Z][A-Z0-9_]*\}")
         .expect("a constant pattern")
 });
-/// A text with fewer letters and digits is a typing mistake, such as a second `>`. But `%s`, `$1`
-/// and `{0}` are not.
+/// The minimum number of letters and digits in a word. A text with fewer is a typo, such as a
+/// second `>`. But `%s`, `$1` and `{0}` are not.
 const MIN_WORD_CHARS: usize = 3;
 /// The elements of policies that check or remove nothing if they have a text in place of their
 /// children.
@@ -36,6 +36,7 @@ pub(super) fn check_text(element: &XmlElement, problems: &mut ProblemList) {
             .find_map(|part| PLACEHOLDER.find(part)),
         _ => None,
     };
+
     if let Some(found) = placeholder {
         problems.error(format!(
             "line {line}: <{name}> has the unfilled placeholder {:.40}",
@@ -60,6 +61,7 @@ pub(super) fn check_container(element: &XmlElement, problems: &mut ProblemList) 
         .any(|mark| text.starts_with(mark));
     let is_typo = !has_word && !text.contains(['%', '$', '{']);
     let is_harmless = is_typo || is_comment || name.ends_with("Connection") || name == "SSLInfo";
+
     if PLACEHOLDER.is_match(text) || !is_harmless {
         refuse_text(element, problems);
     } else if !text.is_empty() {

@@ -9,7 +9,7 @@ use super::problems::ProblemList;
 use super::unfilled;
 use super::xml::{XmlElement, parse_bool};
 
-/// Elements that editors write at many places, without content.
+/// Elements that editors generate in many places, without content.
 const EDITOR_BOILERPLATE: &str = "FaultRules Properties Request";
 /// Attributes that are `true` or `false`.
 const FLAG_ATTRIBUTES: &str = "enabled continueOnError createNew clearPayload ignoreCase \
@@ -24,19 +24,20 @@ const FLAG_ELEMENTS: &str = "AllowCredentials ExcludeErrorResponse GeneratePrefl
                              PurgeChildEntries RetryEnabled ShortFaultReason UseEffectiveCount \
                              FailOnEmptyXml";
 
-/// The children that the compiler reads of an element. The names in a list have spaces between
-/// them.
+/// The children of an element that the compiler reads, as space-separated lists of names.
 pub(super) struct ChildSchema {
-    /// Only the first child with such a name is read.
+    /// The names of which only the first child is read.
     once: &'static str,
+    /// The names of which all children are read.
     many: &'static str,
-    /// Any other child that has content is an error, because it may be a condition or a check with
-    /// a wrong name.
+    /// Whether any other child that has content is an error, because it may be a condition or a
+    /// check with a wrong name.
     is_closed: bool,
 }
 
 impl ChildSchema {
-    /// `None`: the element has no steps, and this module does not know its children.
+    /// Returns the schema of `element`, or `None` if it has no steps and this module does not know
+    /// its children.
     pub fn for_element(element: &XmlElement) -> Option<Self> {
         const STEPS: &str = "Step Policy";
         let (once, many, is_closed) = match &*element.name {
@@ -90,6 +91,7 @@ impl ChildSchema {
             ),
             _ => return None,
         };
+
         Some(Self {
             once,
             many,
@@ -97,8 +99,8 @@ impl ChildSchema {
         })
     }
 
-    /// How the compiler spells a child whose name may have another case. `None`: it reads no such
-    /// child.
+    /// Returns the compiler's spelling of a child name, ignoring case, or `None` if it reads no
+    /// such child.
     pub fn canonical_name(&self, name: &str) -> Option<&'static str> {
         self.once
             .split_whitespace()
@@ -107,12 +109,13 @@ impl ChildSchema {
     }
 }
 
-/// Reports what is not read of an endpoint, a shared flow or a connection.
+/// Reports the parts of an endpoint, a shared flow or a connection that the compiler does not read.
 pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
     unfilled::check_text(element, problems);
     let Some(schema) = ChildSchema::for_element(element) else {
         return refuse_steps(element, problems);
     };
+
     let is_name =
         matches!(&*element.name, "Step" | "Policy") && element.child_text("Name").is_none();
     if !is_name && element.name != "Condition" {
@@ -128,6 +131,7 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
             "line {line}: the condition of <{name}> must be an element <Condition>"
         ));
     }
+
     for child in &element.children {
         let XmlElement { line, name, .. } = child;
         let is_first = || {
@@ -139,6 +143,7 @@ pub(crate) fn check_elements(element: &XmlElement, problems: &mut ProblemList) {
             check_elements(child, problems);
             continue;
         }
+
         let qualifier = if list_contains(schema.once, name) {
             "a second "
         } else {
@@ -208,6 +213,7 @@ pub(crate) fn check_flags(element: &XmlElement, problems: &mut ProblemList) {
             ));
         }
     }
+
     for child in &element.children {
         check_flags(child, problems);
     }
@@ -221,7 +227,7 @@ pub(super) fn is_step(element: &XmlElement) -> bool {
     element.name.eq_ignore_ascii_case("Step") || element.name.eq_ignore_ascii_case("Policy")
 }
 
-/// The element itself or the first one below it that is a step, in any spelling.
+/// Finds the element itself or its first descendant that is a step, in any spelling.
 pub(super) fn first_step(element: &XmlElement) -> Option<&XmlElement> {
     if is_step(element) {
         return Some(element);

@@ -10,10 +10,10 @@ use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
 /// The bytes of an element in this tree, and in a JSON tree that is made from it.
 const ELEMENT_BYTES: u64 = 512;
-/// The content of this element may be XML. Then it is kept as text.
+/// The element whose content is kept as text even if it is XML.
 const LITERAL_ELEMENT: &str = "Payload";
 
-/// An element with all that is inside it.
+/// An XML element with its descendants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct XmlElement {
     pub(crate) name: String,
@@ -29,21 +29,22 @@ pub struct XmlElement {
 }
 
 impl XmlElement {
-    /// A file of a bundle.
+    /// Parses a file of a bundle.
     ///
     /// # Errors
     ///
-    /// The text is no XML document, or has a DTD.
+    /// The text is not an XML document, or has a DTD.
     pub fn parse_bundle_file(text: &str) -> Result<Self, String> {
         Ok(Self::parse_with(text, Some(LITERAL_ELEMENT), &WorkBudget::default())?.0)
     }
 
-    /// As [`XmlElement::parse_bundle_file`], for a document that is not part of a bundle.
+    /// Parses a document that is not part of a bundle.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         Ok(Self::parse_with_budget(text, &WorkBudget::default())?.0)
     }
 
-    /// As [`XmlElement::parse`], within a budget. Keep the memory as long as the tree.
+    /// Parses a message body within a budget. Hold the returned memory reservations as long as the
+    /// tree.
     pub(crate) fn parse_with_budget(
         text: &str,
         budget: &WorkBudget,
@@ -66,6 +67,7 @@ impl XmlElement {
             parser_memory,
             tree_memory.map_err(|error| error.to_string())?,
         ];
+
         let parser = Parser::with_namespace_aware(false)
             .with_max_depth(MAX_DEPTH)
             .with_forbid_dtd(true);
@@ -90,7 +92,7 @@ impl XmlElement {
         self.children.iter().filter(move |child| child.name == name)
     }
 
-    /// The value without white space around it.
+    /// Returns the trimmed value of an attribute.
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes
             .iter()
@@ -103,7 +105,7 @@ impl XmlElement {
         self.text.trim()
     }
 
-    /// The text of a child. `None`: there is no such child, or it is empty.
+    /// Returns the trimmed text of a child, or `None` if the child is missing or empty.
     pub fn child_text(&self, name: &str) -> Option<&str> {
         self.child(name)
             .map(Self::trimmed_text)
@@ -133,7 +135,7 @@ impl XmlElement {
     }
 }
 
-/// Reads `true`, `false`, `1` or `0`, in any case of letters. `None`: the text is something else.
+/// Parses `true`, `false`, `1` or `0`, ignoring case.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match &*text.to_ascii_lowercase() {
         "true" | "1" => Some(true),
@@ -142,7 +144,8 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Some tools write a comment before the `<?xml ...?>`, where XML does not allow it.
+/// Removes an `<?xml ...?>` declaration that follows a comment. XML does not allow that order, but
+/// some tools write it.
 fn without_late_prolog(text: &str) -> String {
     let text = text.trim_start_matches('\u{feff}').trim_start();
     let mut rest = text;
@@ -151,10 +154,12 @@ fn without_late_prolog(text: &str) -> String {
             .split_once("-->")
             .map_or("", |(_, after)| after.trim_start());
     }
+
     let begin = text.len() - rest.len();
     if begin == 0 || !rest.starts_with("<?xml ") {
         return text.to_owned();
     }
+
     let end = rest
         .find("?>")
         .map_or(text.len(), |length| begin + length + 2);
@@ -187,6 +192,8 @@ impl LineCounter {
     }
 }
 
+/// Converts a parsed element and its descendants. An element named `literal` keeps its content as
+/// text.
 fn convert_element(
     document: &Document<'_>,
     id: NodeId,
@@ -196,6 +203,7 @@ fn convert_element(
     let Some(element) = document.element(id) else {
         return XmlElement::default();
     };
+
     let mut parsed = XmlElement {
         name: element.name.prefixed_name().into_owned(),
         attributes: element
@@ -216,6 +224,7 @@ fn convert_element(
         line: lines.line_number(document, id),
         ..XmlElement::default()
     };
+
     let children = document.children(id);
     let is_element = |child: &NodeId| document.element(*child).is_some();
     if Some(&*parsed.name) == literal && children.iter().any(is_element) {
@@ -225,6 +234,7 @@ fn convert_element(
             .collect();
         return parsed;
     }
+
     parsed
         .children
         .reserve_exact(children.iter().copied().filter(is_element).count());

@@ -21,13 +21,13 @@ pub struct EncodedCacheValue(Box<RawValue>);
 enum CacheValueRecord {
     Text(String),
     Integer(i64),
-    /// JSON lacks some of these numbers, such as infinity.
+    /// The bits of a float. JSON cannot represent some floats, such as infinity.
     FloatBits(u64),
     Boolean(bool),
     Message(Box<CacheMessageRecord>),
 }
 
-/// The values of headers and the body are in Base64.
+/// A stored HTTP message. The values of headers and the body are in Base64.
 #[derive(Serialize, Deserialize)]
 struct CacheMessageRecord {
     kind: MessageKind,
@@ -53,6 +53,7 @@ impl EncodedCacheValue {
         if value.size() > MAX_VALUE_BYTES {
             return Err(CacheError::TooLarge);
         }
+
         let record = match value {
             FlowValue::Text(text) => CacheValueRecord::Text(text),
             FlowValue::Integer(number) => CacheValueRecord::Integer(number),
@@ -62,13 +63,14 @@ impl EncodedCacheValue {
                 CacheValueRecord::Message(Box::new(CacheMessageRecord::from_message(*message)))
             }
         };
+
         let encoded = to_raw_value(&record).ok().map(Self);
         encoded
             .filter(|encoded| encoded.size() <= MAX_VALUE_BYTES)
             .ok_or(CacheError::TooLarge)
     }
 
-    /// `None`: [`encode`](Self::encode) has not made this.
+    /// Decodes the value. Returns `None` if it was not produced by [`encode`](Self::encode).
     pub fn decode(&self) -> Option<FlowValue> {
         Some(match serde_json::from_str(self.0.get()).ok()? {
             CacheValueRecord::Text(text) => FlowValue::Text(text),
@@ -81,7 +83,7 @@ impl EncodedCacheValue {
         })
     }
 
-    /// In bytes.
+    /// The encoded size in bytes.
     pub fn size(&self) -> usize {
         self.0.get().len()
     }
@@ -136,6 +138,7 @@ impl CacheMessageRecord {
             reason,
             body,
         } = self;
+
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             let value = HeaderValue::try_from(STANDARD.decode(value).ok()?).ok()?;
@@ -143,6 +146,7 @@ impl CacheMessageRecord {
                 .try_append(HeaderName::try_from(name).ok()?, value)
                 .ok()?;
         }
+
         let content = match body {
             Some(body) => MessageContent::Whole(STANDARD.decode(body).ok()?.into()),
             None => MessageContent::Absent,

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// So many fragments of a key have a hash of their own. The others share the last one.
+/// The maximum number of key fragments that get a hash of their own. The others share the last one.
 const MAX_PARENTS: usize = 32;
 const HASH_BYTES: usize = 18;
 const HASH_CHARS: usize = HASH_BYTES / 3 * 4;
@@ -18,7 +18,7 @@ const HASH_CHARS: usize = HASH_BYTES / 3 * 4;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CacheEntryId(pub String);
 
-/// What `InvalidateCache` removes.
+/// The entries that `InvalidateCache` removes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CacheRemoval {
     /// One entry.
@@ -31,7 +31,7 @@ impl CacheEntryId {
     /// The parent of all entries.
     pub const ROOT: Self = Self(String::new());
 
-    /// The id of a key.
+    /// Computes the id of `key` in a store and a scope.
     pub fn new(store: &str, scope: &str, key: &str) -> Self {
         let mut id = String::new();
         let mut hasher = Sha256::new();
@@ -40,6 +40,7 @@ impl CacheEntryId {
             URL_SAFE_NO_PAD.encode_string(&hasher.clone().finalize()[..HASH_BYTES], &mut id);
         };
         append(format!("{store}\0{scope}\0").as_bytes());
+
         // Two underscores follow a fragment. If it ends with a third one, its key must split as
         // those of its children do.
         let key = key.as_bytes();
@@ -50,6 +51,7 @@ impl CacheEntryId {
             append(&key[start..end]);
             start = end;
         }
+
         Self(id)
     }
 
@@ -60,7 +62,7 @@ impl CacheEntryId {
         Self(self.0.chars().take(HASH_CHARS).collect())
     }
 
-    /// The ids whose purge ends this entry: those of its parents, and its own.
+    /// The ids whose purge removes this entry: those of its parents, and its own.
     pub fn prefixes(&self) -> impl Iterator<Item = &str> {
         (0..=self.0.len())
             .step_by(HASH_CHARS)
@@ -69,7 +71,7 @@ impl CacheEntryId {
 }
 
 impl CacheRemoval {
-    /// Whether it ends this entry.
+    /// Whether the removal includes this entry.
     pub fn covers(&self, id: &CacheEntryId) -> bool {
         match self {
             Self::Entry(removed) => removed == id,

@@ -1,22 +1,21 @@
-//! Counts what each proxy keeps in the cache. An entry counts for the proxy that has written it
-//! last.
+//! Accounts for the cache usage of each proxy. An entry is charged to the proxy that wrote it last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CacheEntryId, CacheError};
 
-/// What an entry costs beside its id and its value. With it, a budget also limits the number of
-/// entries.
+/// The bytes charged for an entry in addition to its id and its value. With it, a budget also
+/// limits the number of entries.
 const ENTRY_OVERHEAD: usize = 512;
 
-/// What one entry takes of a budget.
+/// The share of a budget that one entry uses.
 #[derive(Debug, Clone)]
 pub struct CacheCharge {
-    /// Whose budget it is.
+    /// The proxy whose budget is charged.
     pub proxy: String,
     /// The size of the encoded value.
     pub value_bytes: usize,
-    /// Milliseconds since 1970.
+    /// The expiry time, in milliseconds since 1970.
     pub expires_at: i64,
 }
 
@@ -30,11 +29,11 @@ pub struct CacheLedger {
 }
 
 impl CacheLedger {
-    /// Counts an entry that is about to be written. `budget`: in bytes.
+    /// Charges an entry that is about to be written against `budget`, in bytes.
     ///
     /// # Errors
     ///
-    /// [`CacheError::Full`] if the proxy would grow beyond its budget. No other entry makes room.
+    /// [`CacheError::Full`] if the proxy would grow beyond its budget. No other entry is evicted.
     pub fn admit(
         &mut self,
         id: CacheEntryId,
@@ -50,6 +49,7 @@ impl CacheLedger {
         {
             self.release(&expired);
         }
+
         let used = self.used.get(&charge.proxy).copied().unwrap_or(0);
         let replaced = self
             .charges
@@ -59,11 +59,12 @@ impl CacheLedger {
         if used - replaced + charge.cost(&id) > budget.max(used) {
             return Err(CacheError::Full);
         }
+
         self.record(id, charge);
         Ok(())
     }
 
-    /// Counts an entry that the store has, whatever the budget is.
+    /// Charges an entry that is already stored, regardless of the budget.
     pub fn record(&mut self, id: CacheEntryId, charge: CacheCharge) {
         self.release(&id);
         *self.used.entry(charge.proxy.clone()).or_default() += charge.cost(&id);
@@ -71,7 +72,7 @@ impl CacheLedger {
         self.charges.insert(id, charge);
     }
 
-    /// Gives the room of an entry back to its proxy.
+    /// Refunds the charge of an entry to its proxy.
     pub fn release(&mut self, id: &CacheEntryId) {
         let Some((id, charge)) = self.charges.remove_entry(id) else {
             return;

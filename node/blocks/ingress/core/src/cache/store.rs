@@ -1,4 +1,4 @@
-//! What flows ask of the node that reaches the cache.
+//! The interface through which flows access the shared cache.
 
 use std::time::Duration;
 
@@ -8,64 +8,66 @@ use super::{CacheCharge, CacheEntryId, CacheError, CacheRemoval, EncodedCacheVal
 
 /// The shared cache of the environment in which a flow runs.
 pub trait CacheStore: Send + Sync {
-    /// Sees every change that was acknowledged before, at any node. `None`: there is no such entry.
+    /// Reads an entry, if it exists. The read sees every change that any node has acknowledged
+    /// before.
     ///
     /// # Errors
     ///
-    /// The cluster does not answer within this time.
+    /// The cluster does not respond within `timeout`.
     fn look_up(
         &self,
         id: &CacheEntryId,
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<EncodedCacheValue>, CacheError>> + Send;
 
-    /// Returns when the entry is on disk.
+    /// Writes an entry, and returns once it is on disk.
     ///
     /// # Errors
     ///
-    /// The proxy has used its budget, or the cluster does not answer.
+    /// The proxy has used its budget, or the cluster does not respond.
     fn populate(&self, write: CacheWrite) -> impl Future<Output = Result<(), CacheError>> + Send;
 
     /// Removes entries, and the responses that nodes keep under the same keys.
     ///
     /// # Errors
     ///
-    /// The cluster does not answer.
+    /// The cluster does not respond.
     fn invalidate(
         &self,
         removal: CacheRemoval,
     ) -> impl Future<Output = Result<(), CacheError>> + Send;
 }
 
-/// What is stored under an id. It is part of the disk format.
+/// The record stored under an id. It is part of the disk format.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CacheRow {
     /// The proxy that has written it.
     pub proxy: String,
-    /// What `LookupCache` gets.
+    /// The value that `LookupCache` returns.
     pub value: EncodedCacheValue,
 }
 
-/// What `PopulateCache` asks for.
+/// A write request of `PopulateCache`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CacheWrite {
-    /// An entry with this id is replaced.
+    /// The id of the entry. An existing entry with this id is replaced.
     pub id: CacheEntryId,
     /// The entry.
     pub row: CacheRow,
-    /// It counts from the commit.
+    /// The lifetime of the entry, measured from the commit.
     pub time_to_live: Duration,
     /// How many bytes all entries of the proxy may take.
     pub budget: u64,
 }
 
 impl CacheRow {
-    /// `None`: these bytes are no row.
+    /// Decodes a row. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }
 
-    /// What the row takes of its proxy's budget. `expires_at`: in milliseconds since 1970.
+    /// Returns the row's charge against its proxy's budget. `expires_at` is in milliseconds
+    /// since 1970.
     pub fn charge(&self, expires_at: i64) -> CacheCharge {
         CacheCharge {
             proxy: self.proxy.clone(),

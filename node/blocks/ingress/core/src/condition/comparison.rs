@@ -16,25 +16,28 @@ pub(crate) struct ValueComparison {
     right: ConditionOperand,
     /// The compiled pattern, if the right side is known when the proxy is deployed.
     matcher: Option<ValueMatcher>,
-    /// The same for a server that ignores case.
+    /// The compiled pattern for a server that ignores case.
     folded_matcher: Option<ValueMatcher>,
 }
 
 /// A comparison as a rule about the text on one of its sides.
 struct TextRule<'a> {
     comparison: &'a ValueComparison,
-    /// `Equal` in the place of `NotEqual`, because any spelling of the text may be the one that is
-    /// equal.
+    /// The operator, with `Equal` instead of `NotEqual`, because any spelling of the text may be
+    /// the one that is equal.
     operator: CompareOperator,
+    /// Whether the text is the left operand.
     is_left: bool,
     other: &'a FlowValue,
     budget: &'a WorkBudget,
 }
 
 impl ValueComparison {
+    /// Creates a comparison, and compiles its pattern if that is a literal.
+    ///
     /// # Errors
     ///
-    /// The right side is no pattern for this operator.
+    /// The right side is not a valid pattern for this operator.
     pub fn new(
         left: ConditionOperand,
         operator: CompareOperator,
@@ -47,6 +50,7 @@ impl ValueComparison {
             matcher: None,
             folded_matcher: None,
         };
+
         if let ConditionOperand::Literal(Some(pattern)) = &comparison.right
             && has_pattern(operator)
         {
@@ -65,7 +69,7 @@ impl ValueComparison {
         has_pattern(self.operator) && self.matcher.as_ref().is_none_or(ValueMatcher::is_costly)
     }
 
-    /// The readings in which it holds.
+    /// Returns the readings in which the comparison holds.
     ///
     /// # Errors
     ///
@@ -80,6 +84,7 @@ impl ValueComparison {
         } else {
             self.operator
         };
+
         // After a fault or after the response, no step guards a server.
         let guards_server =
             !state.facts.is_error && state.facts.sent_at == 0 && !is_ordering(operator);
@@ -103,13 +108,14 @@ impl ValueComparison {
             if let Some(path) = &state.facts.unclear_path {
                 path.check(text, |text| rule.holds(text) == Ok(true))?;
             }
+
             for name in AmbiguousPart::ALL
                 .into_iter()
                 .filter(|name| guards_server && name.matches(variable, text, state))
             {
                 let found = rule.readings(name, text, state)?;
                 let previous = combined.unwrap_or(found);
-                // Each reading counts that changes the result.
+                // Keep every reading whose result differs from that of the request as it was sent.
                 combined = Some(if found.has_sent() {
                     previous & found
                 } else {
@@ -117,6 +123,7 @@ impl ValueComparison {
                 });
             }
         }
+
         Ok(match combined {
             Some(readings) if is_negated => !readings,
             Some(readings) => readings,
@@ -132,6 +139,7 @@ impl ValueComparison {
 }
 
 impl TextRule<'_> {
+    /// Returns the readings in which the rule holds for `text`, taken as this part of the request.
     fn readings(
         &self,
         name: AmbiguousPart,
@@ -170,6 +178,7 @@ impl TextRule<'_> {
         let as_get = as_sent || (is_like_get && self.holds("GET")?);
         let mut readings =
             RequestReadings::SENT_VERB.when(as_sent) | RequestReadings::HEAD_AS_GET.when(as_get);
+
         let mut others = state.other_verbs().into_iter();
         for of_other in RequestReadings::OTHER_VERBS {
             readings = readings
@@ -179,6 +188,7 @@ impl TextRule<'_> {
                         .map_or(Ok(as_sent), |other| self.holds(&other))?,
                 );
         }
+
         if others.next().is_some() {
             Err(UndecidedCondition::Readings)
         } else {
@@ -204,6 +214,7 @@ impl TextRule<'_> {
             Ok(exact | RequestReadings::ANY_CASE.when(self.holds_in_any_case(text)?))
         };
         let as_sent = by_case(text)?;
+
         let (path, query) = text.split_at(text.find('?').unwrap_or(text.len()));
         let bare = path.trim_end_matches('/');
         let mut any_slash = if bare == path {
@@ -217,17 +228,22 @@ impl TextRule<'_> {
         {
             any_slash = any_slash | by_case(&format!("{bare}/{query}"))?;
         }
+
         Ok((as_sent & !RequestReadings::ANY_FINAL_SLASH)
             | (any_slash & RequestReadings::ANY_FINAL_SLASH))
     }
 
-    /// A rule for all below `/admin/` holds for `/admin/`, and so it guards `/admin`. It does not
-    /// if the proxy has a rule for `/admin` itself: then its author tells the two apart.
+    /// Whether a rule for a subtree also guards the root of that subtree.
+    ///
+    /// A rule for everything below `/admin/` holds for `/admin/`, and so it guards `/admin`. It
+    /// does not if the proxy has a rule for `/admin` itself, because then its author distinguishes
+    /// the two.
     fn guards_parent(&self, state: &FlowState) -> bool {
         use CompareOperator as Is;
         let FlowValue::Text(rule) = self.other else {
             return false;
         };
+
         let endings = [
             (Is::MatchesPath, "/**"),
             (Is::Matches, "/*"),
@@ -246,7 +262,8 @@ impl TextRule<'_> {
         })
     }
 
-    /// A rule for `/admin/` is one for `/admin`, too. One for each final slash is not.
+    /// Whether the rule names a path with a trailing slash. A rule for `/admin/` also applies to
+    /// `/admin`, but a rule that matches any trailing slash does not.
     fn names_final_slash(&self) -> bool {
         let FlowValue::Text(rule) = self.other else {
             return false;
@@ -269,8 +286,9 @@ impl TextRule<'_> {
         } else {
             self.other.clone()
         };
+
         let folded_text = fold_case(text);
-        // The classes of a regular expression may ask for capital letters.
+        // The classes of a regular expression may require capital letters.
         let keeps_case = self.operator == CompareOperator::JavaRegex && folded_text != text;
         Ok(
             (keeps_case && self.compare_with(text, other.clone(), matcher)?)
@@ -319,12 +337,13 @@ fn is_ordering(operator: CompareOperator) -> bool {
     )
 }
 
-/// The right side of a comparison for a server that ignores case. The classes of a regular
+/// Rewrites the right side of a comparison for a server that ignores case. The classes of a regular
 /// expression stay as they are: `[A-Z]` is about the case itself.
 fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
     if operator != CompareOperator::JavaRegex {
         return fold_case(pattern).into_owned();
     }
+
     let mut regex = "(?i)".to_owned();
     let mut depth = 0_usize;
     let mut letters = pattern.chars().peekable();
@@ -348,9 +367,12 @@ fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
             _ => {}
         }
     }
+
     regex
 }
 
+/// Applies `operator` to two values, where `None` is null. Without a `matcher`, a pattern is
+/// compiled on demand.
 fn compare(
     operator: CompareOperator,
     left: Option<FlowValue>,
@@ -376,6 +398,7 @@ fn compare(
             ));
         }
     };
+
     Ok(match operator {
         Is::Equal => is_equal(&left, &right),
         Is::NotEqual => !is_equal(&left, &right),
@@ -401,7 +424,7 @@ fn compare(
     })
 }
 
-/// A text equals a number if it is that number.
+/// Whether two values are equal. A text equals a number if it parses as that number.
 fn is_equal(left: &FlowValue, right: &FlowValue) -> bool {
     let is_number =
         |value: &FlowValue| matches!(value, FlowValue::Integer(_) | FlowValue::Float(_));
@@ -413,7 +436,7 @@ fn is_equal(left: &FlowValue, right: &FlowValue) -> bool {
     }
 }
 
-/// By number if both are numbers, else by text.
+/// Compares numerically if both values are numbers, and otherwise as text.
 fn order(left: &FlowValue, right: &FlowValue) -> std::cmp::Ordering {
     match (left.to_number(), right.to_number()) {
         (Some(left), Some(right)) => left.total_cmp(&right),

@@ -16,7 +16,7 @@ pub enum ConditionToken {
     Number(f64),
 }
 
-/// The longest ones first.
+/// The symbolic tokens, longest first.
 const SYMBOLS: [(&str, ConditionToken); 18] = [
     ("&&", ConditionToken::And),
     ("||", ConditionToken::Or),
@@ -65,9 +65,11 @@ fn keyword_or_word(text: &str) -> ConditionToken {
     })
 }
 
+/// Splits a condition into tokens.
+///
 /// # Errors
 ///
-/// A quote does not end, or a character has no meaning.
+/// A quote is unterminated, or a character is unexpected.
 pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
@@ -79,6 +81,7 @@ pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
             rest = rest[text.len()..].trim_start();
             continue;
         }
+
         let length = match first {
             '"' | '\'' => {
                 let end = end_of_quote(rest, first).ok_or("a quote does not end")?;
@@ -118,10 +121,12 @@ pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
         };
         rest = rest[length..].trim_start();
     }
+
     Ok(tokens)
 }
 
-/// A path, a pattern or a content type without quotes, as in `request.path MatchesPath /a/*`.
+/// Reads a leading path, a pattern or a content type without quotes, as in
+/// `request.path MatchesPath /a/*`.
 fn unquoted_text(text: &str) -> Option<&str> {
     let is_word_char =
         |letter: char| letter.is_ascii_alphanumeric() || "-_./*+%{}".contains(letter);

@@ -16,9 +16,11 @@ pub enum ValueMatcher {
 }
 
 impl ValueMatcher {
+    /// Compiles a pattern for `operator`.
+    ///
     /// # Errors
     ///
-    /// The text is no pattern of this kind.
+    /// The text is not a valid pattern of this kind.
     pub fn new(operator: CompareOperator, pattern: &str) -> Result<Self, String> {
         match operator {
             CompareOperator::JavaRegex => {
@@ -61,7 +63,8 @@ impl ValueMatcher {
     }
 }
 
-/// The plain texts between the stars. `%*` is a star itself, and `%%` a percent sign.
+/// Splits a glob into the literal texts between its stars. `%*` is a star itself, and `%%` a
+/// percent sign.
 fn split_glob(pattern: &str) -> Vec<String> {
     let (mut parts, mut part, mut letters) =
         (Vec::new(), String::new(), pattern.chars().peekable());
@@ -76,6 +79,7 @@ fn split_glob(pattern: &str) -> Vec<String> {
             letter => part.push(letter),
         }
     }
+
     parts.push(part);
     parts
 }
@@ -87,6 +91,7 @@ fn matches_glob(parts: &[String], text: &str) -> bool {
     let Some(mut rest) = text.strip_prefix(&**first) else {
         return false;
     };
+
     for part in middle {
         match rest.find(&**part) {
             Some(index) => rest = &rest[index + part.len()..],

@@ -1,4 +1,4 @@
-//! Reads a condition when a proxy is deployed.
+//! Parses a condition when a proxy is deployed.
 
 use super::lexer::{ConditionToken, tokenize};
 use super::{ConditionOperand, FlowCondition, ValueComparison};
@@ -21,12 +21,13 @@ pub enum ConditionPrecedence {
 #[derive(Debug, Clone)]
 pub struct ParsedCondition {
     pub(crate) condition: FlowCondition,
-    /// It mixes `and` and `or` without parentheses, which readers may misunderstand.
+    /// Whether it mixes `and` and `or` without parentheses, which readers may misunderstand.
     pub(crate) is_mixed: bool,
     /// The names of the variables that it reads.
     pub(crate) variables: Vec<String>,
 }
 
+/// A recursive descent parser for conditions.
 struct ConditionParser<'a> {
     tokens: std::iter::Peekable<std::vec::IntoIter<ConditionToken>>,
     names: &'a mut VariableNames,
@@ -36,9 +37,11 @@ struct ConditionParser<'a> {
     variables: Vec<String>,
 }
 
+/// Parses a condition, and registers its variables in `names`.
+///
 /// # Errors
 ///
-/// The text is no condition.
+/// The text is not a valid condition.
 pub fn parse(
     text: &str,
     precedence: ConditionPrecedence,
@@ -53,6 +56,7 @@ pub fn parse(
         is_mixed: false,
         variables: Vec::new(),
     };
+
     let condition = parser.expression()?;
     match parser.tokens.next() {
         None => Ok(ParsedCondition {
@@ -70,6 +74,7 @@ impl ConditionParser<'_> {
         if self.depth > MAX_DEPTH {
             return Err(format!("it is nested more than {MAX_DEPTH} times"));
         }
+
         let (outer, inner) = match self.precedence {
             ConditionPrecedence::OrFirst => (ConditionToken::And, ConditionToken::Or),
             ConditionPrecedence::Java => (ConditionToken::Or, ConditionToken::And),
@@ -81,6 +86,7 @@ impl ConditionParser<'_> {
             has_inner |= group.1;
             groups.push(group);
         }
+
         self.is_mixed |= has_inner && groups.len() > 1;
         self.depth -= 1;
         Ok(join(
@@ -150,6 +156,7 @@ impl ConditionParser<'_> {
         while self.tokens.next_if_eq(&ConditionToken::Not).is_some() {
             is_negated = !is_negated;
         }
+
         let right = self.tokens.next().ok_or("a value is missing at the end")?;
         let right = match (self.operand(right.clone())?, right) {
             (ConditionOperand::Variable(variable), ConditionToken::Word(word))
@@ -159,6 +166,7 @@ impl ConditionParser<'_> {
             }
             (operand, _) => operand,
         };
+
         let comparison = ValueComparison::new(left, operator, right)?;
         self.names.is_costly |= comparison.is_costly();
         let compared = FlowCondition::Compare(Box::new(comparison));

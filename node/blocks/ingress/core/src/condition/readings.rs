@@ -3,8 +3,8 @@
 //! A condition has one result for each reading of the request. A request must not skip a step that
 //! one of its readings would run. There are two kinds of readings:
 //!
-//! - **Usual** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the host
-//!   without its port. Honest clients rely on them, so their steps run.
+//! - **Standard** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the
+//!   host without its port. Honest clients rely on them, so their steps run.
 //! - The others are those of some servers: the path in another case or without its final slash,
 //!   another verb that the request names. Their steps may grant something, too, and so they do not
 //!   run. The request is refused instead.
@@ -27,17 +27,18 @@ impl RequestReadings {
     pub const ALL: Self = Self(u64::MAX);
     pub const NONE: Self = Self(0);
 
-    /// Each verb has 16 bits.
+    /// The readings with the verb as it was sent. Each verb has 16 bits.
     pub const SENT_VERB: Self = Self(0xffff);
     pub const HEAD_AS_GET: Self = Self(0xffff << 16);
     pub const OTHER_VERBS: [Self; MAX_OTHER_VERBS] = [Self(0xffff << 32), Self(0xffff << 48)];
-    /// Each of these four choices divides the bits of a verb in another way.
+    /// The readings of the host without its port. Each of these four choices divides the bits of a
+    /// verb in another way.
     pub const WITHOUT_PORT: Self = Self(0xff00_ff00_ff00_ff00);
     pub const ANY_PORT: Self = Self(0xf0f0_f0f0_f0f0_f0f0);
     pub const ANY_CASE: Self = Self(0xcccc_cccc_cccc_cccc);
     pub const ANY_FINAL_SLASH: Self = Self(0xaaaa_aaaa_aaaa_aaaa);
 
-    /// These readings if a comparison `holds` in them, and otherwise none.
+    /// Returns these readings if a comparison `holds` in them, and otherwise none.
     pub fn when(self, holds: bool) -> Self {
         if holds { self } else { Self::NONE }
     }
@@ -47,6 +48,7 @@ impl RequestReadings {
         self.0 & 1 != 0
     }
 
+    /// Whether the set contains a reading that all servers share.
     pub fn has_standard(self) -> bool {
         let nonstandard = Self::ANY_PORT | Self::ANY_CASE | Self::ANY_FINAL_SLASH;
         self & (Self::SENT_VERB | Self::HEAD_AS_GET) & !nonstandard != Self::NONE
@@ -83,7 +85,7 @@ pub(crate) enum AmbiguousPart {
     Verb,
     Host,
     /// A text that equals the host. A client can make its host equal a claim, so no other reading
-    /// of it is usual.
+    /// of it is standard.
     HostCopy,
     /// The path, some of its names, or a text that contains it.
     Path,
@@ -93,7 +95,8 @@ impl AmbiguousPart {
     pub const ALL: [Self; 4] = [Self::Verb, Self::Host, Self::HostCopy, Self::Path];
 
     /// Whether a variable with this value is this part. Policies copy and cut the parts, so the
-    /// variables of policies are known by their text. Such a variable may look like several parts.
+    /// variables of policies are recognized by their text. Such a variable may look like several
+    /// parts.
     pub fn matches(self, variable: VariableId, value: &str, state: &FlowState) -> bool {
         let entry = state.names().entry(variable);
         let part = entry
@@ -103,6 +106,7 @@ impl AmbiguousPart {
             .map(|(_, part)| part);
         let is_policy_variable =
             part.is_none() && entry.context.is_none() && entry.constant.is_none();
+
         match self {
             Self::Verb => {
                 (is_policy_variable || part == Some(&MessagePart::Verb))
@@ -132,6 +136,7 @@ impl AmbiguousPart {
     }
 }
 
+/// Whether `value` contains the path suffix, or consists of some of its segments.
 fn overlaps_path(value: &str, path_suffix: &str) -> bool {
     // A policy may have changed the case.
     let normalize = |text: &str| format!("/{}/", text.trim_matches('/').to_ascii_lowercase());

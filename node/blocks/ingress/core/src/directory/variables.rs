@@ -1,4 +1,4 @@
-//! What a flow learns about a client whose key or token is valid.
+//! Sets the flow variables that describe a client whose key or token is valid.
 //!
 //! Source: Apigee, "VerifyAPIKey policy" and "OAuthV2 policy", each under "Flow variables".
 
@@ -6,7 +6,8 @@ use super::{KnownClient, ProductGrant};
 use crate::entity::{DeveloperStatus, EntityAttributes};
 use crate::variable::{FlowState, VariableNames};
 
-/// The vendor keeps these for its statistics, and bundles rely on them.
+/// The variables that identify the client. The vendor keeps them for its statistics, and bundles
+/// rely on them.
 const IDENTITY: [&str; 5] = [
     "apigee.client_id",
     "apigee.developer.app.name",
@@ -19,13 +20,13 @@ const PRODUCT: &str = "apigee.apiproduct.name";
 /// Writes each variable of a step under two names: `verifyapikey.<step>.<name>`, and `<name>`.
 struct ClientVariables<'a> {
     state: &'a mut FlowState,
-    /// Begins with the prefix of the step. The rest is the name of the last variable.
+    /// A reused name buffer: the prefix of the step, followed by the name of the last variable.
     name: String,
     prefix_len: usize,
 }
 
 impl ClientVariables<'_> {
-    /// Writes only the long name.
+    /// Writes a variable only under the prefix of the step.
     fn set_prefixed(&mut self, namespace: &str, name: &str, value: &str) {
         self.name.truncate(self.prefix_len);
         self.name.push_str(namespace);
@@ -61,13 +62,13 @@ impl ClientVariables<'_> {
     }
 }
 
-/// A list as the vendor prints it.
+/// Formats a list as the vendor does.
 fn format_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     format!("[{}]", names.collect::<Vec<_>>().join(", "))
 }
 
 impl KnownClient<'_> {
-    /// Tells the proxy what a step sets that finds a client.
+    /// Declares the variables that a step sets when it identifies a client.
     pub(crate) fn declare_variables(step: &str, names: &mut VariableNames) {
         names.sources.write_family(format!("verifyapikey.{step}."));
         IDENTITY
@@ -108,6 +109,7 @@ impl KnownClient<'_> {
         let (app, developer) = (self.app, self.developer);
         let developer_id = self.developer_id(state);
         self.set_identity(state);
+
         let name = format!("verifyapikey.{step}.");
         let mut out = ClientVariables {
             state,
@@ -115,8 +117,9 @@ impl KnownClient<'_> {
             name,
         };
         out.set_prefixed("", "DisplayName", step);
-        // Developers may choose attributes. So these come first, and cannot pose as a fact of the
-        // product.
+
+        // Developers may choose attributes. So these are written first, and cannot spoof a variable
+        // of the product.
         for attribute in app
             .attributes
             .0
@@ -127,6 +130,7 @@ impl KnownClient<'_> {
         }
         out.set_attributes("app.", &app.attributes);
         out.set_attributes("developer.", &developer.attributes);
+
         out.set("", &[("client_id", self.id)]);
         out.set_prefixed("", "client_secret", self.secret().unwrap_or_default());
         out.set_prefixed("", "redirection_uris", &app.callback_url);
@@ -163,6 +167,7 @@ impl KnownClient<'_> {
             "inactive"
         };
         out.set("app.", &[("appParentStatus", status)]);
+
         let developer_fields = [
             ("id", developer_id.as_str()),
             ("email", developer.email.as_str()),
@@ -191,6 +196,7 @@ fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut Clien
     out.state.set_named(PRODUCT, product.name.as_str());
     out.set_attributes("apiproduct.", &product.attributes);
     out.set("apiproduct.", &[("name", product.name.as_str())]);
+
     let mut quota = [
         &product.quota,
         &product.quota_interval,
@@ -219,6 +225,7 @@ fn set_product_variables(grant: &ProductGrant<'_>, app_id: &str, out: &mut Clien
             counter = format!("{counter} {index}");
         }
     }
+
     for (name, value) in ["limit", "interval", "timeunit"].into_iter().zip(quota) {
         // Without a value, a `Quota` uses its own number.
         if !value.is_empty() {

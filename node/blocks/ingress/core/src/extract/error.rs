@@ -5,10 +5,11 @@ use callboard_util::work::OverBudget;
 /// A parser or an evaluator has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentError {
-    /// The document or the expression is wrong. The text says how.
+    /// The document or the expression is invalid, for the given reason.
     #[error("{0}")]
     Invalid(String),
-    /// The budget has this error, too. So the request fails even if a policy ignores it.
+    /// The work budget is exhausted. The budget records this too, so the request fails even if a
+    /// policy ignores the error.
     #[error(transparent)]
     OverBudget(#[from] OverBudget),
 }

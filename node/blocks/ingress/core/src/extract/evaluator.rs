@@ -1,4 +1,4 @@
-//! The side of the child process: runs an [`IsolatedEvaluation`].
+//! Runs an [`IsolatedEvaluation`] inside the child process.
 
 use callboard_util::work::WorkBudget;
 
@@ -9,11 +9,12 @@ use super::json::JsonQuery;
 use super::xml::{self, XmlQuery};
 use super::{limited, xslt};
 
-/// What the child process does with a request. The request is an evaluation as JSON, and its input.
+/// Handles a request in the child process. The request is an evaluation as JSON, and its input.
 pub fn evaluate(request: &[&str]) -> Vec<String> {
     let [evaluation, input] = request else {
         return Vec::new();
     };
+
     let evaluation =
         serde_json::from_str::<IsolatedEvaluation>(evaluation).map_err(DocumentError::invalid);
     match evaluation.and_then(|evaluation| run_evaluation(evaluation, input)) {
@@ -55,5 +56,6 @@ fn run_evaluation(
             vec![JavaRegex::cached(&pattern)?.replace_in_process(input, count, &with)?]
         }
     };
+
     Ok(limited::collect(results, &budget)?)
 }

@@ -13,7 +13,7 @@ pub(super) const FOUND: &str = "found";
 pub(super) const INVALID: &str = "invalid";
 pub(super) const OVER_BUDGET: &str = "over budget";
 
-/// What is to be done with a text.
+/// An operation that the child process applies to an input text.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum IsolatedEvaluation {
     Xslt {
@@ -29,7 +29,7 @@ pub(crate) enum IsolatedEvaluation {
         path: String,
         wanted: JsonResult,
     },
-    /// It has one result if the pattern is found.
+    /// A regex search. It has one result if the pattern is found.
     Search {
         pattern: String,
     },
@@ -40,7 +40,7 @@ pub(crate) enum IsolatedEvaluation {
     },
 }
 
-/// What an XPath gives.
+/// The result type of an XPath query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum XpathType {
     Text,
@@ -52,7 +52,7 @@ pub(crate) enum XpathType {
     EachText,
 }
 
-/// What a JSONPath gives. Null is no result.
+/// The result form of a JSONPath query. Null does not count as a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum JsonResult {
     /// One text. If the path can find several values, it is a JSON array, even for one value.
@@ -63,8 +63,8 @@ pub(crate) enum JsonResult {
 }
 
 impl IsolatedEvaluation {
-    /// The results for `input`. The flow must have left the workers of the node: see
-    /// `FlowState::checkpoint`.
+    /// Runs the evaluation on `input` in a child process. The flow must have left the workers of
+    /// the node: see `FlowState::checkpoint`.
     pub fn run(&self, input: &str, budget: &WorkBudget) -> Result<Vec<String>, DocumentError> {
         let evaluation = serde_json::to_string(self).map_err(DocumentError::invalid)?;
         let mut response = budget.isolate(&[&evaluation, input])?.into_iter();

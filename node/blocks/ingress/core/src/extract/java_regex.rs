@@ -18,19 +18,19 @@ const MAX_REGEX_BYTES: usize = 1 << 20;
 const MAX_BACKTRACKS: usize = 10_000;
 /// The longest text for backtracking, in bytes. One step may read the whole text.
 const MAX_TEXT_BYTES: usize = 4 << 10;
-/// The most instructions of an expression that backtracks.
+/// The maximum number of instructions of an expression that backtracks.
 const MAX_INSTRUCTIONS: usize = 10_000;
-/// How many expressions that requests have chosen are kept. Each can hold some MiB.
+/// The capacity of the cache of expressions that come from requests. Each can hold some MiB.
 const MAX_CACHED: usize = 16;
 /// The steps of a budget for each byte that a search reads.
 const BYTE_STEPS: usize = 16;
-/// A longer text is searched in a child process. A message that stays on a worker is shorter, also
-/// after decoding.
+/// The longest text that is searched without a child process. A message that stays on a worker is
+/// shorter, also after decoding.
 const MAX_IN_PROCESS_SEARCH: usize = 4 * INLINE_BYTES;
 /// An expression with a higher [`expanded_length`] is costly: a search may try each part of it for
 /// each byte.
 const MAX_CHEAP_EXPRESSION: usize = 128;
-/// A replacement whose worst case reads and writes more bytes runs in a child process.
+/// The most bytes that a replacement may read and write in the worst case without a child process.
 const MAX_IN_PROCESS_REPLACEMENT: usize = 1 << 20;
 /// The steps of a budget to compile an expression that a request has chosen.
 const COMPILE_STEPS: u64 = 1 << 22;
@@ -43,9 +43,11 @@ pub enum JavaRegex {
 }
 
 impl JavaRegex {
+    /// Compiles a pattern, with the linear-time engine if possible.
+    ///
     /// # Errors
     ///
-    /// The text is no regular expression, or a very large one.
+    /// The pattern is invalid or too large.
     pub fn new(pattern: &str) -> Result<Self, String> {
         if let Ok(linear) = regex::RegexBuilder::new(pattern)
             .size_limit(MAX_REGEX_BYTES)
@@ -53,6 +55,7 @@ impl JavaRegex {
         {
             return Ok(Self::Linear(linear));
         }
+
         let mut builder = fancy_regex::RegexBuilder::new(pattern);
         builder
             .backtrack_limit(MAX_BACKTRACKS)
@@ -64,12 +67,13 @@ impl JavaRegex {
             .map_err(|error| error.to_string())
     }
 
-    /// As [`JavaRegex::new`]. Requests reuse a few patterns, so the compiled ones are kept.
+    /// Compiles a pattern through a cache, because requests reuse a few patterns.
     pub fn cached(pattern: &str) -> Result<Self, String> {
         static CACHE: Mutex<BTreeMap<String, JavaRegex>> = Mutex::new(BTreeMap::new());
         if let Some(cached) = CACHE.lock().get(pattern) {
             return Ok(cached.clone());
         }
+
         let regex = Self::new(pattern)?;
         let mut cached = CACHE.lock();
         if cached.len() >= MAX_CACHED {
@@ -99,6 +103,7 @@ impl JavaRegex {
                 .map(|found| !found.is_empty())
                 .map_err(|_| budget.fail(OverBudget::Steps));
         }
+
         budget.spend((BYTE_STEPS * (1 + text.len() + self.extra_work(text))) as u64)?;
         self.is_match_in_process(text)
             .map_err(|error| budget.fail(error))
@@ -134,6 +139,7 @@ impl JavaRegex {
                 .map(String::from_iter)
                 .map_err(|_| budget.fail(OverBudget::Steps));
         }
+
         budget.spend(worst_case_bytes as u64)?;
         self.replace_in_process(text, count, replacement)
     }
@@ -160,7 +166,7 @@ impl JavaRegex {
         }
     }
 
-    /// What backtracking may add to a search, in bytes that are read.
+    /// The work that backtracking may add to a search, in bytes that are read.
     fn extra_work(&self, text: &str) -> usize {
         match self {
             Self::Linear(_) => 0,
@@ -177,7 +183,7 @@ impl JavaRegex {
     }
 }
 
-/// Pays for an expression that a request has chosen, before it is compiled.
+/// Charges the budget for an expression that a request has chosen, before it is compiled.
 pub fn pay_for_pattern(pattern: &str, budget: &WorkBudget) -> Result<(), OverBudget> {
     budget.check_limit(
         pattern.len() as u64,

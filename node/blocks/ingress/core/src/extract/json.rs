@@ -8,9 +8,9 @@ use super::error::DocumentError;
 use super::isolated::{IsolatedEvaluation, JsonResult};
 use super::limited::{self, LimitedText};
 
-/// In bytes. A request may choose a part of the path.
+/// The maximum length of a path. A request may choose a part of the path.
 const MAX_PATH_BYTES: usize = 4 << 10;
-/// Of brackets and parentheses. The time of the path's parser is exponential in it.
+/// The maximum nesting of brackets and parentheses. The time to parse a path is exponential in it.
 const MAX_NESTING: usize = 7;
 
 /// A parsed message. Its tree counts as body memory.
@@ -22,7 +22,7 @@ pub struct JsonDocument<'a> {
 }
 
 impl<'a> JsonDocument<'a> {
-    /// Its queries use the same budget.
+    /// Parses `text` within `budget`. Queries of the document use the same budget.
     pub fn parse(text: &'a str, budget: &WorkBudget) -> Result<Self, DocumentError> {
         let memory = budget.hold_json(text.as_bytes())?;
         let root = serde_json::from_str(text).map_err(DocumentError::invalid)?;
@@ -35,22 +35,27 @@ impl<'a> JsonDocument<'a> {
     }
 }
 
+/// A compiled JSONPath.
 #[derive(Debug, Clone)]
 pub struct JsonQuery {
-    /// As the bundle writes it.
+    /// The path as the bundle writes it.
     text: String,
     path: JsonPath,
-    /// It can take long even in a small document.
+    /// Whether it can take long even in a small document.
     pub is_costly: bool,
-    /// It may visit a value many times, so its cost is not known in advance.
+    /// Whether it runs in a child process. It may visit a value many times, so its cost is not
+    /// known in advance.
     is_isolated: bool,
-    /// It can find one value at most.
+    /// Whether it can find one value at most.
     is_definite: bool,
-    /// The path ends with `length()`: the result is the number of items, members or characters.
+    /// Whether the path ends with `length()`: the result is the number of items, members or
+    /// characters.
     returns_length: bool,
     object_filter: Option<Box<ObjectFilter>>,
 }
 
+/// A filter that is applied to an object.
+///
 /// The vendor's filter tests an object itself, where that of the standard tests its members. So the
 /// object is put into a list.
 #[derive(Debug, Clone)]
@@ -59,18 +64,20 @@ struct ObjectFilter {
     object: JsonPath,
     /// The filter and what follows it.
     rest: JsonPath,
-    /// What follows the filter can find one value at most.
+    /// Whether the path after the filter can find one value at most.
     is_definite: bool,
 }
 
 impl ObjectFilter {
-    /// `path`: in the spelling of the standard. `None`: it has no filter for a single value.
+    /// Splits a path in standard syntax at its first filter. Returns `None` if it has no filter on
+    /// a single value.
     fn from_path(path: &str) -> Option<Self> {
         let (before, rest) = path.split_at(path.find("[?")?);
         // In the list, `$` would mean something else.
         if !is_single(before) || rest.contains("$.") || rest.contains("$[") {
             return None;
         }
+
         let is_definite = is_single(&rest[end_of_bracket(rest)..]);
         let (object, rest) = (
             JsonPath::parse(before).ok()?,
@@ -83,7 +90,8 @@ impl ObjectFilter {
         })
     }
 
-    /// The list with the object. `None`: the value is no object, or the path finds nothing in it.
+    /// Wraps the selected object in a list. Returns `None` if the value is not an object, or the
+    /// filter finds nothing in it.
     fn wrap_object(&self, document: &Value) -> Option<Value> {
         let object = self
             .object
@@ -97,9 +105,11 @@ impl ObjectFilter {
 }
 
 impl JsonQuery {
+    /// Compiles a path.
+    ///
     /// # Errors
     ///
-    /// The text is no JSONPath.
+    /// The text is not a valid JSONPath.
     pub fn parse(text: &str) -> Result<Self, String> {
         let written = text.to_owned();
         let (text, returns_length) = match text.trim().strip_suffix(".length()") {
@@ -109,6 +119,7 @@ impl JsonQuery {
         if text.ends_with("()") {
             return Err(format!("{text}: the only function is length()"));
         }
+
         let path = to_standard_syntax(text);
         if path.len() > MAX_PATH_BYTES || nesting(&path) > MAX_NESTING {
             return Err(format!(
@@ -116,6 +127,7 @@ impl JsonQuery {
                  brackets"
             ));
         }
+
         let is_definite = is_single(&path);
         let is_isolated = path.contains(['?', ',']) || path.matches("..").count() > 1;
         let parsed =
@@ -131,11 +143,13 @@ impl JsonQuery {
         })
     }
 
-    /// The one result. `None`: the path finds nothing or null, or is over the budget.
+    /// Returns the single result, or `None` if the path finds nothing or null, or exceeds the
+    /// budget.
     pub fn find_text(&self, document: &JsonDocument<'_>, form: JsonResult) -> Option<String> {
         self.find(document, form).ok()?.pop()
     }
 
+    /// Evaluates the path, in a child process if its cost is not known in advance.
     pub fn find(
         &self,
         document: &JsonDocument<'_>,
@@ -151,6 +165,7 @@ impl JsonQuery {
             }
             .run(text, budget);
         }
+
         budget.spend(if self.is_definite {
             0
         } else {
@@ -189,7 +204,7 @@ impl JsonQuery {
         values.first().copied().and_then(read)
     }
 
-    /// `read` gets the values that the path finds, and whether it can find one at most.
+    /// Calls `read` with the values that the path finds, and whether it can find one at most.
     fn with_matches<T>(&self, document: &Value, read: impl FnOnce(&[&Value], bool) -> T) -> T {
         if let Some(filter) = &self.object_filter
             && let Some(list) = filter.wrap_object(document)
@@ -211,7 +226,7 @@ fn value_length(value: &Value) -> Option<String> {
     Some(length.to_string())
 }
 
-/// A scalar as it is; an object or a list as JSON. `None`: null.
+/// Returns a scalar as plain text, an object or a list as JSON, and `None` for null.
 fn value_text(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
@@ -257,7 +272,7 @@ fn nesting(path: &str) -> usize {
     depths.max().unwrap_or(0)
 }
 
-/// The path as the standard (RFC 9535) spells it.
+/// Rewrites a path in the syntax of RFC 9535.
 fn to_standard_syntax(text: &str) -> String {
     let rest = text.strip_prefix('$').unwrap_or(text);
     let mut path = "$".to_owned();
@@ -269,11 +284,13 @@ fn to_standard_syntax(text: &str) -> String {
             remaining = &remaining[end..];
             continue;
         }
+
         let dots = remaining.len() - remaining.trim_start_matches('.').len();
         remaining = &remaining[dots..];
         if dots > 1 {
             path.push_str("..");
         }
+
         let end = remaining.find(['.', '[']).unwrap_or(remaining.len());
         let (name, after) = remaining.split_at(end);
         remaining = after;
@@ -292,6 +309,7 @@ fn to_standard_syntax(text: &str) -> String {
             break;
         }
     }
+
     path
 }
 

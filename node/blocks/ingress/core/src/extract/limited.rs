@@ -5,15 +5,17 @@ use std::io;
 
 use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
 
-/// In bytes. It is a little more than the highest limit that a bundle can set for bodies.
+/// The maximum size of a result. It is a little more than the highest limit that a bundle can set
+/// for bodies.
 const MAX_RESULT_BYTES: u64 = 32 << 20;
 
-/// Pays for a result while it grows.
+/// Charges the budget for a result while it grows.
 #[derive(Debug)]
 pub struct ResultMeter<'a> {
     budget: &'a WorkBudget,
     bytes: u64,
-    /// It doubles, as the capacity of a vector does. Small results are free.
+    /// The size that has been charged so far. It doubles, as the capacity of a vector does. Small
+    /// results are free.
     paid: u64,
     memory: Vec<WorkMemory>,
 }
@@ -44,7 +46,7 @@ impl<'a> ResultMeter<'a> {
     }
 }
 
-/// Collects texts that have the limit of one result together.
+/// Collects texts, applying the size limit of one result to their total.
 pub fn collect(
     texts: impl IntoIterator<Item = String>,
     budget: &WorkBudget,
@@ -71,6 +73,7 @@ impl<'a> LimitedText<'a> {
         }
     }
 
+    /// Serializes `value` as JSON, within the size limit and the budget.
     pub fn serialize_json(
         value: &impl serde::Serialize,
         budget: &'a WorkBudget,

@@ -35,7 +35,7 @@ pub struct TextPattern {
 type Captures = Vec<(VariableId, String)>;
 
 impl TextPattern {
-    /// `variable`: the variable of a name in braces. `%` escapes the next character.
+    /// Compiles a pattern. `variable` resolves each name in braces. `%` escapes the next character.
     ///
     /// # Errors
     ///
@@ -55,6 +55,7 @@ impl TextPattern {
         } else {
             PatternShape::Text(parse_parts(text, &mut variable)?)
         };
+
         Ok(Self {
             shape,
             ignores_case,
@@ -84,7 +85,7 @@ impl TextPattern {
         }
     }
 
-    /// The variables, if the whole text matches.
+    /// Returns the captured variables if the whole text matches.
     pub fn captures(&self, text: &str) -> Option<Captures> {
         match &self.shape {
             PatternShape::Text(parts) => self.match_parts(parts, text, 0),
@@ -100,12 +101,13 @@ impl TextPattern {
         }
     }
 
-    /// The variables for a server that ignores the case of a path, and its final slash.
+    /// Matches like a server that ignores the case and the trailing slash of a path.
     pub fn loose_captures(&self, path: &str) -> Option<Captures> {
         let loose = Self {
             ignores_case: true,
             ..self.clone()
         };
+
         let bare = path.trim_end_matches('/');
         let names_slash = matches!(&self.shape, PatternShape::Path(all) if all.last() == Some(&PathSegment::One(Vec::new())));
         let other = if names_slash {
@@ -120,9 +122,10 @@ impl TextPattern {
     /// segment.
     fn match_path(&self, segments: &[PathSegment], path_segments: &[&str]) -> Option<Captures> {
         let (mut pattern_index, mut path_index, mut found) = (0, 0, Captures::new());
-        // Where to go on after a mismatch: positions in pattern and path, and how many variables to
-        // keep.
+        // Where to resume after a mismatch: positions in pattern and path, and how many variables
+        // to keep.
         let mut retry: Option<(usize, usize, usize)> = None;
+
         while path_index < path_segments.len() || pattern_index < segments.len() {
             let matched = match segments.get(pattern_index) {
                 Some(PathSegment::Many) if path_index < path_segments.len() => {
@@ -136,6 +139,7 @@ impl TextPattern {
                 }
                 Some(PathSegment::Many | PathSegment::One(_)) | None => None,
             };
+
             match matched {
                 Some(matched) => {
                     found.extend(matched);
@@ -153,8 +157,8 @@ impl TextPattern {
         Some(found)
     }
 
-    /// Each part takes as little text as possible, except the last one. `min_len`: the minimum for
-    /// `*`.
+    /// Matches `text` against `parts`. Each part but the last takes as little text as possible.
+    /// `min_len` is the minimum length for `*`.
     fn match_parts(&self, parts: &[PatternPart], text: &str, min_len: usize) -> Option<Captures> {
         let (mut found, mut remaining) = (Captures::new(), text);
         for (index, part) in parts.iter().enumerate() {
@@ -170,10 +174,11 @@ impl TextPattern {
             found.extend(variable.map(|variable| (variable, remaining[..end].to_owned())));
             remaining = &remaining[end..];
         }
+
         remaining.is_empty().then_some(found)
     }
 
-    /// Where the text of a `*` or a variable ends: before the next plain text, or at the end.
+    /// Finds where the text of a `*` or a variable ends: before the next plain text, or at the end.
     fn wildcard_end(&self, rest: &[PatternPart], text: &str, min_len: usize) -> Option<usize> {
         let end = match rest {
             // The last plain text must be at the end.
@@ -210,6 +215,7 @@ fn parse_parts(
             parts.push(PatternPart::Text(std::mem::take(literal)));
         }
     };
+
     while let Some(letter) = letters.next() {
         match letter {
             '%' => literal.extend(letters.next()),
@@ -232,6 +238,7 @@ fn parse_parts(
             letter => literal.push(letter),
         }
     }
+
     flush_literal(&mut literal, &mut parts);
     Ok(parts)
 }

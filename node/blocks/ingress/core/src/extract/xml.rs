@@ -11,12 +11,12 @@ use super::isolated::{IsolatedEvaluation, XpathType};
 use super::limited;
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
-/// In bytes. The evaluator recurses for each operator, and a request may choose a part of the
-/// expression.
+/// The maximum length of an expression, in bytes. The evaluator recurses for each operator, and a
+/// request may choose a part of the expression.
 const MAX_EXPRESSION: usize = 4 << 10;
 
-/// A path that only goes down. Its predicates are positions, or compare a child or a name with a
-/// literal.
+/// Matches a path that only descends. Its predicates are positions, or compare a child or a name
+/// with a literal.
 static PLAIN_PATH: LazyLock<Regex> = LazyLock::new(|| {
     let name = r"(@?([A-Za-z_][\w.-]*:)?([A-Za-z_][\w.-]*|\*)|(text|name|local-name|last)\(\)|\.)";
     let step = format!(r#"{name}(\[(\d+|{name}( *= *((?u:'[^']*'|"[^"]*")|\d+))?)\])*"#);
@@ -37,9 +37,9 @@ pub(crate) struct XmlQuery {
     expression: String,
     namespaces: Vec<(String, String)>,
     evaluator: Arc<XPathEvaluator>,
-    /// `false`: the result is a number, a text or a boolean.
+    /// Whether the result is a node set, rather than a number, a text or a boolean.
     pub finds_nodes: bool,
-    /// Its cost is not known in advance.
+    /// Whether its cost is unknown in advance, so that it must run in a child process.
     pub is_costly: bool,
 }
 
@@ -50,9 +50,11 @@ impl std::fmt::Debug for XmlQuery {
 }
 
 impl XmlQuery {
+    /// Compiles an expression.
+    ///
     /// # Errors
     ///
-    /// The text is no XPath.
+    /// The text is not a valid XPath.
     pub fn parse(expression: &str, namespaces: &[(String, String)]) -> Result<Self, String> {
         let expression = expression.trim();
         if expression.len() > MAX_EXPRESSION {
@@ -60,16 +62,19 @@ impl XmlQuery {
                 "{expression:.40}: an XPath has at most {MAX_EXPRESSION} bytes"
             ));
         }
+
         let mut evaluator = XPathEvaluator::new();
         for (prefix, uri) in namespaces {
             evaluator.add_namespace(prefix, uri);
         }
+
         // The library checks an expression only when it evaluates it.
         let probe = parse("<a/>", &WorkBudget::default())
             .map_err(|error| error.to_string())?
             .tree;
         let found = evaluator.evaluate(&probe, probe.root(), expression);
         let found = found.map_err(|error| format!("{expression}: {error}"))?;
+
         Ok(Self {
             expression: expression.to_owned(),
             namespaces: namespaces.to_vec(),
@@ -81,11 +86,12 @@ impl XmlQuery {
         })
     }
 
-    /// The one result. `None`: it finds nothing, or fails.
+    /// Returns the single result, or `None` if the query finds nothing or fails.
     pub fn find_text(&self, document: &XmlDocument<'_>, result_type: XpathType) -> Option<String> {
         self.find(document, result_type).ok()?.pop()
     }
 
+    /// Evaluates the query, in a child process if it is costly.
     pub fn find(
         &self,
         document: &XmlDocument<'_>,
@@ -104,6 +110,7 @@ impl XmlQuery {
             };
             return evaluation.run(document.shape.text, &document.budget);
         }
+
         let passes =
             1 + self.expression.matches('[').count() + self.expression.matches("/.").count();
         document
@@ -122,6 +129,7 @@ impl XmlQuery {
             .evaluator
             .evaluate(tree, tree.root(), &self.expression)
             .map_err(DocumentError::invalid)?;
+
         if let XPathValue::NodeSet(nodes) = &found {
             if result_type == XpathType::EachText || nodes.is_empty() {
                 let texts = nodes
@@ -136,6 +144,7 @@ impl XmlQuery {
                 )?);
             }
         }
+
         Ok(vec![match result_type {
             XpathType::Text | XpathType::EachText | XpathType::Nodes => found.to_string_value(tree),
             XpathType::Boolean => found.to_boolean().to_string(),
@@ -148,7 +157,7 @@ impl XmlQuery {
 ///
 /// # Errors
 ///
-/// The text is no XML document, has a DTD, or is over the budget.
+/// The text is not an XML document, has a DTD, or is over the budget.
 pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, DocumentError> {
     let (shape, memory) = XmlShape::measure_and_charge(text.trim_start(), budget)?;
     let parser = Parser::new()
@@ -156,6 +165,7 @@ pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, 
         .with_forbid_dtd(true);
     let mut tree = parser.parse(shape.text).map_err(DocumentError::invalid)?;
     tree.prepare_xpath();
+
     Ok(XmlDocument {
         tree,
         shape,

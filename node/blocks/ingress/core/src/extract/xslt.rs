@@ -13,7 +13,7 @@ use super::xml;
 use crate::xml_shape::XmlShape;
 
 const MAX_INPUT_BYTES: u64 = 1 << 20;
-/// The engine visits no more nodes in one expression.
+/// The maximum number of nodes that the engine visits in one expression.
 const MAX_INPUT_NODES: u64 = 100_000;
 const MAX_OUTPUT_BYTES: usize = 4 << 20;
 /// The limit for all nodes that one transformation makes, also for temporary ones.
@@ -41,7 +41,8 @@ impl XsltSheet {
         compile(text).map(|_| Self(text.into()))
     }
 
-    /// `parameters`: names and values for `xsl:param`.
+    /// Transforms `input` in a child process. `parameters` holds the names and values for
+    /// `xsl:param`.
     pub fn transform(
         &self,
         input: &str,
@@ -53,6 +54,7 @@ impl XsltSheet {
             .0
             .nodes;
         budget.check_limit(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
+
         let evaluation = IsolatedEvaluation::Xslt {
             sheet: self.0.to_string(),
             parameters,
@@ -73,6 +75,7 @@ pub(super) fn transform_in_process(
         Some(entry) => last.insert(entry),
         None => last.insert((sheet.to_owned(), compile(sheet)?)),
     };
+
     let values: Vec<_> = parameters
         .into_iter()
         .map(|(name, value)| (name, ParameterValue::String(value)))
@@ -90,6 +93,7 @@ fn compile(text: &str) -> Result<Stylesheet, DocumentError> {
             return Err(DocumentError::Invalid(format!("{part} does not run here")));
         }
     }
+
     let sheet = Stylesheet::compile(&document).map_err(DocumentError::invalid)?;
     Ok(sheet
         .set_max_depth(MAX_DEPTH)
@@ -106,6 +110,7 @@ fn find_unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
     if !list_contains(ELEMENTS, name) {
         return Some(format!("xsl:{name}"));
     }
+
     element.attributes.iter().find_map(|attribute| {
         let (key, value): (&str, &str) = (&attribute.name.local_name, &attribute.value);
         match (name, key) {
@@ -133,7 +138,7 @@ fn find_unsupported(document: &Document<'_>, node: NodeId) -> Option<String> {
     })
 }
 
-/// The first function of an expression that the engine lacks.
+/// Finds the first function in an expression that the engine does not support.
 fn unknown_function(expression: &str) -> Option<&str> {
     let mut quote = None;
     for (index, letter) in expression.char_indices() {

@@ -1,4 +1,4 @@
-//! Compiles a bundle into a proxy. It goes on after a problem, so that it finds all of them.
+//! Compiles a bundle into a proxy. It continues after a problem, so that it finds all of them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::policy::{CompiledPolicy, PolicyAction, TextOrRef};
 use crate::target::connection::MonitoredServers;
 use crate::variable::{MessageUse, VariableId, VariableNames};
 
-/// What a proxy is made from.
+/// The inputs from which a proxy is compiled.
 #[derive(Clone, Copy)]
 pub struct ProxySource<'a> {
     /// The variable `apiproxy.name`, and the first part of the keys of callout options.
@@ -28,7 +28,8 @@ pub struct ProxySource<'a> {
     pub files: &'a Arc<BundleFiles>,
     /// All deployed shared flows, by name.
     pub shared_flows: &'a BTreeMap<String, Arc<BundleFiles>>,
-    /// Target servers, properties and options are read from it once, while the proxy is compiled.
+    /// The environment settings. Target servers, properties and options are read from it once,
+    /// while the proxy is compiled.
     pub environment: &'a IngressEnvironment,
     /// The environment in which the proxy is deployed: the variable `environment.name`.
     pub environment_name: &'a str,
@@ -38,13 +39,13 @@ pub struct ProxySource<'a> {
 /// breakers.
 #[derive(Debug)]
 pub struct CompiledProxy {
-    /// From [`ProxySource::name`].
+    /// The name of the proxy, from [`ProxySource::name`].
     pub name: String,
-    /// From [`ProxySource::revision`].
+    /// The revision of the proxy, from [`ProxySource::revision`].
     pub revision: u32,
     /// All variables that its steps use, and which bodies they read.
     pub names: Arc<VariableNames>,
-    /// One for each proxy endpoint of the bundle.
+    /// The proxy endpoints of the bundle.
     pub endpoints: Vec<ProxyEndpoint>,
     pub(super) hooks: HookSteps,
     /// Load balancers whose servers are probed.
@@ -71,7 +72,7 @@ pub(super) struct FlowCompiler<'a> {
     pub monitored: Vec<MonitoredServers>,
 }
 
-/// `None`: the bundle has errors, which `problems` lists.
+/// Compiles a proxy. Returns `None` if the bundle has errors, which are added to `problems`.
 pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<CompiledProxy> {
     let base = BundleCompiler {
         names: VariableNames::default(),
@@ -91,12 +92,14 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
         monitored: Vec::new(),
     };
     compiler.base.names.sources.has_unknown_steps = source.files.kind == BundleKind::SharedFlow;
+
     compiler.read_policies("");
     let endpoints = compiler.compile_endpoints();
     let hooks = compiler.compile_hooks();
     compiler.warn_of_unused();
     compiler.base.warn_of_unset();
     compiler.base.set_properties();
+
     let FlowCompiler {
         base: BundleCompiler {
             names, problems, ..
@@ -117,7 +120,8 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
 }
 
 impl FlowCompiler<'_> {
-    /// The documents of a directory with the wanted root element. Other documents are reported.
+    /// Parses the documents of a directory that have the expected root element. Other documents are
+    /// reported.
     pub fn documents(
         &mut self,
         prefix: &str,
@@ -147,6 +151,7 @@ impl FlowCompiler<'_> {
                 Err(error) => self.base.problems.error(error),
             }
         }
+
         documents
     }
 
@@ -155,6 +160,7 @@ impl FlowCompiler<'_> {
         for (file, mut element) in self.documents(prefix, "policies", None) {
             self.base.problems.enter_file(&file);
             correct_policy(&mut element, self.base.problems);
+
             let name = element.attribute("name").unwrap_or_default().to_owned();
             let is_name_char = |letter: char| letter.is_alphanumeric() || " -_.$%".contains(letter);
             if name.is_empty() || name.len() > 255 || !name.chars().all(is_name_char) {
@@ -162,6 +168,7 @@ impl FlowCompiler<'_> {
                     .problems
                     .error(format!("the policy needs a name, and {name:?} is none"));
             }
+
             let entry = PolicyEntry {
                 file,
                 element,
@@ -175,7 +182,7 @@ impl FlowCompiler<'_> {
         }
     }
 
-    /// The steps below an element, such as the `Request` of a flow.
+    /// Compiles the steps below an element, such as the `Request` of a flow.
     pub(crate) fn compile_steps(
         &mut self,
         file: &str,
@@ -199,6 +206,7 @@ impl FlowCompiler<'_> {
             let Some(name) = self.resolve_policy_name(name, step.line) else {
                 continue;
             };
+
             let is_readable = self.base.problems.errors.len() == errors_before;
             if let Some(action) = self.compile_action(&name).filter(|_| is_readable) {
                 steps.push(FlowStep { condition, action });
@@ -207,11 +215,13 @@ impl FlowCompiler<'_> {
         steps
     }
 
-    /// The policy that a step means. The vendor's own samples also name policies by their files.
+    /// Resolves the policy that a step refers to. The vendor's own samples also name policies by
+    /// their files.
     fn resolve_policy_name(&mut self, reference: &str, line: usize) -> Option<String> {
         if self.policies.contains_key(reference) {
             return Some(reference.to_owned());
         }
+
         let file = format!(
             "policies/{}.xml",
             reference.strip_suffix(".xml").unwrap_or(reference)
@@ -222,6 +232,7 @@ impl FlowCompiler<'_> {
             .filter(|(_, entry)| entry.file.ends_with(&file))
             .map(|(name, _)| name)
             .min();
+
         match found {
             Some(name) => self.base.problems.warn(format!(
                 "line {line}: {reference:?} is the file of the policy {name:?}"
@@ -234,6 +245,7 @@ impl FlowCompiler<'_> {
         found.cloned()
     }
 
+    /// Compiles the policy `name` on first use, and returns its action.
     fn compile_action(&mut self, name: &str) -> Option<StepAction> {
         let entry = self.policies.get(name)?;
         if let Some((action, used)) = &entry.action {
@@ -250,6 +262,7 @@ impl FlowCompiler<'_> {
                 refuse_steps(rules, self.base.problems);
             }
         }
+
         let used_before = std::mem::take(&mut self.base.names.message_use);
         let action = match &*element.name {
             "FlowCallout" => self
@@ -263,6 +276,7 @@ impl FlowCompiler<'_> {
         {
             self.monitored.extend(callout.monitored());
         }
+
         let used = self.base.names.message_use;
         self.base.names.message_use.include(used_before);
         if let Some(entry) = self.policies.get_mut(name) {
@@ -278,6 +292,7 @@ impl FlowCompiler<'_> {
                 .error("a FlowCallout needs a SharedFlowBundle");
             return None;
         };
+
         let name = self.base.step.clone();
         let mut parameters = Vec::new();
         for parameter in element
@@ -303,6 +318,7 @@ impl FlowCompiler<'_> {
             };
             parameters.push((variable, value));
         }
+
         let failed = self.base.policy_variable("flowcallout", "failed");
         let steps = self.compile_shared_flow(&bundle);
         Some(SharedFlowCall {
@@ -337,6 +353,7 @@ impl FlowCompiler<'_> {
                 HookPoint::PreProxy | HookPoint::PreTarget => VariableId::REQUEST,
                 HookPoint::PostTarget | HookPoint::PostProxy => VariableId::RESPONSE,
             });
+
             // A request that is certain to fail must do so before its target acts.
             let point = if call.steps.is_none() {
                 HookPoint::PreProxy
@@ -354,7 +371,7 @@ impl FlowCompiler<'_> {
         hooks
     }
 
-    /// `None`: the shared flow is not deployed, or calls itself.
+    /// Compiles a shared flow on first use. Returns `None` if it is not deployed, or calls itself.
     fn compile_shared_flow(&mut self, bundle: &str) -> Option<Arc<[FlowStep]>> {
         if let Some((steps, used)) = self.compiled_shared_flows.get(bundle) {
             self.base.names.message_use.include(*used);
@@ -373,11 +390,13 @@ impl FlowCompiler<'_> {
             self.base.names.sources.has_unknown_steps = true;
             return None;
         };
+
         self.call_stack.push(bundle.to_owned());
         let used_before = std::mem::take(&mut self.base.names.message_use);
         // The shared flow has policies and resources of its own.
         let outer_files = std::mem::replace(&mut self.base.files, files.clone());
         let outer_policies = std::mem::take(&mut self.policies);
+
         let prefix = format!("{bundle}: ");
         self.read_policies(&prefix);
         let flows = self.documents(&prefix, "sharedflows", Some("SharedFlow"));
@@ -403,6 +422,7 @@ impl FlowCompiler<'_> {
                 Arc::default()
             }
         };
+
         self.base.set_properties();
         self.base.files = outer_files;
         self.policies = outer_policies;
@@ -421,6 +441,7 @@ impl FlowCompiler<'_> {
             .filter(|entry| entry.action.is_none())
             .collect();
         unused.sort_by(|left, right| left.file.cmp(&right.file));
+
         for PolicyEntry { file, element, .. } in unused {
             self.base.problems.enter_file(file);
             self.base.problems.warn("no step uses this policy");

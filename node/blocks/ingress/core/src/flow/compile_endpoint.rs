@@ -1,4 +1,4 @@
-//! Reads the endpoints of a bundle.
+//! Compiles the endpoints of a bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,13 +18,14 @@ use crate::target::{HttpConnection, TargetConnection};
 use crate::variable::VariableId;
 use crate::variable::context::ProxyIdentity;
 
-/// The longest time for a whole request.
+/// The maximum timeout of a whole request.
 const MAX_TIMEOUT_MILLIS: u64 = 300_000;
 
 /// Targets that routes can name. `None`: the target has errors.
 type KnownTargets = BTreeMap<String, Option<Arc<TargetEndpoint>>>;
 
 impl FlowCompiler<'_> {
+    /// Compiles the target endpoints, and then the proxy endpoints that route to them.
     pub fn compile_endpoints(&mut self) -> Vec<ProxyEndpoint> {
         let mut targets = KnownTargets::new();
         for (file, element) in self.documents("", "targets", Some("TargetEndpoint")) {
@@ -39,6 +40,7 @@ impl FlowCompiler<'_> {
                 self.base.problems.error(text);
             }
         }
+
         let documents = self.documents("", "proxies", Some("ProxyEndpoint"));
         if documents.is_empty() {
             self.base.problems.enter_file("proxies");
@@ -67,6 +69,7 @@ impl FlowCompiler<'_> {
             .filter_map(|route| self.compile_route(file, route, targets))
             .collect();
         self.base.names.end_flow(VariableId::REQUEST);
+
         self.base.problems.enter_file(file);
         let connection = element.child("HTTPProxyConnection");
         let path = connection.and_then(|connection| connection.child_text("BasePath"));
@@ -117,6 +120,7 @@ impl FlowCompiler<'_> {
                 ));
             }
         }
+
         let identity = ProxyIdentity {
             organization: self.source.environment.organization.clone(),
             environment: self.source.environment_name.to_owned(),
@@ -152,6 +156,7 @@ impl FlowCompiler<'_> {
         format!("TargetEndpoint {name}").clone_into(&mut self.base.step);
         let connection = TargetConnection::parse(element, &mut self.base);
         self.base.names.end_flow(VariableId::REQUEST);
+
         let connection = connection?;
         self.monitored.extend(connection.monitored());
         Some(TargetEndpoint {
@@ -172,6 +177,7 @@ impl FlowCompiler<'_> {
         let errors_before = self.base.problems.errors.len();
         let condition = self.base.condition(element);
         let name = element.attribute("name").unwrap_or_default().to_owned();
+
         let target = if let Some(target) = element.child_text("TargetEndpoint") {
             match targets.get(target) {
                 Some(endpoint) => RouteDestination::Endpoint(endpoint.clone()?),
@@ -206,6 +212,7 @@ impl FlowCompiler<'_> {
                 echoes: self.base.environment.choices.null_route_echoes,
             }
         };
+
         // A route whose condition cannot be read must not take all requests.
         (self.base.problems.errors.len() == errors_before).then_some(RouteRule {
             name,
@@ -222,7 +229,8 @@ impl FlowCompiler<'_> {
         }
     }
 
-    /// `message`: what the variable of this name means in this direction.
+    /// Compiles the flows of one direction. `message` is what the variable `message` refers to in
+    /// that direction.
     fn compile_segment(
         &mut self,
         file: &str,
@@ -234,6 +242,7 @@ impl FlowCompiler<'_> {
             self.compile_steps(file, steps)
         };
         let (pre, post) = (compile_flow("PreFlow"), compile_flow("PostFlow"));
+
         let mut flows = Vec::new();
         let elements: Vec<&XmlElement> = element
             .child("Flows")
@@ -262,6 +271,7 @@ impl FlowCompiler<'_> {
                 written_steps: written_steps(flow),
             });
         }
+
         self.base.names.end_flow(message);
         FlowSegment { pre, flows, post }
     }
@@ -283,6 +293,7 @@ impl FlowCompiler<'_> {
             // A proxy endpoint tries the last rule of the file first.
             rules.reverse();
         }
+
         let default = element.child("DefaultFaultRule");
         FaultRules {
             rules,
@@ -302,7 +313,8 @@ impl FlowCompiler<'_> {
     }
 }
 
-/// See [`ConditionalFlow::written_steps`].
+/// Collects the direction, policy name and condition of each step. See
+/// [`ConditionalFlow::written_steps`].
 fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
     let mut written = BTreeSet::new();
     for direction in ["Request", "Response"] {
@@ -321,6 +333,8 @@ fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
     written
 }
 
+/// Whether the virtual hosts of a connection require TLS.
+///
 /// Apigee's virtual host `default` speaks plain HTTP, and `secure` TLS. Any other one may have been
 /// secure as well.
 fn needs_tls(connection: &XmlElement) -> bool {

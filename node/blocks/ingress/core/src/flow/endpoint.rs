@@ -1,4 +1,4 @@
-//! Where requests enter a proxy, and where they go.
+//! Proxy endpoints, target endpoints, and the route rules between them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,8 @@ pub struct BasePath {
 }
 
 impl BasePath {
+    /// Parses a base path.
+    ///
     /// # Errors
     ///
     /// It does not begin with a slash, or has a star where none is allowed.
@@ -33,6 +35,7 @@ impl BasePath {
         let segments: Vec<_> = parts
             .map(|part| (part != "*").then(|| part.to_owned()))
             .collect();
+
         if segments.first() == Some(&None) {
             return Err("the first part cannot be *");
         }
@@ -42,7 +45,7 @@ impl BasePath {
         Ok(Self { segments })
     }
 
-    /// The rest of the path behind the base path. `None`: the path does not begin with the base
+    /// Returns the rest of `path` after the base path, or `None` if it does not begin with the base
     /// path.
     pub fn path_suffix<'a>(&self, path: &'a str) -> Option<&'a str> {
         self.path_suffix_by(path, |segment, part| segment == part)
@@ -75,7 +78,8 @@ impl BasePath {
         Some(rest)
     }
 
-    /// If several base paths match a request, the one with the highest value is used.
+    /// Returns the number of segments, and of those that are not `*`. If several base paths match a
+    /// request, the one with the highest value is used.
     pub fn specificity(&self) -> (usize, usize) {
         (self.segments.len(), self.segments.iter().flatten().count())
     }
@@ -93,29 +97,30 @@ pub struct EndpointFlows {
 pub struct ProxyEndpoint {
     /// Its names and its base path, as flow variables show them.
     pub identity: Arc<ProxyIdentity>,
-    /// The endpoint takes only requests to this host. `None`: to any host.
+    /// The only host for which the endpoint takes requests. `None` means any host.
     pub(crate) host: Option<String>,
     pub(crate) base_path: BasePath,
     pub(crate) flows: EndpointFlows,
-    /// Runs after the client has its response.
+    /// The steps that run after the client has its response.
     pub(crate) post_client: Vec<FlowStep>,
     pub(crate) routes: Vec<RouteRule>,
-    /// The time for the whole request.
+    /// The timeout of the whole request.
     pub(crate) timeout: Option<Duration>,
     /// The largest body that policies read. `None`: the node's own limit.
     pub request_bytes: Option<u64>,
-    /// The bundle names virtual hosts, and not the one for plain HTTP. No request may cross a
-    /// network unencrypted.
+    /// Whether requests must not cross a network unencrypted. This is set if the bundle names
+    /// virtual hosts, but not the one for plain HTTP.
     pub needs_tls: bool,
-    /// The node compresses its responses for clients that accept this.
+    /// Whether the node compresses its responses for clients that accept this.
     pub compresses: bool,
     pub(crate) token_sources: TokenSources,
-    /// `None`: the `Location` of a response stays as it is.
+    /// How the `Location` of a response is rewritten. `None` leaves it unchanged.
     pub(crate) redirects: Option<RouteRedirects>,
 }
 
 impl ProxyEndpoint {
-    /// A fault that comes before the flow, in the form that the clients of this endpoint expect.
+    /// Converts a fault that occurs before the flow to the form that the clients of this endpoint
+    /// expect.
     pub fn refusal(&self, fault: FlowFault) -> FlowFault {
         if self.flows.faults.is_plain {
             fault.with_plain_response()
@@ -142,13 +147,13 @@ pub struct RouteRule {
 }
 
 impl RouteRule {
-    /// The first rule that applies. If `HEAD` or the port of the host leads to a further one, that
-    /// with checks is taken.
+    /// Chooses the first rule that applies. If `HEAD` or the port of the host leads to a further
+    /// one, the rule with checks is chosen.
     ///
     /// # Errors
     ///
-    /// Another reading of the request leads to checks that the chosen rule lacks, or a condition
-    /// cannot decide.
+    /// Another reading of the request leads to checks that the chosen rule does not have, or a
+    /// condition cannot decide.
     pub(crate) fn choose<'a>(
         rules: &'a [Self],
         state: &FlowState,
@@ -161,6 +166,7 @@ impl RouteRule {
                 .map(|(rule, _)| *rule)
         };
         let covers_all = |rule: &&Self| found.iter().all(|(other, _)| rule.covers(other));
+
         match standard_rules().find(covers_all) {
             None if standard_rules().next().is_some() => Err(UndecidedCondition::Readings),
             chosen => Ok(chosen),
@@ -184,7 +190,8 @@ impl RouteRule {
 
 #[derive(Debug, Clone)]
 pub enum RouteDestination {
-    /// The proxy itself answers. `echoes`: the response begins with the headers of the request.
+    /// The proxy responds itself. If `echoes` is set, the response begins with the headers of the
+    /// request.
     None {
         echoes: bool,
     },

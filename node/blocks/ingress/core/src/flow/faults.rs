@@ -12,7 +12,7 @@ use crate::message::HttpMessage;
 use crate::outside::Outside;
 use crate::variable::{FlowState, MASK, VariableId};
 
-/// Bytes. The text of a fault may quote a whole body.
+/// The maximum length of a fault's text, which may quote a whole body.
 const MAX_TEXT_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Clone)]
@@ -26,9 +26,9 @@ pub struct FaultRule {
 pub struct FaultRules {
     pub rules: Vec<FaultRule>,
     pub default: Option<FaultRule>,
-    /// The default rule runs after another one, too.
+    /// Whether the default rule also runs after another rule.
     pub always_runs_default: bool,
-    /// They belong to a route without a bundle, whose errors are plain.
+    /// Whether the rules belong to a route without a bundle, whose errors are plain.
     pub is_plain: bool,
 }
 
@@ -36,12 +36,12 @@ pub struct FaultRules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RuleEnd {
     Done,
-    /// A RaiseFault has made another answer.
+    /// A RaiseFault has replaced the response.
     Raised,
 }
 
 impl FaultRules {
-    /// The response to the client.
+    /// Runs the fault rules for `fault`, and returns the response to the client.
     pub async fn handle(
         &self,
         fault: FlowFault,
@@ -50,6 +50,7 @@ impl FaultRules {
         trace: &mut FlowTrace,
     ) -> HttpMessage {
         let fault = budget_fault(state).unwrap_or(fault);
+
         // Fault rules have their own budget and no time limit, because those of the request may
         // have ended already.
         state.budget = state.budget.renewed(REQUEST_STEPS);
@@ -71,6 +72,7 @@ impl FaultRules {
         if !self.rules.is_empty() || self.default.is_some() {
             self.apply(state, outside, trace).await;
         }
+
         // A rule that was cut short may have been the one that hides the response of the target.
         if let Err(error) = state.budget.check() {
             return FlowFault::from(error).message();
@@ -79,10 +81,12 @@ impl FaultRules {
         response.unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR))
     }
 
+    /// Runs the first rule that applies, and then the default rule if it is due.
     async fn apply(&self, state: &mut FlowState, outside: &impl Outside, trace: &mut FlowTrace) {
         let Ok(_) = state.checkpoint().await else {
             return;
         };
+
         // The request has failed already, so a rule that depends on the reading of its path is left
         // out.
         let holds = |rule: &&FaultRule, state: &FlowState| {
@@ -93,6 +97,7 @@ impl FaultRules {
             Some(rule) => rule.run(state, outside, trace).await,
             None => RuleEnd::Done,
         };
+
         let Ok(_) = state.checkpoint().await else {
             return;
         };
@@ -126,8 +131,10 @@ impl FaultRule {
     }
 }
 
-/// If the budget has ended, this is the fault. In a response flow the client is not its cause, and
-/// must not be told to try again: the target has acted.
+/// Returns the fault for an exhausted work budget, if it is exhausted.
+///
+/// In a response flow the fault is a 502: the client is not the cause, and must not retry, because
+/// the target has acted.
 fn budget_fault(state: &FlowState) -> Option<FlowFault> {
     let fault = FlowFault::from(state.budget.check().err()?);
     let has_response =
@@ -143,8 +150,8 @@ fn budget_fault(state: &FlowState) -> Option<FlowFault> {
     })
 }
 
-/// The fault of a route. If a limit has caused it, it says after how many seconds the client may
-/// try again.
+/// Converts a fault to the plain form of routes. If a limit caused it, the response gets
+/// `Retry-After`.
 fn to_plain_fault(fault: FlowFault, state: &FlowState) -> FlowFault {
     let seconds = match fault.name() {
         "QuotaViolation" => {
@@ -158,6 +165,7 @@ fn to_plain_fault(fault: FlowFault, state: &FlowState) -> FlowFault {
         "TooManyCalls" => Some(1),
         _ => None,
     };
+
     let mut fault = fault.with_plain_response();
     if let (Some(response), Some(seconds)) = (&mut fault.response, seconds) {
         response
@@ -176,6 +184,7 @@ fn record_fault(mut fault: FlowFault, state: &mut FlowState) {
     fault
         .text
         .truncate(fault.text.floor_char_boundary(MAX_TEXT_BYTES));
+
     let category = fault.code.split('.').next().unwrap_or_default();
     let is_step = category == "steps";
     let variables = state.names().flow;

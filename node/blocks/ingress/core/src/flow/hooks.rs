@@ -21,7 +21,7 @@ impl HookSteps {
         !self.0[point as usize].is_empty()
     }
 
-    /// Whether a cache hit goes on behind a step of the last hook.
+    /// Whether a cache hit resumes after a step of the last hook.
     pub fn ends_shortcut(&self, state: &FlowState) -> bool {
         let Some(FlowShortcut::AfterStep(name)) = &state.facts.shortcut else {
             return false;

@@ -1,4 +1,4 @@
-//! The way of one request through a proxy.
+//! Runs one request through the flows of a proxy and its target.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,24 +29,24 @@ use crate::variable::{FlowState, VariableId};
 
 /// How long the target may take for a body that streams, and for the head of its response.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// Of a form that the node has read.
+/// The maximum number of parameters in a form that the node has buffered.
 const MAX_FORM_PARAMETERS: u64 = 100_000;
 
 /// A request, and what the node knows about it.
 pub struct ClientRequest {
-    /// Its path is that of the client; its suffix is what follows the base path.
+    /// The request. Its path is that of the client; its suffix is what follows the base path.
     pub message: HttpMessage,
     /// The connection on which it came.
     pub client: ClientFacts,
-    /// The path behind the base path: the variable `proxy.pathsuffix`.
+    /// The path after the base path: the variable `proxy.pathsuffix`.
     pub path_suffix: String,
-    /// The flow records its steps in [`FinishedFlow::trace`].
+    /// Whether the flow records its steps in [`FinishedFlow::trace`].
     pub is_traced: bool,
 }
 
 /// A request for which the flow has made a response.
 pub struct FinishedFlow {
-    /// What the client gets, also after a fault.
+    /// The response for the client, also after a fault.
     pub response: HttpMessage,
     /// The steps up to the response.
     pub trace: FlowTrace,
@@ -84,9 +84,11 @@ pub async fn run(
             .map(|time| now.saturating_add(time.as_millis() as i64)),
         ..FlowFacts::default()
     };
+
     let mut state = FlowState::new(proxy.names.clone(), facts, clock, budget, request.is_traced);
     state.set_message(VariableId::REQUEST, request.message);
     let mut trace = FlowTrace::default();
+
     let mut response =
         match run_endpoint(entry, &proxy.hooks, &mut state, outside, &mut trace).await {
             Ok(response) => response,
@@ -99,6 +101,7 @@ pub async fn run(
                     .await
             }
         };
+
     if let Some(redirects) = &entry.redirects
         && let Some(request) = state.message(VariableId::REQUEST)
     {
@@ -109,6 +112,7 @@ pub async fn run(
             &state.facts.path_suffix,
         );
     }
+
     if proxy.hooks.has(HookPoint::PostProxy) {
         // After a fault, this is the variable `error`.
         let ambient = state.resolve(VariableId::MESSAGE);
@@ -130,6 +134,7 @@ pub async fn run(
             }
         };
     }
+
     if let Some(headers) = state.facts.cors.take() {
         cors::add_headers(*headers, &mut response);
     }
@@ -138,6 +143,7 @@ pub async fn run(
     if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status) {
         response.content = MessageContent::Absent;
     }
+
     trace.hide_secrets(&state);
     FinishedFlow {
         response,
@@ -148,7 +154,10 @@ pub async fn run(
     }
 }
 
-/// Returns a fault of the proxy's own steps. The target's fault rules handle a fault of the target.
+/// Runs the request flows, the chosen route and the response flows.
+///
+/// Only a fault of the proxy's own steps is returned as an error. The target's fault rules handle a
+/// fault of the target.
 async fn run_endpoint(
     entry: &ProxyEndpoint,
     hooks: &HookSteps,
@@ -166,11 +175,13 @@ async fn run_endpoint(
         ));
     }
     check_form(state).await?;
+
     hooks
         .run(HookPoint::PreProxy, state, outside, trace)
         .await?;
     entry.flows.request.run(state, outside, trace).await?;
     end_request_flow(state);
+
     state.checkpoint().await?;
     let route = RouteRule::choose(&entry.routes, state)?;
     let has_response = state.facts.shortcut.is_some();
@@ -212,6 +223,7 @@ async fn run_endpoint(
             state.facts.is_at_target = false;
         }
     }
+
     state.set_ambient(VariableId::RESPONSE);
     state
         .facts
@@ -225,12 +237,14 @@ async fn run_endpoint(
             break;
         }
     }
+
     Ok(state
         .take_message(VariableId::RESPONSE)
         .unwrap_or_else(|| HttpMessage::response(StatusCode::OK)))
 }
 
-/// Policies make lists of the parameters of a form, which are many times larger than the form.
+/// Limits the number of form parameters. Policies build lists of them, which are many times larger
+/// than the form.
 async fn check_form(state: &FlowState) -> Result<(), OverBudget> {
     state.checkpoint().await?;
     let form = state
@@ -250,6 +264,7 @@ fn end_request_flow(state: &mut FlowState) {
     }
 }
 
+/// Runs the hooks and flows of a target around its call. A shortcut skips the call.
 async fn run_target(
     target: &TargetEndpoint,
     hooks: &HookSteps,
@@ -269,11 +284,13 @@ async fn run_target(
         let url = target.connection.known_url(state);
         record_target_url(state, url.as_ref());
     }
+
     hooks
         .run(HookPoint::PreTarget, state, outside, trace)
         .await?;
     target.flows.request.run(state, outside, trace).await?;
     end_request_flow(state);
+
     if state.facts.shortcut.is_none() {
         match call_target(target, state, outside, trace).await {
             Ok(response) => state.set_message(VariableId::RESPONSE, response),
@@ -288,6 +305,7 @@ async fn run_target(
             }
         }
     }
+
     state.set_ambient(VariableId::RESPONSE);
     target.flows.response.run(state, outside, trace).await?;
     hooks
@@ -295,6 +313,7 @@ async fn run_target(
         .await
 }
 
+/// Sends the request to the target, and records the call in the state and the trace.
 async fn call_target(
     target: &TargetEndpoint,
     state: &mut FlowState,
@@ -353,6 +372,7 @@ async fn call_target(
     if !call.apply_deadline(state.facts.deadline, now) {
         return Err(FlowFault::timed_out());
     }
+
     let url = call.url().cloned();
     let started_at = trace.begin(state);
     let clock = state.clock.clone();
@@ -363,6 +383,7 @@ async fn call_target(
         None => call.request_uri(),
     });
     state.record_in_trace("(answer)", || outcome.summary());
+
     let CallOutcome {
         response,
         balancing,
@@ -390,6 +411,7 @@ async fn call_target(
         }
         response => response,
     };
+
     let result = match response {
         Ok(response) => check_status(response, &properties.success),
         Err(_)
@@ -406,13 +428,13 @@ async fn call_target(
     result
 }
 
-/// A response with an error status becomes a fault. The fault contains this response for the
-/// client.
+/// Turns a response with an error status into a fault, which carries the response for the client.
 fn check_status(response: HttpMessage, success: &SuccessCodes) -> Result<HttpMessage, FlowFault> {
     let status = response.status;
     if success.contains(status.as_u16()) {
         return Ok(response);
     }
+
     let text = format!("The target has answered {}", status.as_u16());
     let fault = FlowFault::unavailable("ErrorResponseCode", status, &text, None);
     Err(FlowFault {
@@ -429,10 +451,12 @@ fn record_target_call(state: &mut FlowState, url: Option<&TargetUrl>, sent_at: i
     record_target_url(state, url);
 }
 
+/// Exposes the URL of the target in the `target.*` variables.
 fn record_target_url(state: &mut FlowState, url: Option<&TargetUrl>) {
     let (Some(target), Some(url)) = (&mut state.facts.target, url) else {
         return;
     };
+
     url.text.clone_into(&mut target.url);
     target.is_trusted = url.is_trusted;
     url.path.clone_into(&mut target.base_path);
@@ -503,8 +527,8 @@ fn call_error_to_fault(error: &CallError) -> FlowFault {
 }
 
 impl FinishedFlow {
-    /// The place of the call, if the target has a cap. The node keeps it until the body of the
-    /// answer has ended.
+    /// The concurrency permit of the call, if the target has a cap. The node holds it until the
+    /// response body has ended.
     pub fn permit(&self) -> Option<Arc<ConcurrencyPermit>> {
         self.state.facts.call_permit.clone()
     }
@@ -519,7 +543,7 @@ impl FinishedFlow {
         !self.proxy.endpoints[self.endpoint].post_client.is_empty()
     }
 
-    /// Runs these steps. Their faults appear only in a trace.
+    /// Runs the steps of the `PostClientFlow`. Their faults appear only in a trace.
     pub async fn run_post_client_flow(
         mut self,
         budget: WorkBudget,
@@ -532,6 +556,7 @@ impl FinishedFlow {
             // The client already has the body.
             response.content = MessageContent::Absent;
         }
+
         self.state.facts.sent_at = self.state.clock.now();
         self.state.facts.deadline = None;
         "PostClientFlow".clone_into(&mut self.state.facts.flow_name);
@@ -542,6 +567,7 @@ impl FinishedFlow {
         };
         self.state.set_message(ambient, response);
         self.state.set_ambient(ambient);
+
         let mut trace = self.trace;
         // The trace has the fault.
         let _ = run_steps(&entry.post_client, &mut self.state, outside, &mut trace).await;

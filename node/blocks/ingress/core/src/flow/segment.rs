@@ -15,15 +15,16 @@ pub struct ConditionalFlow {
     pub description: String,
     pub condition: Option<FlowCondition>,
     pub steps: Vec<FlowStep>,
-    /// The direction, name and condition of each step, as the bundle has them. With those of the
-    /// response, so that a request is refused before it has an effect.
+    /// The direction, name and condition of each step, as the bundle has them. It includes the
+    /// response steps, so that a request is refused before it has an effect.
     pub written_steps: BTreeSet<[String; 3]>,
 }
 
+/// The PreFlow, the conditional flows and the PostFlow of one direction.
 #[derive(Debug, Clone, Default)]
 pub struct FlowSegment {
     pub pre: Vec<FlowStep>,
-    /// Only the first flow whose condition is true runs.
+    /// The conditional flows. Only the first one whose condition is true runs.
     pub flows: Vec<ConditionalFlow>,
     pub post: Vec<FlowStep>,
 }
@@ -37,6 +38,7 @@ impl FlowSegment {
     ) -> Result<(), FlowFault> {
         "PreFlow".clone_into(&mut state.facts.flow_name);
         run_steps(&self.pre, state, outside, trace).await?;
+
         if !self.flows.is_empty() {
             state.checkpoint().await?;
         }
@@ -47,6 +49,7 @@ impl FlowSegment {
             run_steps(&flow.steps, state, outside, trace).await?;
             state.facts.flow_description.clear();
         }
+
         "PostFlow".clone_into(&mut state.facts.flow_name);
         run_steps(&self.post, state, outside, trace).await
     }
@@ -57,9 +60,9 @@ impl FlowSegment {
             || self.flows.iter().any(|flow| !flow.steps.is_empty())
     }
 
-    /// The conditional flows that run. Each direction chooses its own, unless a step has replaced
-    /// the request: then the conditions cannot see the client's verb and parameters, so the
-    /// response takes the flow of its request.
+    /// Selects the conditional flows that run. Each direction chooses its own, unless a step has
+    /// replaced the request: then the conditions cannot see the client's verb and parameters, so
+    /// the response takes the flow of its request.
     fn flows_to_run(
         &self,
         state: &mut FlowState,
@@ -75,6 +78,7 @@ impl FlowSegment {
             state.facts.chosen_flows[endpoint] = chosen.iter().filter_map(find_index).collect();
             return Ok(chosen);
         }
+
         if state.facts.is_request_replaced {
             let request_flows: Vec<_> = state.facts.chosen_flows[endpoint]
                 .iter()
@@ -85,14 +89,16 @@ impl FlowSegment {
                 return Ok(request_flows);
             }
         }
+
         self.choose(state)
     }
 
-    /// The first flow that applies. If `HEAD` or the port of the host leads to a flow with further
-    /// steps, that runs, too. If an unusual reading does, the request is refused.
+    /// Chooses the first flow that applies. If `HEAD` or the port of the host leads to a flow with
+    /// further steps, that runs, too. If a nonstandard reading does, the request is refused.
     fn choose(&self, state: &FlowState) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
         let mut found = first_applying(&self.flows, |flow| flow.condition.as_ref(), state)?;
         found.sort_by_key(|(_, readings)| !readings.has_standard());
+
         let mut chosen: Vec<&ConditionalFlow> = Vec::new();
         for (flow, readings) in found {
             let is_covered = |step| {

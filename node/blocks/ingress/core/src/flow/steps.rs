@@ -44,7 +44,7 @@ pub struct SharedFlowCall {
     pub continues_on_error: bool,
     /// Variables that are set before the steps run.
     pub parameters: Vec<(VariableId, SharedFlowParameter)>,
-    /// `None`: no such shared flow is deployed.
+    /// The steps of the shared flow, or `None` if it is not deployed.
     pub steps: Option<Arc<[FlowStep]>>,
     pub failed: VariableId,
 }
@@ -70,7 +70,8 @@ impl StepAction {
         }
     }
 
-    /// Ends the step in the budget. `size_before`: the bytes of the variables before it.
+    /// Charges the budget for the memory that the step has added. `size_before` is the size of the
+    /// variables before the step, in bytes.
     ///
     /// An error ends the flow even with `continueOnError`: a check that was cut short must not
     /// count as passed.
@@ -96,7 +97,7 @@ impl FlowStep {
         Ok(self.action.is_enabled() && applies(self.condition.as_ref(), state)?)
     }
 
-    /// Whether a shortcut leaves this step out. A shortcut ends at the step that it names.
+    /// Whether a shortcut skips this step. A shortcut ends at the step that it names.
     fn is_bypassed(&self, state: &mut FlowState) -> bool {
         let is_end = match &state.facts.shortcut {
             None | Some(FlowShortcut::AfterRequestFlow) => return false,
@@ -106,6 +107,7 @@ impl FlowStep {
                     && self.action.contains(name)
             }
         };
+
         match &self.action {
             StepAction::SharedFlow(_) => !is_end,
             StepAction::Policy(_) => {
@@ -117,7 +119,8 @@ impl FlowStep {
         }
     }
 
-    /// The callout of this step, if it belongs to `group`. `None`: to any group.
+    /// Returns the callout of this step if it belongs to `group`, or to any group if `group` is
+    /// `None`.
     fn grouped_callout(&self, group: Option<&str>) -> Option<(&CompiledPolicy, &ServiceCallout)> {
         let StepAction::Policy(policy) = &self.action else {
             return None;
@@ -149,11 +152,13 @@ pub async fn run_steps(
         {
             return Err(FlowFault::timed_out());
         }
+
         let size = state.checkpoint().await?;
         if step.is_bypassed(state) || !step.should_run(state)? {
             trace.record_skipped(step.action.name(), state);
             continue;
         }
+
         if let Some((_, callout)) = step.grouped_callout(None) {
             let group = callout.group();
             let group_len = steps[next - 1..]
@@ -174,6 +179,7 @@ pub async fn run_steps(
             next += group_len - 1;
             continue;
         }
+
         let started_at = trace.begin(state);
         let result = match &step.action {
             StepAction::Policy(policy) => policy.run(state, outside).await,
@@ -191,8 +197,7 @@ pub async fn run_steps(
     Ok(())
 }
 
-/// If the time limit of the request has passed, this is the fault, and not the failure of the
-/// policy.
+/// Replaces the fault of a policy with a timeout if the deadline of the request has passed.
 fn prefer_timeout_fault(result: Result<(), FlowFault>, state: &FlowState) -> Result<(), FlowFault> {
     let is_over = state
         .facts
@@ -207,7 +212,7 @@ fn prefer_timeout_fault(result: Result<(), FlowFault>, state: &FlowState) -> Res
     })
 }
 
-/// Sends several callouts together. Their responses are taken in the order of the steps.
+/// Sends several callouts concurrently. Their responses are taken in the order of the steps.
 async fn run_group(
     steps: &[FlowStep],
     state: &mut FlowState,
@@ -227,11 +232,13 @@ async fn run_group(
             Err(fault) => first_fault = first_fault.or(policy.end(Err(fault), state).err()),
         }
     }
+
     let clock = state.clock.clone();
     let calls = prepared
         .iter()
         .map(|(_, callout, call)| callout.send(call, &*clock, outside));
     let outcomes = join_all(calls).await;
+
     for ((policy, callout, _), outcome) in prepared.into_iter().zip(outcomes) {
         let finished = callout.finish(&policy.name, outcome, state);
         let result = policy.end(finished, state);
@@ -257,6 +264,7 @@ impl SharedFlowCall {
             };
             state.set(*variable, value);
         }
+
         let result = match &self.steps {
             Some(steps) => run_steps(steps, state, outside, trace).await,
             None => {
@@ -268,6 +276,7 @@ impl SharedFlowCall {
                 ))
             }
         };
+
         state.set(self.failed, result.is_err());
         match result {
             Err(fault) if self.continues_on_error && !fault.is_ambiguous => Ok(()),

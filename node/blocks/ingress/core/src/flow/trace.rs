@@ -5,10 +5,10 @@ use serde::Serialize;
 use crate::fault::FlowFault;
 use crate::variable::{FlowState, MASK};
 
-/// Further steps are left out.
+/// The maximum number of steps in a trace. Further steps are omitted.
 const MAX_STEPS: usize = 500;
 
-/// What one step has done. The JSON of a trace has these fields.
+/// The record of one step. The JSON of a trace has these fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TracedStep {
@@ -16,13 +16,13 @@ pub struct TracedStep {
     pub flow: String,
     /// The name of its policy.
     pub step: String,
-    /// The step did not run: its condition is false, or it is disabled.
+    /// Whether the step was skipped because its condition is false or it is disabled.
     pub skipped: bool,
-    /// Milliseconds since the request came.
+    /// The start of the step, in milliseconds since the request arrived.
     pub begun: i64,
-    /// Milliseconds.
+    /// The duration of the step, in milliseconds.
     pub took: i64,
-    /// Why it has failed. `None`: it has not.
+    /// The text of the fault, if the step failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
     /// The variables that it has read.
@@ -49,9 +49,9 @@ impl TracedStep {
 /// A variable as a step has seen or left it. The values of secrets are hidden.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TracedVariable {
-    /// Such as `request.header.accept`.
+    /// The name, such as `request.header.accept`.
     pub name: String,
-    /// Missing: the variable has no value.
+    /// The value, if the variable has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }
@@ -59,12 +59,12 @@ pub struct TracedVariable {
 /// The steps so far. Empty if the request is not traced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FlowTrace {
-    /// In the order in which they ended.
+    /// The steps, in the order in which they ended.
     pub steps: Vec<TracedStep>,
 }
 
 impl FlowTrace {
-    /// The time at which a step begins.
+    /// Returns the start time for a step, or 0 if the request is not traced.
     pub(crate) fn begin(&self, state: &FlowState) -> i64 {
         if state.is_traced() {
             state.clock.now()
@@ -120,6 +120,7 @@ impl FlowTrace {
         if self.steps.len() >= MAX_STEPS {
             return;
         }
+
         let accessed_variables = |is_write: bool| {
             let chosen = accesses.iter().filter(|access| access.is_write == is_write);
             chosen
@@ -129,6 +130,7 @@ impl FlowTrace {
                 })
                 .collect()
         };
+
         self.steps.push(TracedStep {
             flow: state.facts.flow_name.clone(),
             step: step.to_owned(),

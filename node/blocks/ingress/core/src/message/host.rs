@@ -4,13 +4,16 @@
 
 use std::net::Ipv6Addr;
 
-/// `name` or `name:port`: in small letters, and without a dot at the end of the name. A request may
-/// have no host. `None`: servers may find different names in it, as in `a@b`, `a,b` or `a:x`.
+/// Normalizes a host to `name` or `name:port`, in lower case and without a trailing dot in the
+/// name. An empty host is valid.
+///
+/// Returns `None` if servers may find different names in it, as in `a@b`, `a,b` or `a:x`.
 pub fn normalized_host(host: &[u8]) -> Option<String> {
     let host = std::str::from_utf8(host).ok()?;
     if host.is_empty() {
         return Some(String::new());
     }
+
     let (name, port) = host.split_at(host_name(host).len());
     let name = if let Some(address) = name.strip_prefix('[') {
         format!("[{}]", address.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?)
@@ -22,6 +25,7 @@ pub fn normalized_host(host: &[u8]) -> Option<String> {
             .all(is_label)
             .then(|| name.to_ascii_lowercase())?
     };
+
     match port.trim_start_matches(':') {
         "" => Some(name),
         port => Some(format!("{name}:{}", port.parse::<u16>().ok()?)),

@@ -4,7 +4,7 @@
 
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Everything else is escaped.
+/// The characters that are escaped in a name or a value: all but letters, digits and `-._~`.
 const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -48,7 +48,7 @@ pub(crate) fn add(text: &mut String, name: &str, value: &str) {
     text.push_str(&format!("{}={}", encode(name), encode(value)));
 }
 
-/// `nth`: only this one of the values, from 1.
+/// Removes all values of a name, or only the `nth` one, counted from 1.
 pub(crate) fn remove(text: &mut String, name: &str, nth: Option<usize>) {
     let mut found = 0;
     let is_kept = |part: &&str| {

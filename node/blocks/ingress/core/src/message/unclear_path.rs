@@ -6,16 +6,16 @@
 
 use callboard_policy::path_readings::{self, AmbiguousPath};
 
-/// In small letters, because a policy may have changed the case.
+/// A path with several readings. It is stored in lower case, because a policy may change the case.
 #[derive(Debug, Clone)]
 pub(crate) struct UnclearPath {
     whole: String,
-    /// The part behind the base path.
+    /// The part after the base path.
     suffix: String,
 }
 
 impl UnclearPath {
-    /// `None`: all servers read the path as it is written.
+    /// Records an ambiguous path. Returns `None` if all servers read the path as it is written.
     pub fn detect(path: &str, suffix: &str) -> Option<Self> {
         (!path_readings::is_plain(path)).then(|| Self {
             whole: path.to_ascii_lowercase(),
@@ -33,6 +33,7 @@ impl UnclearPath {
         let mut paths = [&self.whole, &self.suffix]
             .into_iter()
             .filter(|path| !path_readings::is_plain(path));
+
         if let Some((start, length)) =
             paths.find_map(|path| Some((lowercase.find(&**path)?, path.len())))
         {

@@ -19,6 +19,7 @@ use crate::variable::context::uuid;
 /// The longest key or secret that an operator can import, in bytes.
 const MAX_KEY_BYTES: usize = 2_048;
 
+/// Handles `apps`, the read-only view of the apps of all developers.
 pub(super) fn handle_all_apps(
     organization: &Organization,
     call: &OrganizationCall<'_>,
@@ -38,6 +39,7 @@ pub(super) fn handle_all_apps(
     }
 }
 
+/// Handles `developers` and the paths below it.
 pub(super) fn handle_developers(
     organization: &mut Organization,
     call: &OrganizationCall<'_>,
@@ -47,6 +49,7 @@ pub(super) fn handle_developers(
     let Organization {
         developers, apps, ..
     } = organization;
+
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
             "GET" => call.list_response(
@@ -70,6 +73,7 @@ pub(super) fn handle_developers(
             _ => Err(call.unknown_route()),
         };
     };
+
     let developer = directory
         .developer(name)
         .ok_or_else(|| not_found("developer", name))?;
@@ -77,6 +81,7 @@ pub(super) fn handle_developers(
     if let ["apps", rest @ ..] = rest {
         return handle_developer_apps(apps, &email, call, &directory, rest);
     }
+
     let index = developers
         .iter()
         .position(|entry| entry.developer_id == developer.developer_id);
@@ -85,6 +90,7 @@ pub(super) fn handle_developers(
             "the developer {name} belongs to the environment file"
         ))
     })?;
+
     match (call.verb, rest, call.parameter("action")) {
         ("GET", [], _) => {}
         ("POST", [], Some("active")) => developers[index].status = DeveloperStatus::Active,
@@ -110,6 +116,7 @@ pub(super) fn handle_developers(
     ok(developer_json(&developers[index], &directory))
 }
 
+/// Returns `before` updated with the body of the request.
 fn updated_developer(
     before: &AppDeveloper,
     call: &OrganizationCall<'_>,
@@ -123,6 +130,7 @@ fn updated_developer(
     {
         return Err(already_exists("developer", &email));
     }
+
     Ok(AppDeveloper {
         email,
         developer_id: before.developer_id.clone(),
@@ -136,7 +144,7 @@ fn updated_developer(
     })
 }
 
-/// `email`: of the developer, in small letters.
+/// Handles the `apps` of the developer with this lower-case `email`.
 fn handle_developer_apps(
     apps: &mut Vec<DeveloperApp>,
     email: &str,
@@ -179,12 +187,14 @@ fn handle_developer_apps(
             _ => Err(call.unknown_route()),
         };
     };
+
     let is_requested =
         |app: &DeveloperApp| app.developer == email && (app.name == *name || app.app_id == *name);
     let index = apps
         .iter()
         .position(is_requested)
         .ok_or_else(|| not_found("app", name))?;
+
     match (call.verb, rest, requested_status(call)?) {
         ("GET", [], _) => {}
         ("POST", [], Some(status)) => apps[index].status = status,
@@ -201,7 +211,7 @@ fn handle_developer_apps(
     ok(app_json(&apps[index], directory))
 }
 
-/// The status that the parameter `action` asks for.
+/// Parses the status that the `action` parameter requests.
 fn requested_status(
     call: &OrganizationCall<'_>,
 ) -> Result<Option<ApprovalStatus>, OrganizationError> {
@@ -213,7 +223,8 @@ fn requested_status(
     }
 }
 
-/// A POST makes a new key. A PUT makes one only for products that no key of the app has.
+/// Applies the request body to an app. A POST creates a new key. A PUT creates one only for
+/// products that no key of the app has.
 fn update_app(
     app: &mut DeveloperApp,
     call: &OrganizationCall<'_>,
@@ -225,6 +236,7 @@ fn update_app(
     app.scopes = field(&body, "scopes")?;
     app.status = field::<Option<ApprovalStatus>>(&body, "status")?.unwrap_or(app.status);
     app.last_modified_at = call.clock.now();
+
     let random = || format!("{:032x}", call.clock.random());
     let mut key = new_key(
         random(),
@@ -234,6 +246,7 @@ fn update_app(
     );
     update_key(&mut key, &body, directory)?;
     key.attributes.0.clear();
+
     if call.verb == "PUT" {
         let existing: Vec<&KeyProduct> = app
             .credentials
@@ -249,6 +262,7 @@ fn update_app(
     Ok(())
 }
 
+/// Handles the `keys` of an app.
 fn handle_keys(
     keys: &mut Vec<AppCredential>,
     call: &OrganizationCall<'_>,
@@ -270,6 +284,7 @@ fn handle_keys(
         {
             return Err(already_exists("key", "with this text"));
         }
+
         let lifetime =
             parse_lifetime(&body, "expiresInSeconds")?.map(|seconds| seconds.saturating_mul(1_000));
         let mut key = new_key(id, secret, lifetime, call.clock.now());
@@ -278,11 +293,13 @@ fn handle_keys(
         keys.push(key.clone());
         return created(json!(key));
     }
+
     let (id, rest) = path.split_first().ok_or_else(|| call.unknown_route())?;
     let index = keys
         .iter()
         .position(|key| key.consumer_key.text() == Some(*id));
     let index = index.ok_or_else(|| not_found("key", "with this text"))?;
+
     match (call.verb, rest, requested_status(call)?) {
         ("GET", [], _) => {}
         ("POST", [], Some(status)) => keys[index].status = status,
@@ -304,7 +321,7 @@ fn handle_keys(
     ok(json!(keys[index]))
 }
 
-/// `lifetime`: in milliseconds.
+/// Creates an approved key without products. `lifetime` is in milliseconds.
 fn new_key(id: String, secret: String, lifetime: Option<i64>, now: i64) -> AppCredential {
     AppCredential {
         consumer_key: EnvironmentValue::Text(id),
@@ -340,6 +357,7 @@ fn update_key(
             key.api_products.push(KeyProduct { apiproduct, status });
         }
     }
+
     if let Some(scopes) = field(body, "scopes")? {
         key.scopes = scopes;
     }
@@ -349,7 +367,8 @@ fn update_key(
     Ok(())
 }
 
-/// The number in a field. `None`: it is missing or negative, so the key never expires.
+/// Parses the lifetime in a field. Returns `None` if it is missing or negative: the key never
+/// expires.
 fn parse_lifetime(body: &Value, name: &str) -> Result<Option<i64>, OrganizationError> {
     let Some(text) = field::<Option<String>>(body, name)? else {
         return Ok(None);
@@ -360,8 +379,8 @@ fn parse_lifetime(body: &Value, name: &str) -> Result<Option<i64>, OrganizationE
     Ok((number >= 0).then_some(number))
 }
 
-/// The key or the secret of the body, or a random one. XML must not change it, so that traces can
-/// find and hide it.
+/// Returns the key or the secret from the body, or a random one. It must not need XML escapes, so
+/// that traces can find and hide it.
 fn import_or_generate(
     body: &Value,
     name: &str,
@@ -374,6 +393,7 @@ fn import_or_generate(
             "{name} has at most {MAX_KEY_BYTES} characters, without blanks and <>&\"'"
         )));
     }
+
     Ok(if text.is_empty() {
         format!("{:032x}", call.clock.random())
     } else {

@@ -17,28 +17,28 @@ pub type WrittenEntries = BTreeMap<String, Option<String>>;
 
 /// A request of the management API.
 pub struct OrganizationCall<'a> {
-    /// Every verb but `GET` changes the organization.
+    /// The HTTP method. Every verb but `GET` changes the organization.
     pub verb: &'a str,
-    /// The decoded segments behind the name of the organization.
+    /// The decoded path segments after the name of the organization.
     pub path: &'a [&'a str],
     /// The decoded parameters.
     pub query: &'a [(String, String)],
-    /// JSON, XML, or nothing.
+    /// The body: JSON, XML, or empty.
     pub body: &'a [u8],
     /// The environment file.
     pub file: &'a IngressEnvironment,
-    /// Its random numbers become keys and secrets.
+    /// The source of time, and of the random numbers that become keys and secrets.
     pub clock: &'a dyn FlowClock,
-    /// Of the map that [`OrganizationCall::map`] names.
+    /// The entries that flows have written to the map that [`OrganizationCall::map`] names.
     pub written: &'a WrittenEntries,
 }
 
 /// The response to an [`OrganizationCall`] that has succeeded.
 #[derive(Debug)]
 pub struct OrganizationResponse {
-    /// 200, or 201 for something new.
+    /// The status: 200, or 201 if an entity was created.
     pub status: StatusCode,
-    /// In the shape of the vendor's API.
+    /// The body, in the shape of the vendor's API.
     pub body: Value,
     /// Keys of [`OrganizationCall::written`] that the node must remove. Otherwise they would hide
     /// the change.
@@ -74,7 +74,8 @@ impl OrganizationCall<'_> {
         documents::parse_fields(self.body).map_err(invalid)
     }
 
-    /// The text does not show the path, which may have a key.
+    /// Returns the 404 error for an unknown route. Its text omits the path, which may contain a
+    /// key.
     pub(super) fn unknown_route(&self) -> OrganizationError {
         OrganizationError(
             StatusCode::NOT_FOUND,
@@ -82,7 +83,8 @@ impl OrganizationCall<'_> {
         )
     }
 
-    /// The names of entities, or with `expand=true` the entities themselves in the field `title`.
+    /// Responds with the names of entities, or with `expand=true` the entities themselves in the
+    /// field `title`.
     pub(super) fn list_response(
         &self,
         title: &str,
@@ -97,7 +99,7 @@ impl OrganizationCall<'_> {
         ))
     }
 
-    /// Answers below the `attributes` of a product, a developer or an app.
+    /// Handles the `attributes` of a product, a developer or an app.
     pub(super) fn handle_attributes(
         &self,
         attributes: &mut EntityAttributes,
@@ -109,6 +111,7 @@ impl OrganizationCall<'_> {
                 .iter()
                 .position(|attribute| attribute.name == *name)
         });
+
         match (self.verb, rest, position) {
             ("GET", [], _) => ok(json!({ "attribute": attributes })),
             ("POST" | "PUT", [], _) => {
@@ -134,7 +137,7 @@ impl OrganizationCall<'_> {
     }
 }
 
-/// A field of a body, or its default if the body lacks it.
+/// Deserializes a field of a body, or returns its default if it is missing.
 pub(super) fn field<T: DeserializeOwned + Default>(
     body: &Value,
     name: &str,
@@ -145,7 +148,7 @@ pub(super) fn field<T: DeserializeOwned + Default>(
     T::deserialize(value).map_err(|error| invalid(format!("{name}: {error}")))
 }
 
-/// A field that becomes a segment of paths.
+/// Reads and validates a field that is used as a path segment.
 pub(super) fn name_field(body: &Value, name: &str) -> Result<String, OrganizationError> {
     let text: String = field(body, name)?;
     if text.is_empty() || text.len() > 255 || text.contains(char::is_control) {

@@ -1,5 +1,5 @@
-//! Entities as the vendor writes them. Its XML has the fields of its JSON with a capital first
-//! letter, and each list is an element around its items.
+//! Converts entities to and from the vendor's formats. Its XML has the fields of its JSON with a
+//! capital first letter, and each list is an element around its items.
 
 use callboard_util::work::parse_json;
 use serde_json::{Map, Value, json};
@@ -43,8 +43,8 @@ pub(crate) fn app_json(app: &DeveloperApp, directory: &ClientDirectory) -> Value
     document
 }
 
-/// The fields of a body in JSON or XML. Clients write `5` or `"5"`, so all simple values become
-/// texts.
+/// Parses the fields of a body in JSON or XML. Clients write `5` or `"5"`, so all simple values
+/// become texts.
 pub(super) fn parse_fields(body: &[u8]) -> Result<Value, String> {
     let text = std::str::from_utf8(body)
         .map_err(|error| error.to_string())?
@@ -56,6 +56,7 @@ pub(super) fn parse_fields(body: &[u8]) -> Result<Value, String> {
             parse_json(text.as_bytes()).map_err(|error| format!("the body is no JSON: {error}"))?,
         ),
     };
+
     if value.is_object() {
         Ok(value)
     } else {
@@ -63,6 +64,7 @@ pub(super) fn parse_fields(body: &[u8]) -> Result<Value, String> {
     }
 }
 
+/// Converts booleans and numbers to strings, and drops null fields.
 fn stringify_scalars(value: Value) -> Value {
     match value {
         Value::Bool(_) | Value::Number(_) => Value::String(value.to_string()),
@@ -94,6 +96,7 @@ fn from_xml(element: &XmlElement) -> Value {
             (!element.is_blank()).then(|| ("value".to_owned(), json!(element.trimmed_text()))),
         );
     }
+
     for child in &element.children {
         let name = map_first_char(&child.name, char::to_ascii_lowercase);
         if LISTS.iter().any(|(list, _)| *list == name) && child.trimmed_text().is_empty() {
@@ -106,6 +109,7 @@ fn from_xml(element: &XmlElement) -> Value {
             fields.insert(name, from_xml(child));
         }
     }
+
     Value::Object(fields)
 }
 
@@ -119,7 +123,7 @@ fn map_first_char(name: &str, change: fn(&char) -> char) -> String {
         .collect()
 }
 
-/// An entity as an element with this name.
+/// Converts an entity to an element with this name.
 pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
     let mut element = XmlElement {
         name: name.to_owned(),
@@ -131,6 +135,7 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
             .map_or_else(|| value.to_string(), str::to_owned);
         return element;
     };
+
     // Below `OperationGroup` the vendor keeps the names of JSON, and repeats an element for each
     // item of a list.
     let is_plain = ["OperationGroup", "operationConfigs", "operations", "quota"].contains(&name);
@@ -161,5 +166,6 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
             (None, _) => element.children.push(to_xml(&child_name, value)),
         }
     }
+
     element
 }

@@ -22,6 +22,7 @@ pub(super) fn handle(
         .into_iter()
         .find(|point| point.name() == name);
     let point = point.ok_or_else(|| not_found("flow hook", name))?;
+
     let is_requested =
         |attached: &AttachedHook| attached.environment == environment && attached.point == point;
     match call.verb {
@@ -43,6 +44,7 @@ pub(super) fn handle(
         }
         _ => return Err(call.unknown_route()),
     }
+
     let mut document = hooks
         .iter()
         .find(|attached| is_requested(attached))

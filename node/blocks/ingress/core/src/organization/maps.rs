@@ -2,7 +2,7 @@
 //!
 //! Operators put passwords into maps. So their values are in the organization, which readers cannot
 //! see, and not in the state of the cluster, where flows write. Of these two values of a key, the
-//! later one counts.
+//! later one wins.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ const KIND: &str = "key value map";
 
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 pub(super) struct ManagedMap {
-    /// Empty: all environments.
+    /// The environment of the map. Empty means all environments.
     place: String,
-    /// As in a [`ScopedKey`].
+    /// The scope, as in a [`ScopedKey`].
     scope: String,
     name: String,
     entries: BTreeMap<String, String>,
@@ -64,6 +64,7 @@ impl OrganizationCall<'_> {
         else {
             return None;
         };
+
         let store = match rest.first() {
             Some(name) => (*name).to_owned(),
             None => name_field(&self.parse_body().ok()?, "name").ok()?,
@@ -93,6 +94,7 @@ pub(super) fn handle(
         maps.iter()
             .position(|map| is_in_scope(map) && map.name == name)
     };
+
     let Some((name, rest)) = path.split_first() else {
         return match call.verb {
             "GET" => ok(Value::Array(
@@ -123,6 +125,7 @@ pub(super) fn handle(
             _ => Err(call.unknown_route()),
         };
     };
+
     let index = find(name).ok_or_else(|| not_found(KIND, name))?;
     let current = maps[index].effective_entries(call);
     let get_value = |key: &str| current.get(key).ok_or_else(|| not_found("entry", key));
@@ -165,7 +168,7 @@ pub(super) fn handle(
 }
 
 impl ManagedMap {
-    /// Its entries with the changes of flows.
+    /// Returns the entries, with the writes of flows applied.
     fn effective_entries(&self, call: &OrganizationCall<'_>) -> BTreeMap<String, String> {
         let mut entries = self.entries.clone();
         for (key, value) in call.written {
@@ -194,6 +197,7 @@ impl ManagedMap {
     }
 }
 
+/// Adds to `response` the keys that flows have written and that this request overrides.
 fn with_replaced_keys(
     response: OrganizationResult,
     call: &OrganizationCall<'_>,

@@ -53,6 +53,7 @@ pub(super) fn handle(
             _ => Err(call.unknown_route()),
         };
     };
+
     let index = products
         .iter()
         .position(|product| product.name == *name)
@@ -87,11 +88,13 @@ pub(super) fn handle(
     }
 }
 
-/// An unknown field is an error: a product whose limits are misspelled would allow everything.
+/// Parses and validates a product. An unknown field is an error: a product whose limits are
+/// misspelled would allow everything.
 fn parse_product(name: String, mut body: Value, now: i64) -> Result<ApiProduct, OrganizationError> {
     if let Some(fields) = body.as_object_mut() {
         fields.retain(|field, _| !IGNORED.contains(&field.as_str()));
     }
+
     let product = ApiProduct::deserialize(&body).map_err(|error| invalid(error.to_string()))?;
     let product = ApiProduct {
         name,

@@ -14,7 +14,7 @@ const KIND: &str = "target server";
 
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 pub(super) struct ManagedServer {
-    /// Empty: all environments.
+    /// The environment of the server. Empty means all environments.
     place: String,
     server: TargetServer,
 }
@@ -42,6 +42,7 @@ pub(super) fn handle(
             .iter()
             .position(|managed| is_visible(managed) && managed.server.name == name)
     };
+
     match (call.verb, path) {
         ("GET", []) => call.list_response(
             "targetServer",
@@ -59,6 +60,7 @@ pub(super) fn handle(
             if is_in_file || find(&server.name).is_some() {
                 return Err(already_exists(KIND, &server.name));
             }
+
             let response = server_json(&server);
             servers.push(ManagedServer {
                 place: place.to_owned(),
@@ -90,6 +92,7 @@ fn parse_server(name: String, body: &Value) -> Result<TargetServer, Organization
     let port = field::<String>(body, "port")?
         .parse()
         .map_err(|_| invalid("port needs a number up to 65535"))?;
+
     let ssl_info = ["sSLInfo", "sslInfo"]
         .into_iter()
         .find_map(|name| body.get(name))
@@ -99,6 +102,7 @@ fn parse_server(name: String, body: &Value) -> Result<TargetServer, Organization
             "a target server cannot have a commonName here; put it into the SSLInfo of the bundle",
         ));
     }
+
     let store = |name: &str| {
         field::<String>(ssl_info, name).map(|text| Some(text).filter(|text| !text.is_empty()))
     };
@@ -117,6 +121,7 @@ fn parse_server(name: String, body: &Value) -> Result<TargetServer, Organization
         true if stores != ServerStores::default() => ServerTls::Stores(stores),
         is_on => ServerTls::Switch(is_on),
     };
+
     Ok(TargetServer {
         name,
         host,
@@ -135,6 +140,7 @@ fn server_json(server: &TargetServer) -> Value {
         tls,
     } = server;
     let mut document = json!({ "name": name, "host": host, "port": port, "isEnabled": is_enabled, "protocol": "HTTP" });
+
     if let ServerTls::Stores(stores) = tls {
         document["sSLInfo"] = json!(stores);
     }

@@ -22,18 +22,18 @@ pub enum SyslogTransport {
     Udp,
     /// A line feed ends each line (RFC 6587, section 3.4.2).
     Tcp,
-    /// The same with TLS.
+    /// Like `Tcp`, but over TLS.
     Tls(TlsChoice),
 }
 
 /// A server that a bundle names.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SyslogServer {
-    /// A name or an address, in small letters.
+    /// A name or an address, in lower case.
     pub host: String,
-    /// 514, unless the bundle names another one.
+    /// The port: 514, unless the bundle names another one.
     pub port: u16,
-    /// From `Protocol` and `SSLInfo`.
+    /// The transport, from `Protocol` and `SSLInfo`.
     pub transport: SyslogTransport,
 }
 

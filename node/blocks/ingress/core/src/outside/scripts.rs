@@ -1,4 +1,5 @@
-//! What scripts need from the node: a realm, an end, and calls that go on while the script does.
+//! The interfaces through which scripts use the node: a realm, cancellation, and calls that run
+//! concurrently with the script.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,15 +16,15 @@ pub type ScriptWork = Box<
 
 /// One run of a `Javascript` policy.
 pub struct ScriptStep {
-    /// It counts from the start of the script, and includes the waits for calls.
+    /// The time limit. It counts from the start of the script, and includes the waits for calls.
     pub time_limit: Duration,
-    /// It blocks its thread.
+    /// The work to run. It blocks its thread.
     pub work: ScriptWork,
 }
 
 /// The node, as the thread of a script sees it.
 pub trait ScriptRunner {
-    /// Whether the script has passed a limit, or the client has left.
+    /// Whether the script has passed a limit, or the client has disconnected.
     fn must_end(&self) -> bool;
 
     /// Begins a call, and returns its number. `None`: the scripts of this request have made too
@@ -34,7 +35,7 @@ pub trait ScriptRunner {
     ///
     /// # Errors
     ///
-    /// There is no room. The script must end.
+    /// The body memory is exhausted. The script must end.
     fn hold_written(&self, bytes: u64) -> Result<(), ScriptFailure>;
 
     /// Blocks until a call of this request ends. `None`: the time has passed, or the script must
@@ -49,7 +50,7 @@ pub trait ScriptOutside {
     ///
     /// # Errors
     ///
-    /// The script fails, its time limit passes, or the node has no room for it.
+    /// The script fails, its time limit passes, or the node has no capacity for it.
     fn run_script(
         &self,
         step: ScriptStep,

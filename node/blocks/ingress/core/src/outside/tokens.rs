@@ -8,16 +8,16 @@ use bytes::Bytes;
 /// A value of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredToken {
-    /// The store does not interpret it.
+    /// The value, which is opaque to the store.
     pub value: Bytes,
-    /// Changes with each write of the key.
+    /// The revision, which changes with each write of the key.
     pub revision: u64,
 }
 
 /// How old the result of a read may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenFreshness {
-    /// It includes every write that was acknowledged before.
+    /// The result includes every write that was acknowledged before.
     Latest,
     /// A value may be less than a second old. An absent key is as with `Latest`, so a new token is
     /// valid at once.
@@ -29,28 +29,28 @@ pub enum TokenFreshness {
 /// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenWrite {
-    /// It contains a hash, and never the token.
+    /// The key. It contains a hash, never the token.
     pub key: String,
     /// The revision that the key must have. `None`: it must be absent.
     pub replaces: Option<u64>,
-    /// A write also counts as done if the key has exactly this value.
+    /// The new value. A write also counts as done if the key has exactly this value.
     pub value: Bytes,
     /// When the store forgets the key, in milliseconds since 1970.
     pub kept_until: i64,
 }
 
-/// The cluster has not answered in time. A write may have had its effect.
+/// The cluster did not respond in time. A write may still have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("The store of tokens is not available")]
 pub struct TokenStoreUnavailable;
 
 /// The tokens of the environment in which a flow runs.
 pub trait TokenStore: Send + Sync {
-    /// `None`: the key is absent.
+    /// Reads a key. Returns `None` if it is absent.
     ///
     /// # Errors
     ///
-    /// The cluster does not answer. An older value is never returned instead, because it may be
+    /// The cluster does not respond. An older value is never returned instead, because it may be
     /// revoked.
     fn read_token(
         &self,
@@ -58,11 +58,12 @@ pub trait TokenStore: Send + Sync {
         freshness: TokenFreshness,
     ) -> impl Future<Output = Result<Option<StoredToken>, TokenStoreUnavailable>> + Send;
 
-    /// `true`: the value is on disk. `false`: the key has another revision.
+    /// Writes a key by compare-and-set. Returns `true` once the value is on disk, and `false` if
+    /// the key has another revision.
     ///
     /// # Errors
     ///
-    /// The cluster does not answer.
+    /// The cluster does not respond.
     fn write_token(
         &self,
         write: TokenWrite,

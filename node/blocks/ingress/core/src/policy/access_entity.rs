@@ -25,7 +25,7 @@ enum EntityKind {
     Developer,
 }
 
-/// What the text of an identifier is.
+/// The property by which an identifier selects an entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EntityLookup {
     ProductName,
@@ -40,14 +40,14 @@ enum EntityLookup {
 #[derive(Debug, Clone)]
 pub struct AccessEntity {
     kind: EntityKind,
-    /// The entity must match all of them.
+    /// The identifiers, all of which the entity must match.
     identifiers: Vec<(EntityLookup, TextOrRef)>,
     is_json: bool,
     target: VariableId,
 }
 
 impl AccessEntity {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let entity_type = element
             .child("EntityType")
@@ -70,6 +70,7 @@ impl AccessEntity {
                 return None;
             }
         };
+
         let secondary = element
             .children_named("SecondaryIdentifiers")
             .flat_map(|list| list.children_named("SecondaryIdentifier"));
@@ -108,6 +109,7 @@ impl AccessEntity {
             ));
             return None;
         }
+
         let is_json = element
             .child_text("OutputFormat")
             .is_some_and(|format| format.eq_ignore_ascii_case("json"));
@@ -131,6 +133,7 @@ impl AccessEntity {
             state.unset(self.target);
             return;
         };
+
         for key in entity["credentials"]
             .as_array()
             .into_iter()
@@ -144,6 +147,7 @@ impl AccessEntity {
                 state.hide(secret);
             }
         }
+
         let mut element = to_xml(root, &entity);
         element.attributes.extend(
             entity["name"]
@@ -155,6 +159,7 @@ impl AccessEntity {
             &element,
             state,
         );
+
         let (content_type, text) = match self.is_json {
             true => ("application/json", entity.to_string()),
             false => ("application/xml", render_xml(&element)),
@@ -179,7 +184,7 @@ impl EntityQuery {
             .map(|(_, text)| text.as_str())
     }
 
-    /// The entity, and the name of its element.
+    /// Finds the entity, and returns it with the name of its XML element.
     fn find(&self, kind: EntityKind, directory: &ClientDirectory) -> Option<(&'static str, Value)> {
         let is_primary =
             |wanted: EntityLookup| self.0.first().is_some_and(|(lookup, _)| *lookup == wanted);
@@ -246,6 +251,7 @@ impl EntityQuery {
             Some(developer) => Some(directory.developer(developer)?),
             None => None,
         };
+
         apps.iter().find(|app| {
             id.is_none_or(|id| app.app_id == id)
                 && name.is_none_or(|name| app.name == name)
@@ -259,6 +265,7 @@ fn set_children(name: &str, element: &XmlElement, state: &mut FlowState) {
     if element.children.is_empty() {
         state.set_named(name, element.text.as_str());
     }
+
     let mut siblings = 0;
     for (index, child) in element.children.iter().enumerate() {
         let has_same_name = |other: usize| {

@@ -15,9 +15,9 @@ pub const KIND: (&str, &str) = ("assignmessage", "AssignMessage");
 #[derive(Debug, Clone)]
 pub struct AssignedMessage {
     variable: VariableId,
-    /// `createNew`. `None`: only if the variable is unset.
+    /// The attribute `createNew`. Without it, a message is created only if the variable is unset.
     is_new: Option<bool>,
-    /// `type`. `None`: the variable or the current direction of the flow decides.
+    /// The attribute `type`. Without it, the variable or the current direction of the flow decides.
     kind: Option<MessageKind>,
 }
 
@@ -41,6 +41,7 @@ impl AssignedMessage {
             None => None,
         };
         let is_new = element.and_then(|element| element.attribute("createNew"));
+
         Self {
             variable: name.map_or(VariableId::MESSAGE, |name| compiler.output(name)),
             is_new: is_new.map(|text| parse_bool(text) == Some(true)),
@@ -48,8 +49,8 @@ impl AssignedMessage {
         }
     }
 
-    /// Without a name, `AssignTo` means the current message. But a new response never replaces the
-    /// request.
+    /// Resolves the variable to change. Without a name, `AssignTo` means the current message. But a
+    /// new response never replaces the request.
     fn variable(&self, state: &FlowState) -> VariableId {
         let makes_response = self.is_new == Some(true) && self.kind == Some(MessageKind::Response);
         match state.resolve(self.variable) {
@@ -82,6 +83,7 @@ impl AssignedMessage {
                 )),
             };
         }
+
         state.set_message(variable, self.new_message(variable, state));
         Ok(())
     }
@@ -98,6 +100,7 @@ impl AssignedMessage {
                 MessageKind::Request
             }),
         });
+
         if variable == VariableId::REQUEST {
             // A new request also goes to the client's path.
             message.suffix = PathSuffix::OfClient(state.facts.path_suffix.clone());
@@ -113,6 +116,7 @@ impl AssignMessage {
         if changes.changes_forms() {
             compiler.names.read_form(target.variable);
         }
+
         let replaces = target.is_new == Some(true) && target.variable.is_flow_message();
         Self {
             target,
@@ -125,6 +129,7 @@ impl AssignMessage {
         let target = self.target.variable(state);
         state.facts.echoes_body |=
             target == VariableId::REQUEST && self.target.kind == Some(MessageKind::Response);
+
         let result = match self.draft {
             Some(draft) => self.replace(target, draft, state),
             None if self.changes.only_assigns() && self.target.is_new != Some(true) => {
@@ -138,8 +143,8 @@ impl AssignMessage {
         result.map_err(|error| error.into_fault(KIND, step))
     }
 
-    /// The old message is dropped also if a change fails, because the policy may be there to hide
-    /// it.
+    /// Builds a new message in `draft` and moves it to `target`. The old message is dropped even if
+    /// a change fails, because the policy may be there to hide it.
     fn replace(
         &self,
         target: VariableId,

@@ -17,7 +17,7 @@ use crate::variable::{FlowState, FlowValue, VariableId};
 
 /// How long entries live without `ExpirySettings`.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);
-/// A century. Every format of times can express the end of such an entry.
+/// The maximum time to live: a century. Every time format can express the resulting expiry.
 const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The budget of a proxy that `cacheMegabytes` does not name.
 const DEFAULT_MEGABYTES: u32 = 64;
@@ -27,7 +27,7 @@ const DEFAULT_LOOKUP_SECONDS: u16 = 10;
 /// Begins the scope of a `Prefix`, so that a variable in it cannot name another kind of scope.
 const PREFIX_MARK: char = '=';
 
-/// A text, or a variable that has it.
+/// A policy setting: a literal text, a reference to a variable (`ref`), or both.
 #[derive(Debug, Clone)]
 pub struct TextOrRef {
     text: String,
@@ -53,7 +53,8 @@ impl TextOrRef {
             .map(|child| Self::parse(child, compiler))
     }
 
-    /// Editors write elements that have neither a text nor a variable.
+    /// Parses a child, unless it has neither a text nor a variable. Editors generate such empty
+    /// elements.
     fn from_nonempty_child(
         element: &XmlElement,
         name: &str,
@@ -69,7 +70,7 @@ impl TextOrRef {
         referred.unwrap_or_else(|| self.text.clone())
     }
 
-    /// As [`TextOrRef::read`].
+    /// Returns the value of the variable, or the text if the variable is unset.
     ///
     /// # Errors
     ///
@@ -85,6 +86,7 @@ impl TextOrRef {
     }
 }
 
+/// The settings from which a policy computes its cache key.
 #[derive(Debug, Clone)]
 pub struct CacheKey {
     store: String,
@@ -107,6 +109,7 @@ enum CacheScope {
     Exclusive,
 }
 
+/// The `ExpirySettings` of a policy.
 #[derive(Debug, Clone)]
 pub enum CacheExpiry {
     After(TextOrRef),
@@ -141,7 +144,7 @@ pub struct CachePolicy {
 }
 
 impl CachePolicy {
-    /// `None`: the element is none of the three policies.
+    /// Compiles the policy. Returns `None` if the element is none of the three cache policies.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let key = CacheKey::parse(element, compiler);
         let action = match &*element.name {
@@ -156,6 +159,7 @@ impl CachePolicy {
                         .names
                         .set_constant(&format!("lookupcache.{}.{name}", compiler.step), value);
                 }
+
                 let seconds = element
                     .child_text("CacheLookupTimeoutInSeconds")
                     .and_then(|text| text.parse().ok());
@@ -191,6 +195,7 @@ impl CachePolicy {
             },
             _ => return None,
         };
+
         Some(Self { key, action })
     }
 
@@ -221,6 +226,7 @@ impl CachePolicy {
                 let found = found
                     .map(|value| value.decode().ok_or(CacheError::Unavailable))
                     .transpose()?;
+
                 state.set(*has_hit, found.is_some());
                 state.set(*found_key, CacheKey::display_key(&key));
                 match found {
@@ -249,6 +255,7 @@ impl CachePolicy {
                     .and_then(|expiry| expiry.read(state))
                     .unwrap_or(*default_ttl);
                 let Some(value) = value else { return Ok(()) };
+
                 let row = CacheRow {
                     proxy: proxy.clone(),
                     value: EncodedCacheValue::encode(value)?,
@@ -293,6 +300,7 @@ impl CachePolicy {
             CacheError::Full => (StatusCode::SERVICE_UNAVAILABLE, "CacheFull"),
             CacheError::TooLarge => (StatusCode::INTERNAL_SERVER_ERROR, "EntryCannotBeCached"),
         };
+
         let fault = |kind| FlowFault {
             status,
             ..FlowFault::for_step(kind, code, error.to_string())
@@ -326,6 +334,7 @@ impl CacheKey {
         let context = element.child("CacheContext").unwrap_or(&empty);
         let context = ["APIProxyName", "ProxyName", "TargetName"]
             .map(|name| TextOrRef::from_nonempty_child(context, name, compiler));
+
         let scope = match (
             TextOrRef::from_nonempty_child(key, "Prefix", compiler),
             element.child_text("Scope"),
@@ -344,6 +353,7 @@ impl CacheKey {
                 CacheScope::Exclusive
             }
         };
+
         let fragments = key
             .children_named("KeyFragment")
             .map(|fragment| TextOrRef::parse(fragment, compiler))
@@ -368,7 +378,7 @@ impl CacheKey {
         )
     }
 
-    /// The key as variables show it.
+    /// Formats a key as flow variables show it.
     pub fn display_key(key: &ScopedKey) -> String {
         key.scope.strip_prefix(PREFIX_MARK).map_or_else(
             || key.key.clone(),
@@ -389,7 +399,7 @@ impl CacheKey {
         }
     }
 
-    /// The text is part of the disk format.
+    /// Computes the scope of the key. The text is part of the disk format.
     fn read_scope(&self, state: &FlowState) -> String {
         let facts = &state.facts;
         let [proxy, endpoint, target] = self
@@ -398,6 +408,7 @@ impl CacheKey {
             .map(|name| Some(name.as_ref()?.read(state)).filter(|name| !name.is_empty()));
         let proxy = proxy.as_ref().unwrap_or(&facts.proxy.proxy);
         let current_target = || Some(facts.target.as_ref()?.name.clone());
+
         let endpoint = match &self.scope {
             CacheScope::Prefix(prefix) => return format!("{PREFIX_MARK}{}", prefix.read(state)),
             CacheScope::Global => return String::new(),
@@ -409,6 +420,7 @@ impl CacheKey {
             }
             CacheScope::Exclusive => endpoint.or(target),
         };
+
         format!(
             "/{proxy}/{}",
             endpoint.as_ref().unwrap_or(&facts.proxy.endpoint)
@@ -427,10 +439,11 @@ impl CacheExpiry {
             .or_else(|| setting("TimeOfDay").map(Self::TimeOfDay))
     }
 
-    /// `None`: the text is no time, or one that has passed.
+    /// Returns the time to live, or `None` if the text is not a time, or is one that has passed.
     pub fn read(&self, state: &FlowState) -> Option<Duration> {
         let now = DateTime::<Utc>::from_timestamp_millis(state.clock.now()).unwrap_or_default();
         let until = |time: DateTime<Utc>| (time - now).to_std().ok();
+
         match self {
             Self::After(text) => {
                 // Scripts compute times with fractions.

@@ -1,7 +1,7 @@
 //! Options that the environment adds to a callout: retries, a cache, a cap and a circuit breaker.
 //!
 //! The backoff, the retry budget and the breaker are those of [`callboard_policy::resiliency`].
-//! This module says which answers of a callout count as failures.
+//! This module decides which responses of a callout count as failures.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -31,11 +31,12 @@ use crate::target::exchange::{CallOutcome, PreparedCall};
 use crate::variable::FlowValue;
 use crate::variable::context::FlowClock;
 
-/// For how many cache entries requests wait at a time. Further requests are sent at once.
+/// The maximum number of cache keys for which concurrent requests are coalesced. Further requests
+/// are sent immediately.
 const MAX_FLIGHTS: usize = 1_000;
 /// How many servers have a circuit breaker at a time.
 const MAX_BREAKERS: usize = 1_000;
-/// The pauses between the attempts of a callout.
+/// The backoff between the attempts of a callout.
 const BACKOFF: RetryBackoff = RetryBackoff::FullJitter {
     initial_delay: Duration::from_millis(50),
     max_delay: Duration::from_secs(1),
@@ -44,15 +45,15 @@ const BACKOFF: RetryBackoff = RetryBackoff::FullJitter {
 /// Sends the calls of one `ServiceCallout` policy under its options. All requests share it.
 #[derive(Debug)]
 pub struct CalloutGuard {
-    /// `proxy/policy`
+    /// The name of the callout, as `proxy/policy`.
     name: String,
     pub options: CalloutOptions,
     retry: RetryPolicy,
     budget: Mutex<RetryBudget>,
-    /// `None`: the options ask for no circuit breaker.
+    /// The circuit breakers, if the options enable them.
     breakers: Option<ServerBreakers>,
     cap: Option<ConcurrencyCap>,
-    /// Requests that are in progress. Their responses will be in the cache.
+    /// A single-flight lock for each request in progress whose response will be cached.
     flights: Mutex<Vec<(ScopedKey, Arc<AsyncMutex<()>>)>>,
 }
 
@@ -67,6 +68,7 @@ impl CalloutGuard {
         };
         let breakers = ServerBreakers::from_options(&options);
         let cap = options.max_concurrent.map(ConcurrencyCap::new);
+
         Self {
             name,
             options,
@@ -78,6 +80,7 @@ impl CalloutGuard {
         }
     }
 
+    /// Sends the call, or takes its response from the cache.
     pub async fn send(
         &self,
         call: &PreparedCall<'_>,
@@ -88,10 +91,11 @@ impl CalloutGuard {
         let Some(key) = self.cache_key(call) else {
             return self.send_guarded(call, clock, outside, deadline).await;
         };
+
         let flight = self.flight_lock(&key);
-        // One request asks the server, and the others take its response from the cache. If the
-        // response is not kept, all of them ask at the same time. Otherwise each would wait for
-        // those before it.
+        // One request calls the server, and the others take its response from the cache. If the
+        // response is not cached, they all call concurrently, so that none waits for those before
+        // it.
         let leader_guard = flight.try_lock();
         if leader_guard.is_none() {
             // The request before this one may have more time left.
@@ -104,6 +108,7 @@ impl CalloutGuard {
                 ..CallOutcome::new(Ok(*response))
             };
         }
+
         // The time that this call has waited counts against its time limit.
         let outcome = self.send_guarded(call, clock, outside, deadline).await;
         if let Ok(response) = outcome.response.as_ref()
@@ -119,7 +124,7 @@ impl CalloutGuard {
         outcome
     }
 
-    /// `None`: the response is not kept.
+    /// Returns the cache key of a call, or `None` if its response is not cacheable.
     fn cache_key(&self, call: &PreparedCall<'_>) -> Option<ScopedKey> {
         // The body is not part of the key.
         let is_plain_get =
@@ -127,6 +132,7 @@ impl CalloutGuard {
         if self.options.cache_seconds == 0 || !is_plain_get {
             return None;
         }
+
         let is_chosen = |name: &str| {
             self.options
                 .cache_headers
@@ -143,6 +149,7 @@ impl CalloutGuard {
             .map(|(name, value)| (name.as_str(), value.as_bytes().escape_ascii().to_string()))
             .collect();
         headers.sort_by_key(|(name, _)| *name);
+
         let key = format!("{} {} {headers:?}", server_key(call), call.request_uri());
         Some(ScopedKey {
             store: "callouts".to_owned(),
@@ -151,12 +158,14 @@ impl CalloutGuard {
         })
     }
 
+    /// Returns the single-flight lock for `key`.
     fn flight_lock(&self, key: &ScopedKey) -> Arc<AsyncMutex<()>> {
         let mut flights = self.flights.lock();
         flights.retain(|(_, flight)| Arc::strong_count(flight) > 1);
         if let Some((_, flight)) = flights.iter().find(|(other_key, _)| other_key == key) {
             return flight.clone();
         }
+
         let flight = Arc::<AsyncMutex<()>>::default();
         if flights.len() < MAX_FLIGHTS {
             flights.push((key.clone(), flight.clone()));
@@ -164,7 +173,8 @@ impl CalloutGuard {
         flight
     }
 
-    /// Asks the cap and the circuit breaker. They count a call with all its retries as one.
+    /// Sends the call if the concurrency cap and the circuit breaker admit it. They count a call
+    /// with all its retries as one.
     async fn send_guarded(
         &self,
         call: &PreparedCall<'_>,
@@ -178,6 +188,7 @@ impl CalloutGuard {
                 "too many calls are in progress".to_owned(),
             )));
         }
+
         let admitted = self
             .breakers
             .as_ref()
@@ -185,6 +196,7 @@ impl CalloutGuard {
         let Ok(admitted) = admitted.transpose() else {
             return CallOutcome::new(Err(CallError::OpenBreaker));
         };
+
         let outcome = self.send_with_retries(call, clock, outside, deadline).await;
         if let Some(mut admitted) = admitted {
             admitted.end = classify_result(&outcome.response);
@@ -192,8 +204,8 @@ impl CalloutGuard {
         outcome
     }
 
-    /// Repeats a call that has reached no server. After a 503 or a lost connection, only an
-    /// idempotent call.
+    /// Sends the call, and retries it if it reached no server. After a 503 or a lost connection,
+    /// only an idempotent call is retried.
     async fn send_with_retries(
         &self,
         call: &PreparedCall<'_>,
@@ -230,8 +242,7 @@ impl CalloutGuard {
 #[derive(Debug)]
 struct ServerBreakers {
     settings: BreakerSettings,
-    /// Only servers whose last call has failed are kept. Any other server has a breaker that is as
-    /// good as new.
+    /// The servers whose last call has failed. Any other server is treated as having a new breaker.
     failing: Mutex<HashMap<String, FailingServer>>,
 }
 
@@ -243,8 +254,10 @@ struct FailingServer {
 }
 
 impl FailingServer {
-    /// A trial may hang for much longer than the pause. So after each pause another call joins it,
-    /// under the same pass.
+    /// Asks the breaker to admit a call.
+    ///
+    /// A trial call may hang for much longer than the open period. So after each such period
+    /// another call joins it, under the same pass.
     fn admit(
         &mut self,
         settings: &BreakerSettings,
@@ -286,6 +299,7 @@ impl ServerBreakers {
             Some(failing) => failing.admit(settings, now),
             None => CircuitBreaker::new(settings, now).admit(settings, now),
         }?;
+
         Ok(AdmittedCallout {
             breakers: self,
             clock,
@@ -310,6 +324,7 @@ impl ServerBreakers {
                 },
             );
         }
+
         let Some(FailingServer { breaker, .. }) = failing.get_mut(server) else {
             return;
         };
@@ -320,7 +335,7 @@ impl ServerBreakers {
     }
 }
 
-/// Tells the circuit breaker how a call has ended, even if the call was cancelled.
+/// A guard that reports the end of a call to the circuit breaker, even if the call was cancelled.
 struct AdmittedCallout<'a> {
     breakers: &'a ServerBreakers,
     clock: &'a dyn FlowClock,
@@ -336,7 +351,7 @@ impl Drop for AdmittedCallout<'_> {
     }
 }
 
-/// How a circuit breaker counts this response.
+/// Classifies the result of a call for the circuit breaker.
 fn classify_result(response: &Result<HttpMessage, CallError>) -> CallEnd {
     let has_failed = match response {
         Ok(response) => Some(response.status.is_server_error()),
@@ -349,8 +364,8 @@ fn classify_result(response: &Result<HttpMessage, CallError>) -> CallEnd {
     }
 }
 
-/// Whether a server may learn from this header who asks. Any header may, except those that are
-/// known to have another job.
+/// Whether this header may identify the caller to a server. Any header may, except those that are
+/// known to have another purpose.
 fn may_identify(name: &HeaderName) -> bool {
     const ANONYMOUS_PREFIXES: [&str; 17] = [
         "accept",
@@ -383,7 +398,8 @@ fn server_key(call: &PreparedCall<'_>) -> String {
         .unwrap_or_default()
 }
 
-/// Both in milliseconds since 1970. Zero if `end` has passed.
+/// Returns the time from `now` to `end`, both in milliseconds since 1970, or zero if `end` has
+/// passed.
 fn time_until(end: i64, now: i64) -> Duration {
     Duration::from_millis(u64::try_from(end.saturating_sub(now)).unwrap_or(0))
 }

@@ -29,7 +29,7 @@ enum AssignedValue {
 
 #[derive(Debug, Clone)]
 enum MessageChange {
-    /// `parts`: `None` means the whole message.
+    /// Copies `parts` of the source, or the whole message if `parts` is `None`.
     Copy {
         source: VariableId,
         parts: Option<Vec<ChangedPart>>,
@@ -44,6 +44,7 @@ enum MessageChange {
     },
 }
 
+/// The ordered changes that a policy makes to a message.
 #[derive(Debug, Clone, Default)]
 pub struct MessageChanges {
     changes: Vec<MessageChange>,
@@ -54,7 +55,7 @@ pub struct MessageChanges {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MessageChangeError {
     Unresolved(String),
-    /// This variable is no message.
+    /// The variable with this name does not hold a message.
     NoMessage(String),
     Invalid(InvalidHeader),
 }
@@ -72,7 +73,8 @@ impl From<InvalidHeader> for MessageChangeError {
 }
 
 impl MessageChangeError {
-    /// `kind`: the type of the policy, as in error codes. `title`: the same, as in error texts.
+    /// Converts the error to a fault. `kind` is the policy type as error codes spell it, and
+    /// `title` as error texts do.
     pub fn into_fault(self, (kind, title): (&str, &str), step: &str) -> FlowFault {
         match self {
             Self::Unresolved(variable) => {
@@ -159,6 +161,7 @@ impl MessageChanges {
                 _ => {}
             }
         }
+
         let ignores_unresolved =
             element.child_flag("IgnoreUnresolvedVariables", ignores_unresolved);
         Self {
@@ -198,7 +201,7 @@ impl MessageChanges {
         self.apply_as(target, target, state)
     }
 
-    /// Changes the message `target`, which is to take the place of `replaced`. The changes read the
+    /// Changes the message `target`, which is to replace `replaced`. The changes read the
     /// old message under that name, and write into the new one.
     pub fn apply_as(
         &self,
@@ -233,6 +236,7 @@ impl MessageChanges {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -294,6 +298,7 @@ fn copy(
     if state.resolve(source) == state.resolve(target) {
         return Ok(());
     }
+
     let from = match state.held_kind(source) {
         HeldKind::Nothing => return Ok(()),
         HeldKind::Scalar => {
@@ -306,6 +311,7 @@ fn copy(
     let (Some(from), Some(to)) = (from, state.message_mut(target)) else {
         return Ok(());
     };
+
     match parts {
         None => copy_whole(from, to),
         Some(parts) => parts.iter().for_each(|part| copy_part(&from, to, part)),

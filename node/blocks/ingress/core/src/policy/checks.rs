@@ -61,7 +61,7 @@ pub enum CheckPolicy {
 }
 
 impl CheckPolicy {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         Some(match &*element.name {
             "AccessControl" => Self::Addresses(AddressRules::parse(element, compiler)),

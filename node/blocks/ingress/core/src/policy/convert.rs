@@ -1,4 +1,4 @@
-//! `JSONToXML` and `XMLToJSON`.
+//! `JSONToXML` and `XMLToJSON`: convert a body or a variable between the two formats.
 
 use callboard_util::work::{OverBudget, WorkBudget};
 use indexmap::IndexMap;
@@ -36,7 +36,7 @@ struct ConvertOptions {
     namespace_block: Option<String>,
     /// The name of the default namespace in this member.
     default_namespace: String,
-    /// An element that has only text becomes an object, too.
+    /// Whether an element that has only text becomes an object, too.
     has_text_members: bool,
     recognizes_numbers: bool,
     recognizes_booleans: bool,
@@ -77,7 +77,7 @@ fn format_options(format: &str) -> &'static [(&'static str, &'static str)] {
 struct ArrayPath {
     /// The names from the root on, without prefixes.
     names: Vec<String>,
-    /// The array replaces the parent element.
+    /// Whether the array replaces the parent element.
     unwraps: bool,
 }
 
@@ -110,6 +110,7 @@ impl ConvertPolicy {
         };
         let text = |name: &str, default: &str| option(name).unwrap_or(default).to_owned();
         let flag = |name: &str| option(name).is_some_and(|text| text.eq_ignore_ascii_case("true"));
+
         let to_xml = element.name == "JSONToXML";
         // XML repeats the name of a list for each item, so 8 KiB can become 16 MiB.
         compiler.names.is_costly |= to_xml;
@@ -117,6 +118,7 @@ impl ConvertPolicy {
         let output = element
             .child_text("OutputVariable")
             .map(|name| compiler.output_message(name));
+
         Self {
             to_xml,
             source,
@@ -164,6 +166,7 @@ impl ConvertPolicy {
             // A message of another type stays as it is.
             return Ok(());
         }
+
         let fault = |code: &str, reason: String| {
             Err(FlowFault::for_step(kind, code, format!("{step}: {reason}")))
         };
@@ -180,6 +183,7 @@ impl ConvertPolicy {
             Ok(converted) => converted,
             Err(error) => return fault("ExecutionFailed", error.to_string()),
         };
+
         let content_type = if self.to_xml {
             "text/xml;charset=UTF-8"
         } else {
@@ -213,12 +217,14 @@ impl ConvertPolicy {
 }
 
 impl ConvertOptions {
-    /// The document can be much larger: XML repeats the name of a list for each item.
+    /// Converts JSON to XML. The document can be much larger: XML repeats the name of a list for
+    /// each item.
     fn to_xml(&self, value: &Value, budget: &WorkBudget) -> Result<String, OverBudget> {
         let mut xml = LimitedText::new(budget);
         if !self.omits_declaration {
             xml.push(XML_DECLARATION)?;
         }
+
         let root = if value.is_array() {
             &self.array_root
         } else {
@@ -252,6 +258,7 @@ impl ConvertOptions {
             }
         }
         xml.push(">")?;
+
         match value {
             Value::Null => {}
             Value::Object(members) => {
@@ -279,6 +286,7 @@ impl ConvertOptions {
                 xml.push(escape_value(value))?
             }
         }
+
         xml.push("</")?;
         xml.push(&name)?;
         xml.push(">")
@@ -292,6 +300,7 @@ impl ConvertOptions {
             element = inner;
             path.push(local_name(&inner.name));
         }
+
         let value = self.element_to_json(element, &mut path);
         if self.stripped_levels > 0 {
             value
@@ -308,7 +317,7 @@ impl ConvertOptions {
         }
     }
 
-    /// `path`: the names of the element and of those around it.
+    /// Converts an element to JSON. `path` holds the names of its ancestors and its own.
     fn element_to_json<'a>(&self, element: &'a XmlElement, path: &mut Vec<&'a str>) -> Value {
         let text = element.trimmed_text();
         // Members of the same name become an array.
@@ -340,6 +349,7 @@ impl ConvertOptions {
             let name = format!("{}{}", self.attribute_prefix, self.member_name(name));
             groups.entry(name).or_default().0.push(self.scalar(value));
         }
+
         let is_plain = element.children.is_empty() && groups.is_empty();
         match text {
             "" if is_plain && self.recognizes_null => return Value::Null,
@@ -347,6 +357,7 @@ impl ConvertOptions {
             text if is_plain && !self.has_text_members => return self.scalar(text),
             _ => {}
         }
+
         for child in &element.children {
             path.push(local_name(&child.name));
             let array = || self.arrays.iter().find(|array| array.names == *path);
@@ -356,6 +367,7 @@ impl ConvertOptions {
             group.0.push(self.element_to_json(child, path));
             path.pop();
         }
+
         let is_only_member = groups.len() == 1 && text.is_empty();
         let mut members = Map::new();
         for (name, (mut values, array)) in groups {
@@ -391,7 +403,7 @@ fn local_name(name: &str) -> &str {
     name.split_once(':').map_or(name, |(_, name)| name)
 }
 
-/// Characters that a name of an element cannot have become `_`.
+/// Turns `name` into a valid element name, replacing invalid characters with `_`.
 fn element_name(name: &str) -> String {
     let is_name_char = |letter: char| letter.is_alphanumeric() || "-_.:".contains(letter);
     let name: String = name

@@ -65,7 +65,7 @@ impl CorsStep {
             headers: template("AllowHeaders", ""),
             exposed: template("ExposeHeaders", ""),
             max_age: template("MaxAge", "1800"),
-            // Of several elements, the careful one counts.
+            // If there are several elements, the most restrictive one wins.
             allows_credentials: element.child_flag("AllowCredentials", false)
                 && element
                     .children_named("AllowCredentials")
@@ -94,6 +94,7 @@ impl CorsStep {
             sent(ACCESS_CONTROL_REQUEST_HEADERS),
             request.verb == "OPTIONS",
         );
+
         let mut added = HeaderMap::new();
         if origin.is_empty() {
             state.facts.cors = Some(Box::new(added));
@@ -115,6 +116,7 @@ impl CorsStep {
             list(&self.headers)?,
         );
         let (exposed, max_age) = (list(&self.exposed)?, list(&self.max_age)?);
+
         let allowed = allowed_origin(&origins, &origin);
         let specific_headers = match is_preflight {
             true => vec![
@@ -138,6 +140,7 @@ impl CorsStep {
                 non_empty.filter_map(|(name, text)| Some((name, header_value(text).ok()?))),
             );
         }
+
         let values = [
             self.allows_credentials.to_string(),
             headers,
@@ -155,6 +158,7 @@ impl CorsStep {
         for (variable, value) in self.variables.into_iter().zip(values) {
             state.set(variable, value);
         }
+
         if is_preflight && !self.responds_to_preflight {
             return Ok(());
         }
@@ -205,6 +209,7 @@ fn validate_settings(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
             .child_text(name)
             .is_none_or(|list| list.len() <= MAX_LIST_BYTES)
     };
+
     for (is_valid, code, text) in [
         (
             element.child_text("AllowOrigins").is_some(),

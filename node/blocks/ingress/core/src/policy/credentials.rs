@@ -17,6 +17,7 @@ use crate::variable::{FlowState, VariableId};
 #[derive(Debug, Clone)]
 pub struct VerifyApiKey {
     key_variable: VariableId,
+    /// The keys of the environment, each with the variables to set if it matches.
     keys: BTreeMap<String, Vec<(VariableId, String)>>,
 }
 
@@ -27,6 +28,7 @@ impl VerifyApiKey {
             .and_then(|key| key.attribute("ref"))
             .unwrap_or("request.queryparam.apikey");
         KnownClient::declare_variables(&compiler.step, &mut compiler.names);
+
         let mut keys = BTreeMap::new();
         for ApiKey {
             key,
@@ -35,7 +37,7 @@ impl VerifyApiKey {
             attributes,
         } in compiler.environment.api_keys.clone()
         {
-            // A key that this node lacks never matches.
+            // A key that is missing on this node never matches.
             let Some(key) = key.text().map(str::to_owned) else {
                 continue;
             };
@@ -43,6 +45,7 @@ impl VerifyApiKey {
             if proxies.is_some_and(|names| !names.iter().any(|name| name == proxy)) {
                 continue;
             }
+
             let builtin = [
                 ("client_id", key.clone()),
                 ("app.name", app.clone()),
@@ -64,11 +67,13 @@ impl VerifyApiKey {
             let short_names: Vec<_> = short_names
                 .map(|(name, value)| (compiler.output(&name), value.clone()))
                 .collect();
+
             let variables = variables.into_iter();
             let variables = variables
                 .map(|(name, value)| (compiler.policy_variable("verifyapikey", &name), value));
             keys.insert(key, variables.chain(short_names).collect());
         }
+
         Self {
             key_variable: compiler.variable(key_variable),
             keys,
@@ -86,6 +91,7 @@ impl VerifyApiKey {
             let text = format!("Failed to resolve API Key variable {name}");
             return Err(unauthorized("steps.oauth.v2.FailedToResolveAPIKey", &text));
         };
+
         let Some(variables) = self.keys.get(&key) else {
             return verify_app_key(&key, step, state, directory);
         };
@@ -96,6 +102,7 @@ impl VerifyApiKey {
     }
 }
 
+/// Verifies the key of a developer app, and that one of its products allows the request.
 fn verify_app_key(
     key: &str,
     step: &str,
@@ -115,6 +122,7 @@ fn verify_app_key(
                 "Developer Status is not Active",
             ),
         })?;
+
     if client.credential.api_products.is_empty() {
         let code = "keymanagement.service.consumer_key_missing_api_product_association";
         return Err(FlowFault::new(
@@ -129,6 +137,7 @@ fn verify_app_key(
             "Invalid ApiKey for given resource",
         ));
     };
+
     client.set_variables(step, Some(&grant), state);
     Ok(())
 }
@@ -167,6 +176,7 @@ impl BasicAuthentication {
         let (user, password) = (register("User"), register("Password"));
         let header = element.child_text(if encodes { "AssignTo" } else { "Source" });
         let header = header.unwrap_or("request.header.authorization");
+
         Self {
             encodes,
             user,
@@ -183,6 +193,7 @@ impl BasicAuthentication {
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
         let fault =
             |code: &str, text: String| Err(FlowFault::for_step("basicauthentication", code, text));
+
         if self.encodes {
             let mut parts = Vec::new();
             for variable in [self.user, self.password] {
@@ -202,6 +213,7 @@ impl BasicAuthentication {
             );
             return Ok(());
         }
+
         let header = state.text(self.header).unwrap_or_default();
         let encoded = header
             .split_once(' ')
@@ -215,6 +227,7 @@ impl BasicAuthentication {
                 format!("BasicAuthentication[{step}]: source {name} has no user and password");
             return fault("InvalidBasicAuthenticationSource", text);
         };
+
         state.set(self.user, user);
         state.set(self.password, password);
         Ok(())

@@ -1,4 +1,4 @@
-//! `ExtractVariables`: takes values out of a message or a text.
+//! The `ExtractVariables` policy, which extracts values from a message or a string into variables.
 
 use callboard_policy::path_readings::{self, AmbiguousPath};
 use http::header::HeaderName;
@@ -19,9 +19,10 @@ use crate::variable::{FlowState, FlowValue, VariableId, VariableUse};
 
 const KIND: &str = "extractvariables";
 
+/// The text that patterns are matched against. The indexes of repeated fields start at 1.
 #[derive(Debug, Clone)]
 enum TextSource {
-    /// The client's path behind the base path.
+    /// The client's path after the base path.
     Path,
     Header(HeaderName, Option<usize>),
     /// `X.values`: all values of the header, with commas between them.
@@ -38,6 +39,7 @@ struct TextPatterns {
     patterns: Vec<TextPattern>,
 }
 
+/// The type that an extracted value is cast to.
 #[derive(Debug, Clone, Copy)]
 enum ValueType {
     Text,
@@ -46,7 +48,7 @@ enum ValueType {
     Float,
 }
 
-/// Why the values of a document cannot be taken.
+/// An error while extracting values from a JSON or XML document.
 enum ExtractError {
     Document(String),
     Cast(String),
@@ -58,13 +60,15 @@ impl From<String> for ExtractError {
     }
 }
 
+/// A JSONPath expression.
 #[derive(Debug, Clone)]
 enum JsonSource {
     Query(JsonQuery),
-    /// The path has variables in it.
+    /// A path that contains variables, so it is parsed for each request.
     Template(MessageTemplate),
 }
 
+/// A compiled `ExtractVariables` policy.
 #[derive(Debug, Clone)]
 pub struct ExtractVariables {
     source: VariableId,
@@ -83,6 +87,7 @@ impl ExtractVariables {
             .child_text("VariablePrefix")
             .map(|prefix| format!("{prefix}."))
             .unwrap_or_default();
+
         let source = element.child_text("Source").unwrap_or("message");
         let reads_body = ["JSONPayload", "XMLPayload", "FormParam"]
             .iter()
@@ -92,6 +97,7 @@ impl ExtractVariables {
         } else {
             compiler.variable(source)
         };
+
         let mut policy = Self {
             source,
             clears_payload: element
@@ -105,6 +111,7 @@ impl ExtractVariables {
                 .child("XMLPayload")
                 .is_some_and(|xml| xml.attribute_flag("stopPayloadProcessing", false)),
         };
+
         for child in &element.children {
             match &*child.name {
                 // Editors write these.
@@ -120,6 +127,7 @@ impl ExtractVariables {
                     .extend(parse_patterns(child, &prefix, compiler)),
             }
         }
+
         if policy.texts.is_empty() && policy.json.is_empty() && policy.xml.is_empty() {
             let step = compiler.step.clone();
             compiler
@@ -129,6 +137,7 @@ impl ExtractVariables {
         policy
     }
 
+    /// Sets the extracted variables, and then clears the source's body if the policy says so.
     pub fn run(&self, step: &str, state: &mut FlowState) -> Result<(), FlowFault> {
         let fault = |code: &str, text: String| Err(FlowFault::for_step(KIND, code, text));
         if state.held_kind(self.source) == HeldKind::Nothing {
@@ -142,6 +151,7 @@ impl ExtractVariables {
                 }
             };
         }
+
         let result = self.extract(step, state);
         if self.clears_payload
             && let Some(message) = state.message_mut(self.source)
@@ -158,9 +168,11 @@ impl ExtractVariables {
                 state.set(variable, value);
             }
         }
+
         if self.json.is_empty() && self.xml.is_empty() {
             return Ok(());
         }
+
         let body = state.text(self.source).unwrap_or_default();
         match self
             .extract_json(&body, state)
@@ -175,7 +187,9 @@ impl ExtractVariables {
         }
     }
 
-    /// A body that cannot be read is an error only if its content type promises the format.
+    /// Returns the parsed document, or `None` if the body should be skipped.
+    ///
+    /// A parse error is ignored if the content type names a format other than `format`.
     fn document_or_skip<T, E>(
         &self,
         parsed: Result<T, E>,
@@ -196,10 +210,12 @@ impl ExtractVariables {
         if self.json.is_empty() {
             return Ok(());
         }
+
         let parsed = JsonDocument::parse(body, &state.budget).map_err(|error| error.to_string());
         let Some(document) = self.document_or_skip(parsed, "json", state)? else {
             return Ok(());
         };
+
         for (variable, source, value_type) in &self.json {
             let text = match source {
                 JsonSource::Query(query) => query.find_text(&document, JsonResult::All),
@@ -222,10 +238,12 @@ impl ExtractVariables {
         if self.xml.is_empty() {
             return Ok(());
         }
+
         let parsed = xml::parse(body, &state.budget).map_err(|error| error.to_string());
         let Some(document) = self.document_or_skip(parsed, "xml", state)? else {
             return Ok(());
         };
+
         for (variable, query, xpath_type, value_type) in &self.xml {
             if let Some(text) = query.find_text(&document, *xpath_type) {
                 state.set(*variable, value_type.cast(text)?);
@@ -239,8 +257,10 @@ impl ExtractVariables {
 }
 
 impl TextPatterns {
-    /// Fails if a server may read the client's path so that a variable gets another value. A value
-    /// that has several readings itself is checked where it is used.
+    /// Matches the patterns against the source, and returns the captured values.
+    ///
+    /// Fails if a server could interpret the client's path so that a variable gets a different
+    /// value. A value that is itself ambiguous is checked where it is used.
     fn find(
         &self,
         message: VariableId,
@@ -250,6 +270,7 @@ impl TextPatterns {
             return Ok(Vec::new());
         };
         let captured = self.captures(&text);
+
         if let Some(path) = &state.facts.unclear_path {
             let matches_captured = |(variable, value): &(VariableId, String)| {
                 captured.iter().any(|(captured_variable, sent)| {
@@ -261,6 +282,7 @@ impl TextPatterns {
                 self.captures(reading).iter().all(matches_captured)
             })?;
         }
+
         if self.source.is_path(&text, state) && !state.facts.is_error {
             if self.misses_variable(&text, &captured, state) {
                 return Err(AmbiguousPath);
@@ -271,11 +293,12 @@ impl TextPatterns {
                 })?;
             }
         }
+
         Ok(captured)
     }
 
-    /// Whether only the case of the path or its final slash keeps a variable from being set, and a
-    /// check may depend on it.
+    /// Returns whether a variable that a check may depend on stays unset only because of the path's
+    /// letter case or trailing slash.
     fn misses_variable(
         &self,
         path: &str,
@@ -295,7 +318,9 @@ impl TextPatterns {
         })
     }
 
-    /// Of several patterns for a path, the one with most segments is used.
+    /// Returns the values that the patterns capture from `text`.
+    ///
+    /// For a path, only the matching pattern with the most segments is used.
     fn captures(&self, text: &str) -> Vec<(VariableId, String)> {
         let matches = self
             .patterns
@@ -369,6 +394,9 @@ impl ValueType {
     }
 }
 
+/// Parses the patterns of an element such as `<URIPath>` or `<Header>`.
+///
+/// Returns `None` if the element is not a valid text source.
 fn parse_patterns(
     element: &XmlElement,
     prefix: &str,
@@ -379,6 +407,7 @@ fn parse_patterns(
         .rsplit_once('.')
         .and_then(|(name, nth)| Some((name, nth.parse().ok().filter(|nth| *nth > 0)?)));
     let (name, nth) = numbered.map_or((name, None), |(name, nth)| (name, Some(nth)));
+
     let source = match &*element.name {
         "URIPath" => TextSource::Path,
         "Header" => {
@@ -401,6 +430,7 @@ fn parse_patterns(
         }
         _ => return None,
     };
+
     let mut patterns = Vec::new();
     for pattern in element.children_named("Pattern") {
         let (is_path, ignores_case) = (
@@ -424,6 +454,7 @@ fn parse_patterns(
                 .error_with_code("InvalidPattern", format!("line {}: {reason}", pattern.line)),
         }
     }
+
     if !patterns.is_empty() && !patterns.iter().any(TextPattern::has_capture) {
         let text = format!("line {}: no pattern has a variable", element.line);
         compiler
@@ -454,6 +485,7 @@ fn parse_json_variables(
             );
             continue;
         };
+
         let template = compiler.template(path);
         let source = match template.as_plain() {
             None => JsonSource::Template(template),
@@ -468,11 +500,13 @@ fn parse_json_variables(
                 }
             },
         };
+
         let id = compiler.names.output(&format!("{prefix}{name}"));
         compiler.names.is_costly |=
             !matches!(&source, JsonSource::Query(query) if !query.is_costly);
         values.push((id, source, ValueType::parse(variable.attribute("type"))));
     }
+
     if element.child("Variable").is_none() {
         compiler.problems.error_with_code(
             "NoJSONPathsToEvaluate",
@@ -498,6 +532,7 @@ fn parse_xml_variables(
             );
             continue;
         };
+
         let kind = variable.attribute("type");
         match XmlQuery::parse(path, &namespaces) {
             Ok(query) if kind == Some("nodeset") && !query.finds_nodes => {
@@ -522,6 +557,7 @@ fn parse_xml_variables(
             ),
         }
     }
+
     if element.child("Variable").is_none() {
         compiler.problems.error_with_code(
             "NoXPathsToEvaluate",
@@ -531,7 +567,7 @@ fn parse_xml_variables(
     values
 }
 
-/// Prefixes with their URIs.
+/// Parses `<Namespaces>` into pairs of prefix and URI.
 fn parse_namespaces(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -546,6 +582,7 @@ fn parse_namespaces(
             namespace.attribute("prefix").unwrap_or_default(),
             namespace.trimmed_text(),
         );
+
         let subject = format!("line {}: the prefix {prefix:?}", namespace.line);
         if namespaces.iter().any(|(other, _)| other == prefix) {
             compiler

@@ -7,10 +7,10 @@ use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::variable::{FlowState, VariableId};
 
-/// What a variable shows of a fault.
+/// The part of a fault that a variable holds.
 #[derive(Debug, Clone, Copy)]
 enum FaultDetail {
-    /// `true`. A later policy that succeeds does not change it.
+    /// The constant `true`. A later policy that succeeds does not reset it.
     Occurred,
     Name,
     /// The whole code, as in `keymanagement.service.access_token_expired`.
@@ -18,17 +18,19 @@ enum FaultDetail {
     Cause,
 }
 
+/// The fault variables of one policy.
 #[derive(Debug, Clone)]
 pub struct FailureVariables {
-    /// Each run sets these, to `true` or `false`.
+    /// The variables that every run sets to `true` or `false`.
     failed: Vec<VariableId>,
-    /// Only a fault sets these.
+    /// The variables that are set only on a fault.
     details: Vec<(VariableId, FaultDetail)>,
 }
 
 impl FailureVariables {
     pub fn for_policy(policy: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         use FaultDetail::{Cause, Name, Occurred, QualifiedName};
+
         let kind = policy.name.to_ascii_lowercase();
         let root = vendor_prefix(&policy.name).unwrap_or(&kind);
         let mut failed = vec![
@@ -36,6 +38,7 @@ impl FailureVariables {
             compiler.policy_variable(root, "failed"),
         ];
         failed.dedup();
+
         let verifies = policy
             .child_text("Operation")
             .unwrap_or(&policy.name)
@@ -50,6 +53,7 @@ impl FailureVariables {
             .iter()
             .map(|(name, detail)| (compiler.policy_variable(root, name), *detail))
             .collect();
+
         let type_failed = compiler.output(&format!(
             "{}.failed",
             if root == "jwt" { "JWT" } else { root }
@@ -59,14 +63,16 @@ impl FailureVariables {
         } else {
             details.push((type_failed, Occurred));
         }
+
         Self { failed, details }
     }
 
-    /// `None`: the policy has succeeded.
+    /// Records the outcome of a run. `fault` is `None` if the policy succeeded.
     pub fn set(&self, fault: Option<&FlowFault>, state: &mut FlowState) {
         for variable in &self.failed {
             state.set(*variable, fault.is_some());
         }
+
         let Some(fault) = fault else { return };
         for (variable, detail) in &self.details {
             match detail {
@@ -81,7 +87,8 @@ impl FailureVariables {
     }
 }
 
-/// How the variables of this type of policy begin. `None`: with the type in lower case.
+/// Returns the variable prefix of this policy type, or `None` if it is the type's name in lower
+/// case.
 fn vendor_prefix(kind: &str) -> Option<&str> {
     Some(match kind {
         "AccessControl" => "acl",

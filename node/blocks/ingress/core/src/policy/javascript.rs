@@ -1,6 +1,6 @@
 //! `Javascript`: runs scripts of the bundle on the variables of the flow.
 //!
-//! The node serves a script on another thread. The flow lends its variables to that thread, and
+//! The node runs a script on another thread. The flow lends its variables to that thread, and
 //! takes them back when the script has ended.
 
 mod host;
@@ -29,10 +29,11 @@ use crate::variable::{FlowState, VariableId};
 /// The time limit of a policy whose `timeLimit` is missing or 0.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(30);
 const MAX_TIME_LIMIT: Duration = Duration::from_secs(300);
-/// How many literals of a policy become variables of the proxy. Scripts find other variables by
-/// their names.
+/// The maximum number of a policy's literals that become variables of the proxy. Scripts look up
+/// other variables by name.
 const MAX_DECLARED_LITERALS: usize = 1_000;
 
+/// A compiled `Javascript` policy.
 #[derive(Debug, Clone)]
 pub struct JavascriptPolicy {
     program: Arc<ScriptProgram>,
@@ -40,7 +41,7 @@ pub struct JavascriptPolicy {
 }
 
 impl JavascriptPolicy {
-    /// `None`: the policy is invalid. This is reported.
+    /// Parses the policy and its scripts. Reports a problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let mut survey = ScriptSurvey::default();
         let mut files = Vec::new();
@@ -51,6 +52,7 @@ impl JavascriptPolicy {
         {
             files.push(load_script(url, &mut survey, compiler));
         }
+
         let source = element.child("Source").filter(|source| source.has_text());
         files.push(match (element.child_text("ResourceURL"), source) {
             (Some(url), _) => load_script(url, &mut survey, compiler),
@@ -68,11 +70,13 @@ impl JavascriptPolicy {
                 None
             }
         });
+
         if element.child("SSLInfo").is_some_and(has_custom_tls) {
             compiler.problems.error(
                 "the <SSLInfo> of a script can only turn on TLS; use a ServiceCallout for more",
             );
         }
+
         let property_elements = element
             .children_named("Properties")
             .flat_map(|list| list.children_named("Property"));
@@ -91,6 +95,7 @@ impl JavascriptPolicy {
             .addresses
             .extend(properties.iter().map(|(_, value)| value.clone()));
         declare_script_usage(&survey, compiler);
+
         let time_limit = parse_time_limit(element, compiler)?;
         let program = Arc::new(ScriptProgram {
             files: files.into_iter().collect::<Option<Vec<_>>>()?,
@@ -102,6 +107,7 @@ impl JavascriptPolicy {
         })
     }
 
+    /// Runs the scripts within the policy's time limit and the request's deadline.
     pub async fn run(
         &self,
         step: &str,
@@ -115,6 +121,8 @@ impl JavascriptPolicy {
         let time_limit = remaining_ms.map_or(self.time_limit, |remaining_ms| {
             self.time_limit.min(Duration::from_millis(remaining_ms))
         });
+
+        // The script runs on another thread, so a placeholder stands in for the state meanwhile.
         let placeholder = FlowState::new(
             state.shared_names(),
             FlowFacts::default(),
@@ -123,6 +131,7 @@ impl JavascriptPolicy {
             false,
         );
         let shared_state = Arc::new(Mutex::new(std::mem::replace(state, placeholder)));
+
         let (program, variables) = (self.program.clone(), shared_state.clone());
         let work = Box::new(
             move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
@@ -131,6 +140,7 @@ impl JavascriptPolicy {
         );
         let result = outside.run_script(ScriptStep { time_limit, work }).await;
         std::mem::swap(state, &mut *shared_state.lock());
+
         result.map_err(|failure| {
             let text = format!("Execution of {step} failed with error: {failure}");
             let mut fault = FlowFault::for_step("javascript", "ScriptExecutionFailed", text);
@@ -142,7 +152,8 @@ impl JavascriptPolicy {
     }
 }
 
-/// The file that `jsc://name` means. `None`: it is missing or invalid. This is reported.
+/// Loads the script at `jsc://name`. Reports a problem and returns `None` if it is missing or
+/// invalid.
 fn load_script(
     url: &str,
     survey: &mut ScriptSurvey,
@@ -159,6 +170,7 @@ fn load_script(
             .error_with_code(code, format!("{url} must have the form jsc://FILE"));
         return None;
     };
+
     let Some(bytes) = compiler
         .files
         .files
@@ -171,6 +183,7 @@ fn load_script(
         );
         return None;
     };
+
     parse_script(name, &String::from_utf8_lossy(&bytes), survey, compiler)
 }
 
@@ -185,8 +198,8 @@ fn parse_script(
         .ok()
 }
 
-/// Whether the settings ask for more than a check of the server's certificate by the usual
-/// authorities.
+/// Returns whether the settings require more than verifying the server's certificate against the
+/// default authorities.
 fn has_custom_tls(settings: &XmlElement) -> bool {
     let is_default = |child: &XmlElement| {
         ["Enabled", "Enforce"].contains(&child.name.as_str())
@@ -198,7 +211,9 @@ fn has_custom_tls(settings: &XmlElement) -> bool {
         .any(|child| child.has_text() && !is_default(child))
 }
 
-/// Older bundles call the attribute `timeout`. `None`: it is invalid. This is reported.
+/// Parses `timeLimit`, which older bundles call `timeout`.
+///
+/// Reports a problem and returns `None` if it is invalid.
 fn parse_time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
     let text = ["timeLimit", "timelimit", "timeout"]
         .into_iter()
@@ -219,12 +234,13 @@ fn parse_time_limit(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> 
     }
 }
 
-/// Tells the proxy which variables, bodies and hosts the scripts may use.
+/// Declares to the compiler which variables, bodies and hosts the scripts may use.
 fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>) {
     let is_name = |text: &&String| {
         let is_name_char = |letter: char| letter.is_alphanumeric() || "._-".contains(letter);
         text.len() < 256 && text.contains('.') && text.chars().all(is_name_char)
     };
+
     // A script may keep a name in a variable of its own.
     let possible_names = survey
         .literals
@@ -237,6 +253,7 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
             compiler.output(name);
         }
     }
+
     for name in &survey.variables {
         if survey.written.contains(name) {
             compiler.output(name)
@@ -251,6 +268,7 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
     {
         compiler.names.sources.write_family(prefix);
     }
+
     if !survey.prefixes.is_empty() {
         compiler.names.computes_names = true;
         for name in FLOW_MANAGED_VARIABLES.split_whitespace() {
@@ -264,6 +282,7 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
     {
         compiler.expect_any_variable();
     }
+
     if survey.uses_request {
         // `request.url` is this variable in the flows of a target.
         compiler.names.id("target.url");
@@ -274,6 +293,7 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
     if survey.uses_content && survey.uses_request {
         compiler.names.read_body(VariableId::REQUEST);
     }
+
     // `callboard://actor/Cart/` is no URL until the script adds an id.
     let urls = survey
         .addresses
@@ -285,8 +305,8 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
     compiler.names.literal_urls.extend(urls.map(str::to_owned));
 }
 
-/// Whether a name that begins so may be that of a body or of a property. The node must prepare
-/// both.
+/// Returns whether a variable name with this prefix may refer to a body or a property, both of
+/// which the node must load in advance.
 fn may_name_content(prefix: &str) -> bool {
     let is_in_head = prefix.contains(".header.") || prefix.contains(".queryparam.");
     let owners = [

@@ -20,7 +20,7 @@ enum MapOperation {
         target: VariableId,
         index: Option<usize>,
     },
-    /// Several values are stored as a list. A `Get` can read one of them.
+    /// Stores the values as a list, from which a `Get` can read one by its index.
     Put {
         values: Vec<TextOrRef>,
         replaces: bool,
@@ -28,10 +28,12 @@ enum MapOperation {
     Delete,
 }
 
+/// A compiled `KeyValueMapOperations` policy.
 #[derive(Debug, Clone)]
 pub struct KeyValueMapPolicy {
     store: TextOrRef,
     scope: String,
+    /// The operations, each with the parts of its key.
     operations: Vec<(Vec<TextOrRef>, MapOperation)>,
     /// The initial entries of the map. A flow can replace them.
     initial: HashMap<String, String>,
@@ -53,6 +55,7 @@ impl KeyValueMapPolicy {
             "policy" => format!("{}{}", compiler.owner, compiler.step),
             _ => String::new(),
         };
+
         let mut operations = Vec::new();
         for child in &element.children {
             let action = match &*child.name {
@@ -76,6 +79,7 @@ impl KeyValueMapPolicy {
                 "Delete" => MapOperation::Delete,
                 _ => continue,
             };
+
             let keys = child
                 .children_named("Key")
                 .flat_map(|key| key.children_named("Parameter"));
@@ -84,6 +88,7 @@ impl KeyValueMapPolicy {
                 action,
             ));
         }
+
         let entries = element
             .child("InitialEntries")
             .into_iter()
@@ -102,6 +107,7 @@ impl KeyValueMapPolicy {
                 .join(",");
             Some((keys, values))
         });
+
         Self {
             store,
             scope,
@@ -110,6 +116,7 @@ impl KeyValueMapPolicy {
         }
     }
 
+    /// Runs the operations. Fails with a timeout if the request's deadline passes first.
     pub async fn run(
         &self,
         step: &str,
@@ -124,6 +131,7 @@ impl KeyValueMapPolicy {
         let Some(remaining_ms) = remaining_ms else {
             return work.await;
         };
+
         let timeout = outside.sleep(Duration::from_millis(
             u64::try_from(remaining_ms).unwrap_or(0),
         ));
@@ -146,6 +154,7 @@ impl KeyValueMapPolicy {
                 format!("KeyValueMapOperations[{step}]: {reason}"),
             )
         };
+
         for (parts, action) in &self.operations {
             let parts: Vec<String> = parts.iter().map(|part| part.read(state)).collect();
             check_size(&parts, &state.budget)?;
@@ -158,6 +167,7 @@ impl KeyValueMapPolicy {
                 initial: self.initial.get(&key.key).cloned(),
                 key,
             };
+
             let value = match action {
                 MapOperation::Get { target, index } => {
                     let stored = outside
@@ -196,6 +206,7 @@ impl KeyValueMapPolicy {
                 }
                 MapOperation::Delete => None,
             };
+
             outside
                 .set_map_value(entry, value)
                 .await
@@ -205,7 +216,8 @@ impl KeyValueMapPolicy {
     }
 }
 
-/// The node stores an entry as JSON, which can be six times larger.
+/// Limits the size of a key or a value. The node stores an entry as JSON, which can be six times
+/// larger.
 fn check_size(parts: &[String], budget: &WorkBudget) -> Result<(), OverBudget> {
     budget.check_limit(
         parts.iter().map(|part| part.len() as u64).sum(),

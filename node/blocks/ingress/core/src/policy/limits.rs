@@ -1,4 +1,4 @@
-//! `Quota` and `SpikeArrest`: how many requests may pass.
+//! The rate-limiting policies `Quota` and `SpikeArrest`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::outside::{Outside, QuotaKind, QuotaRequest, ScopedKey};
 use crate::quota::QuotaBook;
 use crate::variable::{FlowState, VariableId};
 
-/// How many clients a SpikeArrest counts separately at a time.
+/// The maximum number of clients that a `SpikeArrest` tracks at a time.
 const MAX_IDENTIFIERS: usize = 10_000;
-/// Longer identifiers are counted by their hash. Clients choose them, so long ones could use up the
-/// memory of the node.
+/// The length above which an identifier is replaced by its hash. Clients choose identifiers, so
+/// long ones could exhaust the node's memory.
 const MAX_IDENTIFIER_BYTES: usize = 100;
 /// The vendor's default of `count`.
 const DEFAULT_COUNT: u64 = 2_000;
@@ -33,6 +33,7 @@ const COUNT_VARIABLES: [&str; 4] = [
     "exceed.count",
 ];
 
+/// Whether a quota policy counts requests, enforces the limit, or does both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QuotaMode {
     Both,
@@ -40,19 +41,22 @@ enum QuotaMode {
     EnforceOnly,
 }
 
+/// The flow variables that a quota policy sets.
 #[derive(Debug, Clone)]
 struct QuotaVariables {
-    /// Those of [`COUNT_VARIABLES`]. A policy with classes has them twice.
+    /// The variables named in `COUNT_VARIABLES`. A policy with classes has a second set.
     counts: Vec<[VariableId; 4]>,
-    /// A name, so that traces show it only if a step reads it: the identifier may be a key.
+    /// The name of the identifier variable. The identifier may be a key, so it is set by name:
+    /// traces then show it only if a step reads it.
     identifier: String,
     class: VariableId,
     expiry: VariableId,
 }
 
+/// A compiled `Quota` policy, which limits the requests in a time window.
 #[derive(Debug, Clone)]
 pub struct QuotaPolicy {
-    /// What is counted: this policy, or what several policies share.
+    /// The name of the counters: the policy's name, or the `SharedName` of several policies.
     name: String,
     allowance: Allowance,
     interval: TextOrRef,
@@ -62,10 +66,10 @@ pub struct QuotaPolicy {
     kind: QuotaKind,
     mode: QuotaMode,
     is_distributed: bool,
-    /// Interval and unit are those of the client's API product.
+    /// Whether interval and unit come from the client's API product.
     uses_product_config: bool,
-    /// Names the app and its product. Without an identifier, each such pair has a counter of its
-    /// own.
+    /// The variable that names the app and its product. Without an identifier, each such pair has a
+    /// counter of its own.
     product_counter: Option<VariableId>,
     variables: QuotaVariables,
 }
@@ -74,17 +78,19 @@ pub struct QuotaPolicy {
 #[derive(Debug, Clone)]
 struct Allowance {
     count: Option<u64>,
-    /// The variable with the number. It has priority over `count`.
+    /// The variable that holds the limit. It takes precedence over `count`.
     count_variable: Option<VariableId>,
-    /// The number if neither of them gives one.
+    /// The limit if neither `count` nor the variable gives one.
     fallback: u64,
-    /// The value of this variable chooses one of several numbers.
+    /// The variable that selects a class, and the limit of each class.
     classes: Option<(VariableId, HashMap<String, u64>)>,
 }
 
 impl Allowance {
-    /// `product`: the variable with the quota of the client's API product. It is used if the policy
-    /// names no other one.
+    /// Parses `<Allow>`.
+    ///
+    /// `product` names the variable with the quota of the client's API product. It is used if the
+    /// policy names no other variable.
     fn parse(
         allow: Option<&XmlElement>,
         product: Option<&str>,
@@ -100,6 +106,7 @@ impl Allowance {
                 .parse()
                 .ok()
         };
+
         let count_variable = allow
             .attribute("countRef")
             .or_else(|| allow.attribute("ref"))
@@ -111,6 +118,7 @@ impl Allowance {
             (None, None) => 0,
         };
         let count_variable = count_variable.or(product);
+
         let classes = allow.child("Class").and_then(|class| {
             let class_limits = class.children_named("Allow").filter_map(|entry| {
                 Some((entry.attribute("class")?.to_owned(), parse_count(entry)?))
@@ -120,6 +128,7 @@ impl Allowance {
                 class_limits.collect(),
             ))
         });
+
         Self {
             count: parse_count(allow),
             count_variable: count_variable.map(|name| compiler.variable(name)),
@@ -128,12 +137,13 @@ impl Allowance {
         }
     }
 
-    /// Without a `count`, an unlisted class means no requests.
+    /// Returns the limit for this request. An unlisted class gets `count`, or 0 if there is none.
     fn read(&self, state: &FlowState) -> u64 {
         if let Some((variable, classes)) = &self.classes {
             let class = state.text(*variable).unwrap_or_default();
             return classes.get(&class).copied().or(self.count).unwrap_or(0);
         }
+
         let from_variable = self
             .count_variable
             .and_then(|variable| state.text(variable)?.trim().parse().ok());
@@ -158,6 +168,7 @@ impl QuotaPolicy {
                 ));
             }
         }
+
         if let Some(unit) = element
             .child("TimeUnit")
             .filter(|unit| time_unit_seconds(unit.trimmed_text()).is_none())
@@ -175,6 +186,7 @@ impl QuotaPolicy {
             .child_text("StartTime")
             .and_then(parse_time)
             .or_else(|| parse_time(DEFAULT_START_TIME));
+
         let kind = match element.attribute("type").unwrap_or("calendar") {
             "rollingwindow" => QuotaKind::Rolling,
             "flexi" => QuotaKind::Flexible,
@@ -190,6 +202,7 @@ impl QuotaPolicy {
             (false, true) => QuotaMode::EnforceOnly,
             (false, false) => QuotaMode::Both,
         };
+
         let product_config = element.child("UseQuotaConfigInAPIProduct");
         let step = product_config.and_then(|config| config.attribute("stepName"));
         let product_config = product_config.and_then(|config| config.child("DefaultConfig"));
@@ -210,6 +223,7 @@ impl QuotaPolicy {
             }
             child
         };
+
         let allowance = Allowance::parse(
             setting("Allow"),
             product_variable("limit").as_deref(),
@@ -227,6 +241,7 @@ impl QuotaPolicy {
             class: own_variable("class"),
             expiry: own_variable("expiry.time"),
         };
+
         Self {
             name: element
                 .child_text("SharedName")
@@ -246,6 +261,7 @@ impl QuotaPolicy {
         }
     }
 
+    /// Counts the request and sets the quota variables. Fails with 429 if the quota is exceeded.
     pub async fn run(
         &self,
         owner: &str,
@@ -288,6 +304,7 @@ impl QuotaPolicy {
             scope: owner.to_owned(),
             key: counter,
         };
+
         let response = outside
             .count(QuotaRequest {
                 key,
@@ -311,6 +328,7 @@ impl QuotaPolicy {
             QuotaMode::EnforceOnly => response.used >= allowed,
             QuotaMode::Both => !response.is_allowed,
         };
+
         // A refused request is not counted. But fault rules check this variable, so it must be
         // above 0.
         let exceeded = response
@@ -331,6 +349,7 @@ impl QuotaPolicy {
         {
             state.set(*variable, i64::try_from(count).unwrap_or(i64::MAX));
         }
+
         if let Some(class) = self
             .allowance
             .classes
@@ -357,7 +376,7 @@ impl QuotaPolicy {
     }
 }
 
-/// What the counters of a client have as their key.
+/// Returns the identifier for use as a counter key, hashed if it is too long.
 fn bounded_identifier(identifier: &str) -> String {
     match identifier.len() > MAX_IDENTIFIER_BYTES {
         true => format!("{:x}", Sha256::digest(identifier)),
@@ -365,7 +384,9 @@ fn bounded_identifier(identifier: &str) -> String {
     }
 }
 
-/// The length of a window in milliseconds. Months of the calendar have their own length.
+/// Returns the kind of the current window and its length in milliseconds.
+///
+/// Calendar months differ in length, so their kind carries the start of the current window.
 fn current_window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (QuotaKind, u64) {
     if let QuotaKind::Calendar { start } = kind
         && unit.trim().eq_ignore_ascii_case("month")
@@ -373,6 +394,7 @@ fn current_window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (Quot
     {
         return (QuotaKind::Calendar { start }, end.abs_diff(start));
     }
+
     (
         kind,
         interval
@@ -381,7 +403,7 @@ fn current_window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (Quot
     )
 }
 
-/// When the window around `now` begins and ends. A window has `interval` months.
+/// Returns the start and the end of the window of `interval` months that contains `now`.
 fn month_window(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
     let (first, today) = (
         DateTime::from_timestamp_millis(start)?,
@@ -397,6 +419,7 @@ fn month_window(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
         date.map(|date| date.timestamp_millis())
     };
     let month_number = |date: DateTime<Utc>| i64::from(date.year()) * 12 + i64::from(date.month0());
+
     let interval = i64::from(u32::try_from(interval).ok()?);
     let elapsed_months = month_number(today) - month_number(first);
     let mut start_month = elapsed_months - elapsed_months.rem_euclid(interval);
@@ -410,13 +433,15 @@ fn month_window(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
     ))
 }
 
-/// Spreads requests: `100ps` lets one pass every 10 ms, on each node.
+/// A compiled `SpikeArrest` policy, which smooths traffic: `100ps` admits one request every 10 ms
+/// on each node.
 #[derive(Debug, Clone)]
 pub struct SpikeArrest {
     rate: TextOrRef,
     identifier: Option<TextOrRef>,
     weight: Option<TextOrRef>,
-    /// `UseEffectiveCount`: requests are counted over a whole second or minute, and not spread.
+    /// The counters for `UseEffectiveCount`, which counts requests over a whole second or minute
+    /// instead of spacing them.
     counters: Option<Arc<Mutex<QuotaBook>>>,
     /// When the next request of each client may pass, in microseconds.
     next_allowed_at: Arc<Mutex<HashMap<String, i64>>>,
@@ -432,6 +457,7 @@ impl SpikeArrest {
                 format!("line {}: write for example 100ps or 30pm", rate.line),
             );
         }
+
         Self {
             rate: TextOrRef::parse(rate, compiler),
             identifier: TextOrRef::from_child(element, "Identifier", compiler),
@@ -443,6 +469,7 @@ impl SpikeArrest {
         }
     }
 
+    /// Admits the request, or fails with 429 if the client exceeds the rate.
     pub fn run(&self, state: &FlowState) -> Result<(), FlowFault> {
         let rate = self.rate.read(state);
         let fault = |status, code: &str, text| {
@@ -452,6 +479,7 @@ impl SpikeArrest {
                 text,
             ))
         };
+
         let Some(spacing_micros) = parse_spacing_micros(&rate) else {
             let text = format!("Invalid spike arrest rate : {rate}");
             return fault(
@@ -460,6 +488,7 @@ impl SpikeArrest {
                 text,
             );
         };
+
         let weight = self
             .weight
             .as_ref()
@@ -470,6 +499,7 @@ impl SpikeArrest {
             .as_ref()
             .map(|text| bounded_identifier(&text.read(state)))
             .unwrap_or_default();
+
         let is_admitted = match &self.counters {
             Some(counters) => try_admit_counted(
                 &mut counters.lock(),
@@ -493,18 +523,20 @@ impl SpikeArrest {
         }
     }
 
-    /// Lets a request pass if the pause after the last one is over. `spacing_micros`: in
-    /// microseconds, before the next one.
+    /// Admits a request if the client's next one is due, and then blocks the client for
+    /// `spacing_micros`.
     fn try_admit_spaced(&self, identifier: String, spacing_micros: i64, now: i64) -> bool {
         let now = now.saturating_mul(1_000);
         // The clock has only milliseconds. Requests that are due within the current one may pass.
         let next_tick = now.saturating_add(1_000);
+
         let mut next_allowed_at = self.next_allowed_at.lock();
         let is_new = !next_allowed_at.contains_key(&identifier);
         if is_new && next_allowed_at.len() >= MAX_IDENTIFIERS {
             next_allowed_at.retain(|_, time| *time > now);
         }
         let is_full = is_new && next_allowed_at.len() >= MAX_IDENTIFIERS;
+
         let allowed_at = next_allowed_at
             .get(&identifier)
             .copied()
@@ -518,8 +550,9 @@ impl SpikeArrest {
     }
 }
 
-/// Counts a client's request in the last second or minute. `spacing_micros`: the microseconds for
-/// each request of `weight` 1.
+/// Counts a request in the client's rolling second or minute, and returns whether it is allowed.
+///
+/// `spacing_micros` is the time that a request of weight 1 uses up.
 fn try_admit_counted(
     book: &mut QuotaBook,
     key: String,
@@ -547,7 +580,7 @@ fn try_admit_counted(
     book.count(&request, now).is_allowed
 }
 
-/// Microseconds between two requests. `None`: the text is no rate.
+/// Parses a rate such as `100ps` into the microseconds between two requests.
 fn parse_spacing_micros(rate: &str) -> Option<i64> {
     let rate = rate.trim().to_ascii_lowercase();
     let (number, unit) = match (rate.strip_suffix("ps"), rate.strip_suffix("pm")) {
@@ -555,6 +588,7 @@ fn parse_spacing_micros(rate: &str) -> Option<i64> {
         (None, Some(number)) => (number, 60_000_000),
         (None, None) => return None,
     };
+
     number
         .trim()
         .parse::<i64>()

@@ -15,14 +15,15 @@ use crate::target::tls::TlsSettings;
 use crate::template::{MessageTemplate, TemplateSyntax, java_time};
 use crate::variable::{FlowState, MASK};
 
-/// A longer message is cut, in bytes. It fits into a datagram.
+/// The length at which a message is truncated, so that it fits into a datagram.
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
 const SYSLOG_PORT: u16 = 514;
 
+/// A compiled `MessageLogging` policy.
 #[derive(Debug, Clone)]
 pub struct MessageLogging {
     severity: LoggedSeverity,
-    /// Each message with its server. `None`: the log of the node.
+    /// The messages, each with its syslog server, or `None` for the node's log.
     messages: Vec<(MessageTemplate, Option<SyslogSettings>)>,
 }
 
@@ -32,7 +33,7 @@ struct SyslogSettings {
     /// `FormatMessage` without `PayloadOnly`: a line begins with its priority, its time and its
     /// sender.
     has_header: bool,
-    /// In Java's letters.
+    /// The format of the time, as a Java date pattern.
     date_format: Option<String>,
 }
 
@@ -46,6 +47,7 @@ impl MessageLogging {
             let Some(message) = destination.child("Message") else {
                 continue;
             };
+
             let attribute_or =
                 |name: &str, default: &str| message.attribute(name).unwrap_or(default).to_owned();
             let (prefix, suffix) = (
@@ -60,6 +62,7 @@ impl MessageLogging {
                     is_url: false,
                 },
             );
+
             let syslog = if destination.name == "Syslog" {
                 SyslogSettings::parse(destination, compiler)
             } else {
@@ -67,6 +70,7 @@ impl MessageLogging {
             };
             messages.push((template, syslog));
         }
+
         if messages.is_empty() {
             compiler.problems.warn(format!(
                 "line {}: <MessageLogging> records nothing: no Message",
@@ -112,13 +116,13 @@ impl MessageLogging {
     }
 }
 
-/// A client must not be able to begin a line of its own.
+/// Truncates `text` and replaces control characters, so that a client cannot inject log lines.
 fn sanitize_line(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_MESSAGE_BYTES)].replace(char::is_control, " ")
 }
 
 impl SyslogSettings {
-    /// `None`: the element names no server. This is reported.
+    /// Parses `<Syslog>`. Reports a problem and returns `None` if it names no valid server.
     fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let line = element.line;
         let Some(host) = element
@@ -130,6 +134,7 @@ impl SyslogSettings {
             ));
             return None;
         };
+
         let port = element
             .child_text("Port")
             .map_or(Some(SYSLOG_PORT), |port| {
@@ -142,6 +147,7 @@ impl SyslogSettings {
             );
             return None;
         };
+
         let tls = element.child("SSLInfo").map(|info| {
             check_elements(info, compiler.problems);
             TlsSettings::parse(info, compiler)
@@ -152,6 +158,7 @@ impl SyslogSettings {
         {
             compiler.problems.error(format!("line {line}: {reason}"));
         }
+
         let protocol = element
             .child_text("Protocol")
             .unwrap_or("UDP")
@@ -166,6 +173,7 @@ impl SyslogSettings {
                 return None;
             }
         };
+
         Some(Self {
             server: SyslogServer {
                 host: host.to_ascii_lowercase(),
@@ -178,10 +186,12 @@ impl SyslogSettings {
         })
     }
 
+    /// Formats the RFC 5424 header. It is empty if headers are disabled.
     fn header(&self, severity: LoggedSeverity, state: &FlowState) -> String {
         if !self.has_header {
             return String::new();
         }
+
         // The facility is 1, "user-level messages".
         let priority = match severity {
             LoggedSeverity::Alert => 9,
@@ -189,6 +199,7 @@ impl SyslogSettings {
             LoggedSeverity::Warning => 12,
             LoggedSeverity::Info => 14,
         };
+
         let now = state.clock.now();
         let default_time = || {
             DateTime::from_timestamp_millis(now)

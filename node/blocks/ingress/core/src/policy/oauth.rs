@@ -35,7 +35,7 @@ use crate::fault::FlowFault;
 use crate::outside::Outside;
 use crate::variable::FlowState;
 
-/// The elements of `OAuthV2`, with spaces between them.
+/// The valid child elements of `OAuthV2`, separated by spaces.
 const ELEMENTS: &str = "AccessToken AccessTokenPrefix Algorithm AppEndUser Attributes \
                         CacheExpiryInSeconds ClientId Code Description DisplayName ExpiresIn \
                         ExternalAccessToken ExternalAuthorization ExternalAuthorizationCode \
@@ -45,6 +45,7 @@ const ELEMENTS: &str = "AccessToken AccessTokenPrefix Algorithm AppEndUser Attri
                         RFCCompliantRequestResponse Scope SecretKey State StoreToken \
                         SupportedGrantTypes Tokens UserName";
 
+/// A compiled OAuth 2.0 policy.
 #[derive(Debug, Clone)]
 pub enum OAuthPolicy {
     Issue(Box<TokenIssuer>),
@@ -53,7 +54,7 @@ pub enum OAuthPolicy {
 }
 
 impl OAuthPolicy {
-    /// `None`: the policy is invalid. This is reported.
+    /// Parses any of the OAuth policies. Reports a problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         for root in [
             "oauthv2accesstoken",
@@ -66,6 +67,7 @@ impl OAuthPolicy {
                 .sources
                 .write_family(format!("{root}.{}.", compiler.step));
         }
+
         match &*element.name {
             "OAuthV2" => parse_operation(element, compiler),
             "RevokeOAuthV2" => Some(Self::Manage(TokenManagement::parse_revoke(
@@ -90,16 +92,19 @@ impl OAuthPolicy {
     }
 }
 
+/// Parses an `OAuthV2` policy according to its `<Operation>`.
 fn parse_operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<OAuthPolicy> {
     report_ignored_elements(element, compiler);
     KnownClient::declare_variables(&compiler.step, &mut compiler.names);
     compiler.names.sources.write("apigee.access_token");
+
     let name = element.child_text("Operation").unwrap_or_default();
     let key = if name.contains("JWT") {
         Some(AccessTokenKey::parse(element, name, compiler)?)
     } else {
         None
     };
+
     let operation = match name {
         "GenerateAccessToken" | "GenerateJWTAccessToken" => IssueOperation::Token,
         "RefreshAccessToken" | "RefreshJWTAccessToken" => IssueOperation::Refresh,
@@ -141,6 +146,7 @@ fn parse_operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> O
             return None;
         }
     };
+
     let settings = IssueSettings::parse(element, compiler);
     Some(OAuthPolicy::Issue(Box::new(TokenIssuer {
         operation,
@@ -149,8 +155,9 @@ fn parse_operation(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> O
     })))
 }
 
-/// An element without an effect is an error if it may be a scope: without it, the proxy would
-/// accept more tokens.
+/// Warns about unknown and repeated child elements, which have no effect.
+///
+/// One that may be a scope is an error: ignoring it would make the proxy accept more tokens.
 fn report_ignored_elements(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
     for child in &element.children {
         let is_first = element
@@ -161,6 +168,7 @@ fn report_ignored_elements(element: &XmlElement, compiler: &mut BundleCompiler<'
         {
             continue;
         }
+
         let text = format!(
             "line {}: this <{}> has no effect in <OAuthV2>",
             child.line, child.name

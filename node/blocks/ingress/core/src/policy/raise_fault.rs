@@ -1,4 +1,4 @@
-//! `RaiseFault`: ends the flow with a response that the policy makes.
+//! `RaiseFault`: ends the flow with a response that the policy builds.
 
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -12,13 +12,14 @@ use crate::variable::{FlowState, VariableId};
 
 const KIND: (&str, &str) = ("raisefault", "RaiseFault");
 
+/// A compiled `RaiseFault` policy.
 #[derive(Debug, Clone)]
 pub struct RaiseFault {
     response: MessageChanges,
     /// The variable in which the response is built.
     scratch: VariableId,
     has_short_reason: bool,
-    /// The policy sets the body, perhaps to nothing.
+    /// Whether the policy sets the body, even to an empty one.
     has_payload: bool,
 }
 
@@ -32,6 +33,7 @@ impl RaiseFault {
         let has_payload = response
             .children_named("Set")
             .any(|set| set.child("Payload").is_some());
+
         Self {
             response: changes,
             scratch: compiler.policy_variable(KIND.0, "answer"),
@@ -40,7 +42,7 @@ impl RaiseFault {
         }
     }
 
-    /// Always returns a fault.
+    /// Builds the fault that ends the flow.
     pub fn run(&self, step: &str, state: &mut FlowState) -> FlowFault {
         let long = || format!("Raising fault. Fault name : {step}");
         let reason = if self.has_short_reason {
@@ -49,6 +51,7 @@ impl RaiseFault {
             long()
         };
         let default_fault = FlowFault::for_step(KIND.0, KIND.1, reason);
+
         state.set_message(
             self.scratch,
             HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR),
@@ -59,6 +62,7 @@ impl RaiseFault {
         let Some(mut response) = state.take_message(self.scratch) else {
             return default_fault;
         };
+
         if response.content == MessageContent::Absent && !self.has_payload {
             response.content = default_fault.message().content;
             response

@@ -1,8 +1,8 @@
 //! `ResponseCache`: answers a request with the response to an earlier one.
 //!
 //! A bundle has the policy twice. In a request flow it looks for an entry, and in a response flow
-//! it stores one. After a hit, the flow goes on behind the second place, because the steps before
-//! it have already changed the entry.
+//! it stores one. After a hit, the flow resumes after the second occurrence, because the steps
+//! before it have already changed the entry.
 //!
 //! Sources: Apigee's reference, "ResponseCache policy" and "Support for HTTP response headers".
 
@@ -29,6 +29,7 @@ const KIND: &str = "responsecache";
 /// The largest body that is stored, in bytes.
 const MAX_BODY_BYTES: usize = 512 << 10;
 
+/// A compiled `ResponseCache` policy.
 #[derive(Debug, Clone)]
 pub struct ResponseCache {
     key: CacheKey,
@@ -41,7 +42,7 @@ pub struct ResponseCache {
     uses_cache_headers: bool,
     /// The key of the look-up. Steps may change the request before its response is stored.
     lookup_key: VariableId,
-    /// Its scope. A step of another endpoint may store the response.
+    /// The scope of the look-up. A step of another endpoint may store the response.
     lookup_scope: VariableId,
     display_key: VariableId,
     cache_name: VariableId,
@@ -52,6 +53,7 @@ pub struct ResponseCache {
 impl ResponseCache {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
         compiler.names.read_body(VariableId::RESPONSE);
+
         let settings = element.child("ExpirySettings");
         let seconds = settings.and_then(|expiry| {
             expiry
@@ -64,6 +66,7 @@ impl ResponseCache {
                 format!("line {}: the timeout is negative", element.line),
             );
         }
+
         let mut parse_condition = |name: &str| {
             let child = XmlElement {
                 name: "Condition".to_owned(),
@@ -79,6 +82,7 @@ impl ResponseCache {
             parse_condition("SkipCacheLookup"),
             parse_condition("SkipCachePopulation"),
         );
+
         Self {
             key: CacheKey::parse(element, compiler),
             expiry: settings.and_then(|settings| CacheExpiry::parse(settings, compiler)),
@@ -97,6 +101,7 @@ impl ResponseCache {
         }
     }
 
+    /// Looks up the response in a request flow, and stores it in a response flow.
     pub fn run(
         &self,
         step: &str,
@@ -113,6 +118,7 @@ impl ResponseCache {
             Some(condition) => condition.may_hold(state)?,
             None => false,
         };
+
         let key = self.cache_key(state);
         if is_request {
             let cached = if is_skipped {
@@ -148,8 +154,10 @@ impl ResponseCache {
         key
     }
 
-    /// For whom an entry is. It is kept in the `path` of the entry, which a response does not use.
-    /// So the key stays one that `InvalidateCache` can name.
+    /// Returns the revision and the endpoint that an entry belongs to, or nothing if it is shared.
+    ///
+    /// This is kept in the entry's `path`, which a response does not use, so that `InvalidateCache`
+    /// can still name the key.
     fn owner(&self, state: &FlowState) -> String {
         let proxy = &state.facts.proxy;
         if self.key.is_endpoint_scoped() {
@@ -159,6 +167,7 @@ impl ResponseCache {
         }
     }
 
+    /// Records the result of a look-up in variables and, on a hit, uses the entry as the response.
     fn apply_lookup(
         &self,
         step: &str,
@@ -173,12 +182,14 @@ impl ResponseCache {
             other => (None, other.is_some()),
         };
         let entry = entry.filter(|entry| entry.path == self.owner(state));
+
         state.set(self.has_hit, entry.is_some());
         state.set(self.is_invalid, is_invalid);
         state.set(self.display_key, CacheKey::display_key(&key));
         state.set(self.cache_name, key.store);
         state.set(self.lookup_key, key.key);
         state.set(self.lookup_scope, key.scope);
+
         let Some(mut entry) = entry else { return };
         entry.path.clear();
         if state
@@ -188,18 +199,20 @@ impl ResponseCache {
             entry.status = StatusCode::NOT_MODIFIED;
             entry.reason.clear();
         }
+
         state.set_message(VariableId::RESPONSE, entry);
         state.facts.shortcut = Some(FlowShortcut::AfterStep(step.to_owned()));
     }
 
-    /// What is stored of the response, and for how long. `None`: nothing.
+    /// Returns the entry to store and its time to live, or `None` if the response is not cacheable.
     fn cacheable_entry(&self, state: &FlowState) -> Option<(HttpMessage, Duration)> {
         let (request, response) = (
             state.message(VariableId::REQUEST)?,
             state.message(VariableId::MESSAGE)?,
         );
+
         let status = response.status.as_u16();
-        // These lack a part of what the next client asks for.
+        // These responses do not have the full body that the next client needs.
         let is_partial = request.verb == "HEAD" || [206, 304].contains(&status);
         let is_large = response.content == MessageContent::Streamed
             || response
@@ -215,6 +228,7 @@ impl ResponseCache {
         {
             return None;
         }
+
         let policy_ttl = self.expiry.as_ref().and_then(|expiry| expiry.read(state));
         let header_ttl = self
             .uses_cache_headers
@@ -225,6 +239,7 @@ impl ResponseCache {
             .chain(header_ttl)
             .min()
             .unwrap_or(self.default_ttl);
+
         let mut entry = HttpMessage {
             path: self.owner(state),
             ..response.clone()
@@ -243,6 +258,7 @@ impl ResponseCache {
                 }
             }
         }
+
         (!ttl.is_zero()).then_some((entry, ttl))
     }
 }
@@ -257,8 +273,8 @@ fn is_not_modified(request: &HttpMessage, response: &HttpMessage) -> bool {
     request.verb == "GET" && request.header_values(&IF_NONE_MATCH).any(is_same)
 }
 
-/// How long the server lets a shared cache keep the response (RFC 9111, section 4.2.1). `None`: it
-/// does not say.
+/// Returns how long a shared cache may keep the response, if its headers say so (RFC 9111, section
+/// 4.2.1).
 fn ttl_from_headers(response: &HttpMessage, now: i64) -> Option<Duration> {
     let directives: Vec<String> = response
         .header_values(&CACHE_CONTROL)
@@ -271,6 +287,7 @@ fn ttl_from_headers(response: &HttpMessage, now: i64) -> Option<Duration> {
     }) {
         return Some(Duration::ZERO);
     }
+
     let seconds = |name: &str| {
         directives
             .iter()
@@ -279,6 +296,7 @@ fn ttl_from_headers(response: &HttpMessage, now: i64) -> Option<Duration> {
     if let Some(seconds) = seconds("s-maxage=").or_else(|| seconds("max-age=")) {
         return Some(Duration::from_secs(seconds.into()));
     }
+
     let expires =
         DateTime::parse_from_rfc2822(response.headers.get(EXPIRES)?.to_str().unwrap_or_default());
     let remaining_ms = expires.map_or(0, |time| time.timestamp_millis().saturating_sub(now));

@@ -26,8 +26,8 @@ pub const KIND: &str = "servicecallout";
 const TITLE: (&str, &str) = (KIND, "ServiceCallout");
 /// The time limit of a callout without `<Timeout>`.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(55);
-/// The body of the latest answer. The vendor's samples read this variable, although its reference
-/// lacks it.
+/// The variable with the body of the latest response. The vendor's samples read it, although the
+/// reference does not list it.
 const LATEST_BODY: &str = "ServiceCallout.response";
 
 /// Variables that a callout reads and writes.
@@ -43,14 +43,15 @@ struct CalloutVariables {
     breaker: VariableId,
 }
 
+/// A compiled `ServiceCallout` policy.
 #[derive(Debug, Clone)]
 pub struct ServiceCallout {
-    /// `None`: a new message each time.
+    /// The variable with the request, or `None` to create a message for each run.
     request: Option<VariableId>,
     scratch: VariableId,
     clears_payload: bool,
     changes: MessageChanges,
-    /// `None`: the flow does not wait for the response.
+    /// The variable for the response, or `None` if the flow does not wait for it.
     response: Option<VariableId>,
     timeout: Duration,
     connection: TargetConnection,
@@ -67,6 +68,7 @@ impl ServiceCallout {
             .attribute("variable")
             .filter(|name| !name.is_empty());
         let response = element.child_text("Response");
+
         for (configured, main) in [(variable, "response"), (response, "request")] {
             if configured == Some(main) {
                 compiler.problems.warn(format!(
@@ -75,6 +77,7 @@ impl ServiceCallout {
                 ));
             }
         }
+
         let timeout = parse_timeout(element, compiler);
         let connection = TargetConnection::parse(element, compiler);
         let step = format!("{}{}", compiler.owner, compiler.step);
@@ -86,6 +89,7 @@ impl ServiceCallout {
             .unwrap_or_default();
         let scratch = compiler.output("servicecallout.request");
         compiler.names.sources.write(LATEST_BODY);
+
         Some(Self {
             request: variable.map(|name| compiler.output_message(name)),
             scratch,
@@ -118,7 +122,7 @@ impl ServiceCallout {
         self.guard.options.group.as_deref()
     }
 
-    /// Whether the flow goes on after a failure, by the environment.
+    /// Whether the environment lets the flow continue after a failure.
     pub fn fails_open(&self) -> bool {
         self.guard.options.fail_open
     }
@@ -146,6 +150,7 @@ impl ServiceCallout {
             .message(variable)
             .cloned()
             .unwrap_or_else(HttpMessage::request);
+
         let is_from_last_run = |url: &String| {
             state
                 .callout_urls
@@ -170,6 +175,7 @@ impl ServiceCallout {
             PrepareError::Invalid(reason) => execution_fault(step, &reason),
         })?;
         state.budget.check()?;
+
         let is_copied = |variable| {
             state
                 .read(variable)
@@ -184,17 +190,19 @@ impl ServiceCallout {
             call.message.suffix = PathSuffix::None;
         }
         if call.message.verb.is_empty() {
-            // Set before the call is sent, because repeats and the cache depend on it.
+            // Set before the call is sent, because retries and the cache depend on it.
             let is_post =
                 self.choices.payload_means_post && call.message.content != MessageContent::Absent;
             call.message.verb = if is_post { "POST" } else { "GET" }.to_owned();
         }
+
         call.host = state.text(self.variables.host);
         if let Some(name) = state.text(self.variables.expected_name) {
             call.expect_name(name);
         } else if let Some(name) = call.expected_name() {
             state.set(self.variables.expected_name, name);
         }
+
         match self.choices.timeout_is_total {
             true => call.timeout = self.timeout,
             false => call.idle_timeout = self.timeout,
@@ -203,6 +211,7 @@ impl ServiceCallout {
         if self.response.is_none() {
             call.response = ResponseUse::Detached;
         }
+
         state.set(self.variables.request_uri, call.request_uri());
         self.set_url_variable(
             call.url().map(|url| url.text.clone()),
@@ -217,8 +226,8 @@ impl ServiceCallout {
         Ok(call)
     }
 
-    /// Writes the URL of the callout into its variable. The next run must not take it for one that
-    /// the flow has set. `None`: a load balancer has not chosen the server.
+    /// Writes the URL of the callout into its variable. The next run must not mistake it for one
+    /// that the flow has set. `url` is `None` if a load balancer has not chosen the server.
     fn set_url_variable(&self, url: Option<String>, is_set_by_flow: bool, state: &mut FlowState) {
         let variable = self.variables.url;
         state.callout_urls.retain(|(other, _)| *other != variable);
@@ -239,6 +248,7 @@ impl ServiceCallout {
             state.set_message(self.scratch, HttpMessage::request());
             return Ok(self.scratch);
         };
+
         let name = state.names().name(variable);
         let type_fault = |code: &str, kind: &str| {
             let text = format!(
@@ -284,6 +294,7 @@ impl ServiceCallout {
         if let Some(url) = outcome.balanced_url {
             self.set_url_variable(Some(url.text), false, state);
         }
+
         if let Some(response) = self.response {
             state.unset(response);
         }
@@ -300,6 +311,7 @@ impl ServiceCallout {
                 if is_open { "open" } else { "closed" },
             );
         }
+
         match outcome.response {
             Err(CallError::Path(ambiguous)) => Err(ambiguous.into()),
             Err(_) if self.response.is_none() && !self.choices.unreachable_is_fault => Ok(()),
@@ -314,6 +326,7 @@ impl ServiceCallout {
                 {
                     state.set_message(response, message);
                 }
+
                 match is_success {
                     true => Ok(()),
                     false => Err(execution_fault(
@@ -348,11 +361,12 @@ fn failure_reason(error: &CallError, step: &str) -> String {
     }
 }
 
-/// `None`: the time is invalid. This is reported.
+/// Parses `<Timeout>`. Reports a problem and returns `None` if it is invalid.
 fn parse_timeout(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Duration> {
     let Some(text) = element.child_text("Timeout") else {
         return Some(DEFAULT_TIMEOUT);
     };
+
     let timeout = text
         .parse()
         .ok()

@@ -7,6 +7,7 @@ use crate::fault::FlowFault;
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
+/// A compiled `XSL` policy.
 #[derive(Debug, Clone)]
 pub struct XslPolicy {
     sheet: XsltSheet,
@@ -16,7 +17,7 @@ pub struct XslPolicy {
     ignores_unresolved: bool,
 }
 
-/// The value for an `xsl:param`. The variable comes first.
+/// The value for an `xsl:param`. The variable takes precedence over the literal.
 #[derive(Debug, Clone)]
 struct XslParameter {
     name: String,
@@ -25,7 +26,7 @@ struct XslParameter {
 }
 
 impl XslPolicy {
-    /// `None`: the policy is invalid. This is reported.
+    /// Parses the policy and its stylesheet. Reports a problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let sheet = load_stylesheet(element, compiler)?;
         compiler.names.is_costly = true;
@@ -33,6 +34,7 @@ impl XslPolicy {
         let output = element
             .child_text("OutputVariable")
             .map_or(source, |name| compiler.output_message(name));
+
         let parameter_list = element.child("Parameters");
         let mut parameters = Vec::new();
         for parameter in parameter_list
@@ -52,6 +54,7 @@ impl XslPolicy {
                 value: parameter.attribute("value").map(str::to_owned),
             });
         }
+
         let ignores_unresolved = parameter_list
             .is_some_and(|list| list.attribute_flag("ignoreUnresolvedVariables", false));
         Some(Self {
@@ -71,6 +74,7 @@ impl XslPolicy {
             // A message of another type stays as it is.
             return Ok(());
         }
+
         let fault = |code: &str, reason: String| {
             FlowFault::for_step("xsl", code, format!("{step}: {reason}"))
         };
@@ -81,6 +85,7 @@ impl XslPolicy {
             );
             return Err(fault("XSLSourceMessageNotAvailable", reason));
         };
+
         let mut values = Vec::new();
         for XslParameter {
             name,
@@ -102,6 +107,7 @@ impl XslPolicy {
                 }
             }
         }
+
         let result = self.sheet.transform(&text, values, &state.budget);
         let result = result.map_err(|reason| fault("XSLEvaluationFailed", reason.to_string()))?;
         match state.held_kind(self.output) {
@@ -116,7 +122,8 @@ impl XslPolicy {
     }
 }
 
-/// The stylesheet that `xsl://name` means. `None`: it is missing or cannot run. This is reported.
+/// Loads the stylesheet at `xsl://name`. Reports a problem and returns `None` if it is missing or
+/// cannot run.
 fn load_stylesheet(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<XsltSheet> {
     let Some(url) = element.child_text("ResourceURL") else {
         compiler
@@ -131,6 +138,7 @@ fn load_stylesheet(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> O
         );
         return None;
     };
+
     let path = format!("resources/xsl/{name}");
     let sheet = match compiler.files.files.get(&path) {
         Some(bytes) => {

@@ -1,5 +1,5 @@
-//! `<Authentication>` of a connection: the call carries a bearer token of the environment file, or
-//! it is not made.
+//! Authenticates outbound calls. With `<Authentication>`, a call carries a bearer token from the
+//! environment file, or it is not made.
 //!
 //! The vendor makes a token for the scopes or the audience. Here the operator provides one for each
 //! host. The token is added when the call leaves, so no variable has it.
@@ -15,12 +15,13 @@ use crate::outside::{CallDestination, CallError, OutboundCall};
 use crate::secret::EnvironmentValue;
 use crate::variable::{FlowState, VariableId};
 
+/// The bearer tokens for a connection's calls, and the header that carries them.
 #[derive(Debug, Clone)]
 pub struct CallAuthentication {
     header: String,
-    /// Has the name of the header, if it is set.
+    /// A variable that overrides the header name if it is set.
     header_variable: Option<VariableId>,
-    /// By host, in small letters.
+    /// The tokens by lowercase host name.
     tokens: BTreeMap<String, EnvironmentValue>,
 }
 
@@ -37,6 +38,7 @@ impl CallAuthentication {
                 "line {line}: calls fail until the environment file has `tokens`"
             ));
         }
+
         let reference = element
             .child("HeaderName")
             .and_then(|name| name.attribute("ref"));
@@ -71,18 +73,22 @@ impl CallAuthentication {
                 "the environment has no token for this call".to_owned(),
             ));
         };
+
         value.set_sensitive(true);
         call.message.headers.insert(name, value);
         Ok(())
     }
 
-    /// A client may have chosen the host of a call that is not trusted. Such a call needs TLS, and
-    /// an entry of its own.
+    /// Returns the token for the call's host, or else for its domain, or else for `*`.
+    ///
+    /// A client may have chosen the host of an untrusted call, so such a call needs TLS and never
+    /// gets the `*` token.
     fn token_for(&self, call: &OutboundCall) -> Option<&EnvironmentValue> {
         let default_token = self.tokens.get("*").filter(|_| call.is_trusted);
         let CallDestination::Http { is_tls, host, .. } = &call.destination else {
             return default_token;
         };
+
         let domain_token = || {
             host.match_indices('.')
                 .find_map(|(dot, _)| self.tokens.get(&format!("*{}", &host[dot..])))

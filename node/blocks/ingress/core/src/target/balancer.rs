@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::outside::TlsChoice;
 
-/// For a bundle without `MaxFailures` and `TargetDisableSecs`.
+/// The ejection policy of a bundle without `MaxFailures` and `TargetDisableSecs`.
 const DEFAULT_EJECTION: EjectionPolicy = EjectionPolicy {
     max_failures: 0,
     duration: Duration::from_secs(300),
@@ -33,29 +33,29 @@ pub struct BalancedServer {
     pub(crate) name: String,
     /// A name or an address, from the environment.
     pub host: String,
-    /// For calls. A health monitor may use another one.
+    /// The port for calls. A health monitor may use another one.
     pub port: u16,
-    /// The environment or the bundle turns TLS on.
+    /// Whether the environment or the bundle turns TLS on.
     pub is_tls: bool,
     /// The bundle's TLS settings that have no variables, completed by those of the environment.
     pub tls: Option<TlsChoice>,
     pub(crate) weight: u32,
-    /// The server is used only while all others are ejected.
+    /// Whether the server is used only while all others are ejected.
     pub(crate) is_fallback: bool,
 }
 
 /// A `<LoadBalancer>` of a bundle, with the load and the failures of its servers.
 #[derive(Debug)]
 pub struct LoadBalancer {
-    /// The enabled ones, in the order of the bundle. Methods name a server by its index.
+    /// The enabled servers, in the order of the bundle. Methods name a server by its index.
     pub servers: Vec<BalancedServer>,
     pub(crate) algorithm: BalancerAlgorithm,
-    /// From `MaxFailures` and `TargetDisableSecs`. With a health monitor, an ejection lasts until a
-    /// probe succeeds.
+    /// The ejection policy from `MaxFailures` and `TargetDisableSecs`. With a health monitor, an
+    /// ejection lasts until a probe succeeds.
     pub(crate) ejection: EjectionPolicy,
-    /// A failed call is sent again to another server.
+    /// Whether a failed call is retried on another server.
     pub(crate) retries: bool,
-    /// Answers with these statuses are failures.
+    /// The response statuses that count as failures.
     pub(crate) unhealthy_codes: BTreeSet<u16>,
     states: Mutex<BalancerState>,
 }
@@ -69,9 +69,9 @@ struct BalancerState {
 #[derive(Debug, Default)]
 struct ServerState {
     outlier: OutlierDetector,
-    /// Calls that have not ended.
+    /// The number of calls in flight.
     running: u32,
-    /// Only for `Weighted`: the server with the most credit gets the next call.
+    /// The credit for `Weighted`: the server with the most gets the next call.
     credit: i64,
 }
 
@@ -91,8 +91,10 @@ impl LoadBalancer {
         }
     }
 
-    /// Chooses the server for a call, and counts the call as running there. `tried`: servers that
-    /// have failed for this call. `None`: no server is left.
+    /// Chooses the server for a call, and counts the call as running there.
+    ///
+    /// Skips the servers in `tried`, which have failed for this call. Returns `None` if no server
+    /// is left.
     pub(crate) fn begin(&self, now: Instant, tried: &[usize]) -> Option<usize> {
         let mut states = self.states.lock();
         let is_available = |states: &BalancerState, index: usize| {
@@ -101,6 +103,7 @@ impl LoadBalancer {
         let candidates: Vec<usize> = (0..self.servers.len())
             .filter(|index| !self.servers[*index].is_fallback && is_available(&states, *index))
             .collect();
+
         let chosen = match (&*candidates, self.algorithm) {
             ([], _) => (0..self.servers.len())
                 .find(|index| self.servers[*index].is_fallback && is_available(&states, *index))?,
@@ -111,7 +114,7 @@ impl LoadBalancer {
                     .copied()
                     .find(|index| *index >= next)
                     .unwrap_or(candidates[0]);
-                // A retry does not move the turn to the next server.
+                // A retry does not advance the rotation.
                 if tried.is_empty() {
                     states.next = chosen + 1;
                 }
@@ -124,11 +127,12 @@ impl LoadBalancer {
                 .min_by_key(|index| states.servers[*index].running)
                 .unwrap_or(candidates[0]),
         };
+
         states.servers[chosen].running += 1;
         Some(chosen)
     }
 
-    /// Chooses the server with the most credit. Credit grows by weight, so the turns of a heavy
+    /// Chooses the server with the most credit. Credit grows by weight, so the calls to a heavy
     /// server are spread. This is the smooth weighted round-robin of nginx.
     fn choose_weighted(&self, states: &mut BalancerState, candidates: &[usize]) -> usize {
         let weight = |index: usize| i64::from(self.servers[index].weight.max(1));
@@ -139,16 +143,17 @@ impl LoadBalancer {
                 chosen = *index;
             }
         }
+
         states.servers[chosen].credit -= candidates.iter().map(|index| weight(*index)).sum::<i64>();
         chosen
     }
 
-    /// A call has ended. `has_failed`: `None` if the result is unknown, because the call was
-    /// cancelled or refused.
+    /// Records the end of a call. `has_failed` is `None` if the call was cancelled or refused.
     pub(crate) fn end(&self, server: usize, has_failed: Option<bool>, now: Instant) {
         let mut states = self.states.lock();
         let state = &mut states.servers[server];
         state.running = state.running.saturating_sub(1);
+
         match has_failed {
             Some(true) => state.outlier.record_failure(&self.ejection, now),
             Some(false) => state.outlier.record_success(),

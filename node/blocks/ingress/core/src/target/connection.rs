@@ -1,4 +1,4 @@
-//! `HTTPTargetConnection`: a part of a ServiceCallout or a TargetEndpoint.
+//! Parses the `HTTPTargetConnection` of a ServiceCallout or a TargetEndpoint.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::outside::{CallDestination, TlsChoice};
 use crate::template::{MessageTemplate, TemplateSyntax, UnresolvedVariable};
 use crate::variable::FlowState;
 
-/// Tells a server that a request is a probe.
+/// The header that marks a request as a probe.
 const HEALTH_CHECK_ID: &str = "X-Apigee-Healthcheck-Id";
-/// The largest body of a response that a flow reads.
+/// The default size limit of a response body that a flow reads.
 const DEFAULT_MAX_RESPONSE_BYTES: u64 = 10 << 20;
 /// The highest limit that a bundle can set for bodies.
 const MAX_PARSE_LIMIT_BYTES: u64 = 30 << 20;
 
-/// Which statuses of a response are no failure.
+/// The response statuses that count as success.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuccessCodes(Vec<std::ops::RangeInclusive<u16>>);
 
@@ -38,7 +38,7 @@ impl Default for SuccessCodes {
 }
 
 impl SuccessCodes {
-    /// `2xx, 404`. `None`: a part is no status.
+    /// Parses a list such as `2xx, 404`. Returns `None` if a part is not a status.
     fn parse(text: &str) -> Option<Self> {
         let parts = text
             .split(',')
@@ -60,13 +60,14 @@ impl SuccessCodes {
     }
 }
 
+/// The `<Properties>` of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionProperties {
     pub success: SuccessCodes,
     pub connect_timeout: Duration,
     pub idle_timeout: Duration,
     pub response_bytes: u64,
-    /// The client's path behind the base path is added to the URL of the target.
+    /// Whether the client's path after the base path is appended to the target's URL.
     pub copies_path: bool,
     pub request_headers: RetainedNames,
     pub query: RetainedNames,
@@ -90,6 +91,7 @@ impl Default for ConnectionProperties {
     }
 }
 
+/// Where a connection leads: a URL, or the servers of a load balancer.
 #[derive(Debug, Clone)]
 pub enum ConnectionAddress {
     Url(Box<UrlTemplate>),
@@ -102,13 +104,13 @@ pub enum ConnectionAddress {
 /// How the servers of a load balancer are probed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthMonitor {
-    /// The pause between the end of a probe and the next one.
+    /// The delay between the end of a probe and the next one.
     pub interval: Duration,
-    /// A probe that takes longer has failed.
+    /// The time after which a probe counts as failed.
     pub timeout: Duration,
-    /// `None`: the server's normal port.
+    /// The port to probe, or `None` for the server's normal port.
     pub port: Option<u16>,
-    /// `None`: the probe only opens a connection.
+    /// The request to send, or `None` to only open a connection.
     pub request: Option<ProbeRequest>,
 }
 
@@ -117,13 +119,13 @@ pub struct HealthMonitor {
 pub struct ProbeRequest {
     /// The HTTP method.
     pub verb: String,
-    /// With its query, if it has one.
+    /// The path, including any query.
     pub path: String,
-    /// Names and values. They may replace `Host`.
+    /// The request headers, which may replace `Host`.
     pub headers: Vec<(String, String)>,
     /// The body; may be empty.
     pub payload: String,
-    /// `None`: as for calls to the server.
+    /// Whether to use TLS, or `None` to do as calls to the server do.
     pub is_tls: Option<bool>,
     /// The statuses of a healthy server.
     pub success: Vec<u16>,
@@ -134,6 +136,7 @@ pub struct ProbeRequest {
 /// A load balancer, and how its servers are probed.
 pub type MonitoredServers = (Arc<LoadBalancer>, HealthMonitor);
 
+/// A compiled `HTTPTargetConnection`.
 #[derive(Debug, Clone)]
 pub struct HttpConnection {
     pub address: ConnectionAddress,
@@ -144,7 +147,7 @@ pub struct HttpConnection {
 }
 
 impl HttpConnection {
-    /// A connection without settings.
+    /// Creates a connection to `url` with default settings.
     pub fn for_url(url: &str) -> Self {
         let address =
             ConnectionAddress::Url(Box::new(UrlTemplate::new(MessageTemplate::plain(url))));
@@ -157,7 +160,7 @@ impl HttpConnection {
         }
     }
 
-    /// `None`: the connection is invalid. This is reported.
+    /// Parses the connection. Reports a problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         check_elements(element, compiler.problems);
         let properties = parse_properties(element, compiler);
@@ -168,6 +171,7 @@ impl HttpConnection {
         let tls = element
             .child("SSLInfo")
             .map(|info| TlsSettings::parse(info, compiler));
+
         let balancer = element
             .child("LoadBalancer")
             .filter(|balancer| !balancer.is_blank());
@@ -191,6 +195,7 @@ impl HttpConnection {
                 return None;
             }
         };
+
         let monitor = element
             .child("HealthMonitor")
             .and_then(parse_health_monitor);
@@ -201,6 +206,7 @@ impl HttpConnection {
             tls,
             authentication,
         };
+
         if let Some(reason) = element
             .child_text("URL")
             .and_then(|url| connection.refusal_for_template(url))
@@ -211,7 +217,7 @@ impl HttpConnection {
         Some(connection)
     }
 
-    /// Why the TLS settings forbid a call of this URL.
+    /// Returns the reason if the TLS settings forbid calling this URL.
     pub fn refusal(&self, url: &TargetUrl) -> Option<&'static str> {
         let CallDestination::Http { is_tls, host, .. } = &url.destination else {
             return None;
@@ -219,7 +225,7 @@ impl HttpConnection {
         self.tls.as_ref()?.refusal(*is_tls, Some(host.as_str()))
     }
 
-    /// As [`HttpConnection::refusal`], for a URL whose host may have variables.
+    /// Applies [`HttpConnection::refusal`] to a URL whose host may contain variables.
     fn refusal_for_template(&self, url: &str) -> Option<&'static str> {
         match TargetUrl::parse(url, true, None) {
             Ok(url) => self.refusal(&url),
@@ -238,6 +244,8 @@ impl HttpConnection {
         Some((balancer.clone(), self.monitor.clone()?))
     }
 
+    /// Renders the TLS settings with the flow's variables.
+    ///
     /// # Errors
     ///
     /// A variable has no value.
@@ -258,11 +266,12 @@ pub fn parse_limit(text: &str) -> Option<u64> {
         "k" | "kb" => 1 << 10,
         _ => return None,
     };
+
     let size = number.parse::<u64>().ok().filter(|size| *size > 0)?;
     Some(size.saturating_mul(unit).min(MAX_PARSE_LIMIT_BYTES))
 }
 
-/// Reads a property that is true unless it says otherwise. `None`: it is neither true nor false.
+/// Parses a boolean property, where an empty value means `true`.
 fn parse_switch(value: &str) -> Option<bool> {
     if value.is_empty() {
         Some(true)
@@ -271,6 +280,7 @@ fn parse_switch(value: &str) -> Option<bool> {
     }
 }
 
+/// Compiles a `<URL>`. A fixed URL is validated, with a warning if it is public and unencrypted.
 fn parse_url_address(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress {
     let url = compiler.template_with(url, &TemplateSyntax::url());
     match url
@@ -293,6 +303,7 @@ fn parse_url_address(url: &str, compiler: &mut BundleCompiler<'_>) -> Connection
         Some(Err(error)) => compiler.problems.error(error.to_string()),
         Some(Ok(_)) | None => {}
     }
+
     ConnectionAddress::Url(Box::new(UrlTemplate::new(url)))
 }
 
@@ -343,6 +354,7 @@ fn parse_properties(
             }
             Some(())
         };
+
         let applied = match name {
             "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
             "connect.timeout.millis" => {
@@ -374,6 +386,7 @@ fn parse_properties(
                 Some(())
             }
         };
+
         if applied.is_none() {
             compiler.problems.error(format!(
                 "line {}: the property {name} cannot be {value:?}",
@@ -381,6 +394,7 @@ fn parse_properties(
             ));
         }
     }
+
     for (name, retained) in [
         ("request.retain.headers", &properties.request_headers),
         ("response.retain.headers", &properties.response_headers),
@@ -414,6 +428,7 @@ fn parse_load_balancer(
             ));
             continue;
         };
+
         if target_server.is_enabled && server.child_flag("IsEnabled", true) {
             let is_tls = target_server.tls.is_enabled() || tls.is_some_and(|tls| tls.is_enabled);
             if let Some(reason) =
@@ -423,6 +438,7 @@ fn parse_load_balancer(
                     .problems
                     .error(format!("line {}: <Server> {name}: {reason}", server.line));
             }
+
             let choice = TlsChoice::merged(
                 tls.map(TlsSettings::literal).as_ref(),
                 target_server.tls.choice(),
@@ -436,6 +452,7 @@ fn parse_load_balancer(
                     .problems
                     .error(format!("line {}: <Server> {name}: {reason}", server.line));
             }
+
             servers.push(BalancedServer {
                 name: name.to_owned(),
                 host: target_server.host.clone(),
@@ -457,6 +474,7 @@ fn parse_load_balancer(
         ));
         return None;
     }
+
     let algorithm = match balancer.child_text("Algorithm").unwrap_or("RoundRobin") {
         "RoundRobin" => BalancerAlgorithm::RoundRobin,
         "Weighted" => BalancerAlgorithm::Weighted,
@@ -469,6 +487,7 @@ fn parse_load_balancer(
             return None;
         }
     };
+
     let mut load_balancer = LoadBalancer::new(servers, algorithm);
     let number = |name: &str| {
         balancer
@@ -482,6 +501,7 @@ fn parse_load_balancer(
             balancer.line
         ));
     }
+
     load_balancer.retries = balancer.child_flag("RetryEnabled", true);
     if let Some(unhealthy) = balancer.child("ServerUnhealthyResponse") {
         load_balancer.unhealthy_codes = unhealthy
@@ -489,6 +509,7 @@ fn parse_load_balancer(
             .filter_map(|code| code.trimmed_text().parse().ok())
             .collect();
     }
+
     load_balancer.ejection.duration = match connection
         .child("HealthMonitor")
         .and_then(parse_health_monitor)
@@ -498,6 +519,7 @@ fn parse_load_balancer(
             Duration::from_secs(seconds.into())
         }),
     };
+
     let path = compiler.template_with(
         connection.child_text("Path").unwrap_or_default(),
         &TemplateSyntax::url(),
@@ -508,6 +530,7 @@ fn parse_load_balancer(
     })
 }
 
+/// Parses `<HealthMonitor>`. Returns `None` if it is disabled or defines no probe.
 fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
     let seconds = |element: &XmlElement, name: &str, default: u64| {
         let configured = element
@@ -519,6 +542,7 @@ fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
     if !element.child_flag("IsEnabled", false) {
         return None;
     }
+
     let interval = seconds(element, "IntervalInSec", 5);
     let port = |element: &XmlElement| {
         element
@@ -535,6 +559,7 @@ fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
             request: None,
         });
     }
+
     let http = element.child("HTTPMonitor")?;
     let empty = XmlElement::default();
     let (request, success) = (
@@ -558,6 +583,7 @@ fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
         .children_named("ResponseCode")
         .filter_map(|code| code.trimmed_text().parse().ok())
         .collect();
+
     Some(HealthMonitor {
         interval,
         timeout: seconds(request, "SocketReadTimeoutInSec", 30),

@@ -13,6 +13,7 @@ use crate::outside::{ProxyChoice, ResponseUse};
 use crate::template::{MessageTemplate, TemplateSyntax};
 use crate::variable::FlowState;
 
+/// A connection to an HTTP server or to a local proxy.
 #[derive(Debug, Clone)]
 pub enum TargetConnection {
     Http(Box<HttpConnection>),
@@ -28,12 +29,14 @@ pub enum TargetConnection {
 }
 
 impl TargetConnection {
-    /// `None`: there is no valid connection. This is reported.
+    /// Parses the HTTP or local connection. Reports a problem and returns `None` if there is no
+    /// valid one.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let step = compiler.step.clone();
         if let Some(local) = element.child("LocalTargetConnection") {
             warn_of_properties(local, compiler.problems);
         }
+
         match (
             element.child("HTTPTargetConnection"),
             element.child("LocalTargetConnection"),
@@ -86,12 +89,14 @@ impl TargetConnection {
         }
     }
 
-    /// `url`: a URL that the flow has set in a variable. It replaces the URL of a server, or
+    /// Prepares a call that sends `message`.
+    ///
+    /// `url` is a URL that the flow has set in a variable. It replaces the URL of a server, or
     /// extends a local path.
     ///
     /// # Errors
     ///
-    /// A variable has no value, or the text is no URL.
+    /// A variable has no value, or the text is not a URL.
     pub fn prepare(
         &self,
         message: HttpMessage,
@@ -126,6 +131,7 @@ impl TargetConnection {
                 }
             }
         };
+
         let response = ResponseUse::Whole(self.properties().response_bytes);
         Ok(PreparedCall::for_url(
             TargetUrl::for_proxy(choice, &path),
@@ -134,8 +140,7 @@ impl TargetConnection {
         ))
     }
 
-    /// The URL before a request is prepared. `None`: it is unknown, or a load balancer chooses the
-    /// server.
+    /// Returns the URL if it is known before a request is prepared. With a load balancer it is not.
     pub fn known_url(&self, state: &FlowState) -> Option<TargetUrl> {
         let Self::Http(connection) = self else {
             return None;
@@ -174,11 +179,12 @@ impl TargetConnection {
     }
 }
 
-/// The path and query of `url`. A client may have chosen them, and the called proxy sees a local
-/// caller. So they must stay below the path that the bundle names.
+/// Returns the path and query of `url`. A client may have chosen them, and the called proxy sees a
+/// local caller. So they must stay below the path that the bundle names.
 fn path_below(base: &str, url: &str) -> Result<String, PrepareError> {
     let url = TargetUrl::parse(url, false, None)
         .map_err(|error| PrepareError::Invalid(error.1.to_owned()))?;
+
     let rest = url.path.strip_prefix(base.trim_end_matches('/'));
     if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
         Ok(format!("{}?{}", url.path, url.query))

@@ -20,7 +20,7 @@ use crate::variable::context::{BalancingFacts, FlowClock};
 /// The default time limit of a call.
 const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What a message takes over from the client's request.
+/// Which parts of the client's request are copied into a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientCopies {
     pub path: bool,
@@ -32,7 +32,7 @@ pub struct PreparedCall<'a> {
     address: PreparedAddress<'a>,
     pub message: HttpMessage,
     pub copies: ClientCopies,
-    /// `target.header.host`
+    /// The `Host` header from the variable `target.header.host`.
     pub host: Option<String>,
     tls: Option<TlsChoice>,
     connect_timeout: Duration,
@@ -72,7 +72,7 @@ impl From<UrlError> for PrepareError {
     fn from(error: UrlError) -> Self {
         match error {
             UrlError::Unresolved(variable) => variable.into(),
-            // The client gets this text, and the URL may have keys.
+            // The client sees this error, so it omits the URL, which may contain keys.
             UrlError::Invalid(error) => Self::Invalid(format!("the URL is not valid: {}", error.1)),
         }
     }
@@ -84,7 +84,7 @@ pub struct CallOutcome {
     pub balancing: Option<BalancingFacts>,
     /// The URL at the server that a load balancer has chosen last.
     pub balanced_url: Option<Box<TargetUrl>>,
-    /// Nothing was sent: the response comes from the cache.
+    /// Whether the response came from the cache, so that nothing was sent.
     pub is_cached: bool,
 }
 
@@ -98,7 +98,7 @@ impl CallOutcome {
         }
     }
 
-    /// One line for a trace.
+    /// Formats the outcome as one line for a trace.
     pub fn summary(&self) -> String {
         let result = match &self.response {
             Ok(response) => response.status.as_u16().to_string(),
@@ -124,11 +124,13 @@ impl CallOutcome {
 }
 
 impl HttpConnection {
-    /// `url`: a URL that the flow has set in a variable. It replaces the URL of the bundle.
+    /// Prepares a call that sends `message` over this connection.
+    ///
+    /// `url` is a URL that the flow has set in a variable. It replaces the URL of the bundle.
     ///
     /// # Errors
     ///
-    /// A variable has no value, or the text is no URL.
+    /// A variable has no value, or the text is not a URL.
     pub fn prepare(
         &self,
         mut message: HttpMessage,
@@ -158,10 +160,12 @@ impl HttpConnection {
         {
             return Err(PrepareError::Invalid(reason.to_owned()));
         }
+
         self.properties
             .request_headers
             .filter_headers(&mut message.headers);
         message.change_query(|query| self.properties.query.filter_query(query));
+
         Ok(PreparedCall {
             address,
             message,
@@ -184,8 +188,9 @@ impl HttpConnection {
         })
     }
 
-    /// The URL of the bundle. Variables without a value are left out. `None`: this is no URL, or a
-    /// load balancer chooses the server.
+    /// Renders the URL that the bundle configures, omitting unresolved variables.
+    ///
+    /// Returns `None` if the result is not a URL, or if a load balancer chooses the server.
     pub fn configured_url(&self, state: &FlowState) -> Option<TargetUrl> {
         let ConnectionAddress::Url(url) = &self.address else {
             return None;
@@ -205,6 +210,7 @@ impl HttpConnection {
                 .iter()
                 .any(|server| has_destination(server_url(server, "", None))),
         };
+
         let literal_urls = &state.names().literal_urls;
         is_configured
             || literal_urls
@@ -214,7 +220,7 @@ impl HttpConnection {
 }
 
 impl PreparedCall<'_> {
-    /// A call that needs no settings of a connection.
+    /// Creates a call to `url` with the default connection settings.
     pub fn for_url(url: TargetUrl, message: HttpMessage, response: ResponseUse) -> Self {
         let ConnectionProperties {
             connect_timeout,
@@ -245,10 +251,11 @@ impl PreparedCall<'_> {
         self.tls.as_ref()?.expected_name.as_deref()
     }
 
-    /// The certificate of the server must have this name.
+    /// Requires the server's certificate to have this name.
     pub fn expect_name(&mut self, name: String) {
         let tls = self.tls.get_or_insert_default();
         tls.expected_name = Some(name);
+
         if let PreparedAddress::Url(url) = &mut self.address
             && let CallDestination::Http {
                 is_tls: true,
@@ -260,7 +267,8 @@ impl PreparedCall<'_> {
         }
     }
 
-    /// Limits the call to the time that is left for the whole request. `false`: no time is left.
+    /// Limits the call to the time that is left for the whole request. Returns `false` if no time
+    /// is left.
     pub fn apply_deadline(&mut self, deadline: Option<i64>, now: i64) -> bool {
         let Some(deadline) = deadline else {
             return true;
@@ -270,7 +278,7 @@ impl PreparedCall<'_> {
         remaining_ms > 0
     }
 
-    /// The URL as variables show it. `None`: the server is not chosen yet.
+    /// Returns the URL, or `None` if a load balancer has yet to choose the server.
     pub fn url(&self) -> Option<&TargetUrl> {
         match &self.address {
             PreparedAddress::Url(url) => Some(url),
@@ -278,7 +286,7 @@ impl PreparedCall<'_> {
         }
     }
 
-    /// The path and query of the request line. If the server is not chosen yet, those for the first
+    /// Returns the path and query of the request line. With a load balancer, assumes its first
     /// server.
     pub fn request_uri(&self) -> String {
         let ClientCopies {
@@ -296,6 +304,7 @@ impl PreparedCall<'_> {
                 None => (path.clone(), String::new()),
             },
         };
+
         if query.is_empty() {
             path
         } else {
@@ -308,7 +317,7 @@ impl PreparedCall<'_> {
         clock.now().saturating_add(self.timeout.as_millis() as i64)
     }
 
-    /// Sends the request, and waits for the response until `until_ms` at most.
+    /// Sends the request, and waits for the response no later than `until_ms`.
     pub async fn send(
         &self,
         outside: &impl Outside,
@@ -319,6 +328,7 @@ impl PreparedCall<'_> {
         if remaining_ms == 0 {
             return CallOutcome::new(Err(CallError::Timeout));
         }
+
         let mut outcome = match &self.address {
             PreparedAddress::Url(url) => CallOutcome::new(
                 self.send_to(url, Duration::from_millis(remaining_ms), outside)
@@ -329,12 +339,17 @@ impl PreparedCall<'_> {
                     .await
             }
         };
+
         if let Ok(response) = &mut outcome.response {
             self.response_headers.filter_headers(&mut response.headers);
         }
         outcome
     }
 
+    /// Sends the request to a server of the load balancer, and retries on others while time
+    /// remains.
+    ///
+    /// A request with a streamed body is never retried.
     async fn send_balanced(
         &self,
         balancer: &LoadBalancer,
@@ -346,6 +361,7 @@ impl PreparedCall<'_> {
         let mut tried = Vec::new();
         let mut last_result = Err(CallError::NoServer);
         let (mut facts, mut balanced_url) = (BalancingFacts::default(), None);
+
         loop {
             let remaining_ms = until_ms.saturating_sub(clock.now());
             let is_in_time = remaining_ms > 0 || tried.is_empty();
@@ -359,6 +375,7 @@ impl PreparedCall<'_> {
                     ..CallOutcome::new(last_result)
                 };
             };
+
             let mut running = RunningCall {
                 balancer,
                 server,
@@ -372,6 +389,7 @@ impl PreparedCall<'_> {
                 path,
                 TlsChoice::merged(self.tls.as_ref(), chosen.tls.clone()),
             );
+
             last_result = self
                 .send_to(
                     &url,
@@ -385,6 +403,7 @@ impl PreparedCall<'_> {
             };
             let has_failed = running.has_failed == Some(true);
             drop(running);
+
             balanced_url = Some(Box::new(url));
             if !has_failed || !balancer.retries || self.message.content == MessageContent::Streamed
             {
@@ -394,6 +413,7 @@ impl PreparedCall<'_> {
                     ..CallOutcome::new(last_result)
                 };
             }
+
             facts.failed.push(chosen.name.clone());
             tried.push(server);
         }
@@ -408,12 +428,12 @@ impl PreparedCall<'_> {
         outside.send(self.to_outbound(url, timeout)?).await
     }
 
-    /// Every call of a flow is made here. Its path has values of the client, which must not lead
-    /// out of the URL's path.
+    /// Builds and validates the outbound call. Every call of a flow passes through here.
     ///
     /// # Errors
     ///
-    /// The path does so, or the call lacks its token.
+    /// Values from the client make the path climb out of the URL's path, or the call's token is
+    /// missing.
     pub fn to_outbound(
         &self,
         url: &TargetUrl,
@@ -423,6 +443,7 @@ impl PreparedCall<'_> {
         if path_readings::has_traversal(&call.message.path) {
             return Err(CallError::Path(AmbiguousPath));
         }
+
         if let CallDestination::Actor { id, .. } = &mut call.destination
             && id.is_empty()
         {
@@ -432,6 +453,7 @@ impl PreparedCall<'_> {
                 .open_callbacks
                 .is_some_and(|open| open.contains(&call.message));
         }
+
         if let Some((tokens, header)) = &self.authentication {
             tokens.add(header, &mut call)?;
         }
@@ -446,6 +468,7 @@ impl PreparedCall<'_> {
             let has_body = message.content != MessageContent::Absent;
             message.verb = if has_body { "POST" } else { "GET" }.to_owned();
         }
+
         strip_connection(&mut message.headers);
         for name in [EXPECT, HOST] {
             message.headers.remove(name);
@@ -461,6 +484,7 @@ impl PreparedCall<'_> {
         {
             message.headers.insert(HOST, host);
         }
+
         OutboundCall {
             destination: url.destination.clone(),
             is_trusted: url.is_trusted,
@@ -497,7 +521,7 @@ fn server_url(server: &BalancedServer, path: &str, tls: Option<TlsChoice>) -> Ta
     }
 }
 
-/// Tells the load balancer how a call has ended, even if the call was cancelled.
+/// A guard that reports to the load balancer how a call has ended, even if the call was cancelled.
 struct RunningCall<'a> {
     balancer: &'a LoadBalancer,
     server: usize,

@@ -5,23 +5,25 @@ use callboard_policy::path_readings;
 
 use crate::message::HttpMessage;
 
-/// For an app whose own API has paths such as `/job/42`.
+/// The entry that opens all job paths, for an app whose own API has paths such as `/job/42`.
 const ALL_JOBS: &str = "/job/*";
 
-/// Each is open only as it is written: another spelling could be another callback.
+/// The callbacks that clients may call.
+///
+/// Paths must match exactly, because another spelling could be another callback.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OpenCallbacks(Vec<NamedCallback>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NamedCallback {
-    /// `None`: all verbs. `GET` includes `HEAD`.
+    /// The HTTP method, or `None` for all. `GET` includes `HEAD`.
     verb: Option<String>,
-    /// As the app gets it.
+    /// The path as the app receives it.
     path: String,
 }
 
 impl OpenCallbacks {
-    /// Reads entries such as `/paid` or `GET /orders`. `None`: one has another form.
+    /// Parses entries such as `/paid` or `GET /orders`. Returns `None` if any is malformed.
     pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>) -> Option<Self> {
         entries
             .into_iter()

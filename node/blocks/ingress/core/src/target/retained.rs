@@ -16,7 +16,7 @@ impl RetainedNames {
         self.is_disabled = !is_enabled;
     }
 
-    /// `list` has commas between its names.
+    /// Adds the names of a comma-separated list.
     pub(super) fn add(&mut self, list: &str) {
         self.names.extend(
             list.split(',')
@@ -31,11 +31,13 @@ impl RetainedNames {
         !self.is_disabled && !self.names.is_empty()
     }
 
-    /// Keeps all headers `content-*`, because they say how to read the body.
+    /// Removes the headers that are not retained. `content-*` headers always stay, because they
+    /// describe the body.
     pub fn filter_headers(&self, headers: &mut HeaderMap) {
         if self.keeps_all() {
             return;
         }
+
         let dropped = headers
             .keys()
             .filter(|name| !name.as_str().starts_with("content-") && !self.contains(name.as_str()));

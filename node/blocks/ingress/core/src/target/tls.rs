@@ -1,6 +1,6 @@
 //! `SSLInfo`: the TLS settings of a connection.
 //!
-//! A connection whose settings ask for TLS never sends plain text. A server that is known when the
+//! A connection whose settings require TLS never sends plain text. A server that is known when the
 //! proxy is deployed is checked then, and any other one before each call.
 
 use crate::bundle::XmlElement;
@@ -11,18 +11,19 @@ use crate::outside::TlsChoice;
 use crate::template::{MessageTemplate, UnresolvedVariable};
 use crate::variable::FlowState;
 
+/// The compiled `<SSLInfo>` of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct TlsSettings {
-    /// Servers of a load balancer are called with TLS. The scheme of a URL decides by itself.
+    /// Whether the servers of a load balancer are called with TLS. For a URL, the scheme decides.
     pub is_enabled: bool,
-    /// A server without TLS is not called.
+    /// Whether calls without TLS are refused.
     is_required: bool,
     key_store: Option<MessageTemplate>,
     key_alias: Option<MessageTemplate>,
     trust_store: Option<MessageTemplate>,
     expected_name: Option<String>,
-    /// A `CommonName` with a star, in lower case. The certificate must be valid for the host, so
-    /// the host must match.
+    /// A `CommonName` with a wildcard, in lower case. The certificate must be valid for the host,
+    /// so the host must match.
     host_pattern: Option<String>,
     ignores_errors: bool,
     excluded: ExcludedSuites,
@@ -43,6 +44,7 @@ impl TlsSettings {
         let is_client = parse_switch(info, "ClientAuthEnabled", true, compiler) == Some(true);
         let is_unverified =
             parse_switch(info, "IgnoreValidationErrors", false, compiler) == Some(true);
+
         let mut template = |name: &str| info.child_text(name).map(|text| compiler.template(text));
         let name = info.child_text("CommonName");
         let has_checks = is_client || name.is_some() || info.child_text("TrustStore").is_some();
@@ -61,6 +63,7 @@ impl TlsSettings {
                 && compiler.environment.allows_unverified_tls,
             excluded: excluded_suites(info, compiler),
         };
+
         for (configured, store_names) in [
             (
                 &settings.key_store,
@@ -80,6 +83,7 @@ impl TlsSettings {
                 }
             }
         }
+
         if is_unverified && !settings.ignores_errors {
             let reason = if is_enforced {
                 "<Enforce> is true"
@@ -97,6 +101,7 @@ impl TlsSettings {
                 store.line
             ));
         }
+
         settings
     }
 
@@ -114,6 +119,8 @@ impl TlsSettings {
         }
     }
 
+    /// Renders the settings with the flow's variables.
+    ///
     /// # Errors
     ///
     /// A variable has no value.
@@ -134,13 +141,15 @@ impl TlsSettings {
         })
     }
 
-    /// Why these settings forbid a call of a server. `host`: `None` if it is not known yet.
+    /// Returns the reason if these settings forbid calling a server. `host` is `None` if it is not
+    /// known yet.
     pub fn refusal(&self, is_tls: bool, host: Option<&str>) -> Option<&'static str> {
         if !is_tls {
             return self
                 .is_required
                 .then_some("<SSLInfo> asks for TLS, but the call would be plain text");
         }
+
         let (prefix, suffix) = self.host_pattern.as_deref()?.split_once('*')?;
         let is_matched = host?
             .to_ascii_lowercase()
@@ -150,8 +159,8 @@ impl TlsSettings {
     }
 }
 
-/// The value of a child that is `true` or `false`. A text with a variable counts as `safe`. `None`:
-/// it is not given.
+/// Parses a boolean child, or returns `None` if it is absent. A value with a variable counts as
+/// `safe`.
 fn parse_switch(
     info: &XmlElement,
     name: &str,
@@ -189,6 +198,7 @@ fn excluded_suites(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Excl
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .collect();
+
         for name in names
             .iter()
             .filter(|name| ExcludedSuites::from_allowed(&[name]).excludes_all())
@@ -200,6 +210,7 @@ fn excluded_suites(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Excl
         }
         excluded = excluded.union(ExcludedSuites::from_allowed(&names));
     }
+
     if excluded.excludes_all() {
         compiler.problems.error(format!(
             "line {}: <Protocols> and <Ciphers> allow no call: {SUPPORTED}",

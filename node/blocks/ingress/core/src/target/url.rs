@@ -3,32 +3,32 @@
 use crate::message::{HttpMessage, PathSuffix, id_and_method};
 use crate::outside::{CallDestination, ProxyChoice, TlsChoice};
 
-/// The URL of a target or a callout, split into where a call goes and what it asks for.
+/// The URL of a target or a callout, split into destination, path and query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TargetUrl {
-    /// From the scheme and the authority.
+    /// The destination that the scheme and the authority name.
     pub destination: CallDestination,
-    /// The bundle itself names the host, or the app, service or type of actors.
+    /// Whether the bundle itself names the host, or the app, service or type of actors.
     pub is_trusted: bool,
-    /// Without a query. It may be empty.
+    /// The path without the query. May be empty.
     pub path: String,
-    /// Without `?`. It may be empty.
+    /// The query without `?`. May be empty.
     pub query: String,
-    /// As variables show it.
+    /// The whole URL, as flow variables report it.
     pub text: String,
 }
 
-/// The text, and why it is refused. The text may have keys, so clients get only the reason.
+/// An invalid URL and the reason. The URL may contain keys, so clients get only the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no URL of a target: {1}")]
 pub struct InvalidTarget(pub String, pub &'static str);
 
 impl TargetUrl {
-    /// `is_trusted`: the bundle itself names the host.
+    /// Parses a URL. `is_trusted` says whether the bundle itself names the host.
     ///
     /// # Errors
     ///
-    /// The text is no URL with `http`, `https` or `callboard`.
+    /// The text is not a URL with `http`, `https` or `callboard`.
     pub fn parse(
         text: &str,
         is_trusted: bool,
@@ -44,6 +44,7 @@ impl TargetUrl {
             None => (before_query, ""),
         };
         let authority = authority.rsplit('@').next().unwrap_or(authority);
+
         let (destination, path) = match scheme.to_ascii_lowercase().as_str() {
             "callboard" => parse_cluster_target(authority, path)
                 .ok_or(invalid("write app, service or actor, and its name"))?,
@@ -64,6 +65,7 @@ impl TargetUrl {
             }
             _ => return Err(invalid("its scheme is neither http nor https")),
         };
+
         Ok(Self {
             destination,
             is_trusted,
@@ -73,7 +75,7 @@ impl TargetUrl {
         })
     }
 
-    /// Another proxy of this node.
+    /// Creates the URL of another proxy on this node.
     pub fn for_proxy(choice: ProxyChoice, target: &str) -> Self {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (path, query, text) = (path.to_owned(), query.to_owned(), format!("local:{target}"));
@@ -100,6 +102,7 @@ impl TargetUrl {
             PathSuffix::OfClient(_) | PathSuffix::None => "",
         };
         let (suffix, suffix_query) = suffix.split_once('?').unwrap_or((suffix, ""));
+
         let query = if copies_query {
             &message.query
         } else {
@@ -113,7 +116,7 @@ impl TargetUrl {
     }
 }
 
-/// Joins both with exactly one slash.
+/// Joins `path` and `suffix` with exactly one slash into an absolute path.
 fn join(path: &str, suffix: &str) -> String {
     let joined = match (path, suffix) {
         (path, "") => path.to_owned(),
@@ -142,6 +145,7 @@ fn host_and_port(authority: &str, is_tls: bool) -> Option<(String, u16)> {
             None => (authority, None),
         },
     };
+
     let is_host_char = |letter: char| letter.is_ascii_alphanumeric() || "-._:%".contains(letter);
     let is_valid = !host.is_empty() && host.chars().all(is_host_char);
     let port = port
@@ -150,13 +154,16 @@ fn host_and_port(authority: &str, is_tls: bool) -> Option<(String, u16)> {
     is_valid.then(|| (host.to_ascii_lowercase(), port))
 }
 
-/// `app/shop/path`, `service/stock/path`, `actor/Cart/alice/add`, or `actor/Cart` for all actors of
-/// a type.
+/// Parses the destination and the path of a `callboard://` URL.
+///
+/// The forms are `app/shop/path`, `service/stock/path`, `actor/Cart/alice/add`, and `actor/Cart`
+/// for all actors of a type.
 fn parse_cluster_target(kind: &str, path: &str) -> Option<(CallDestination, String)> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let name = parts.next().filter(|name| !name.is_empty())?.to_owned();
     let tail = parts.next();
     let rest = tail.unwrap_or_default();
+
     match kind {
         "app" => Some((CallDestination::App(name), format!("/{rest}"))),
         "service" => Some((CallDestination::Service(name), format!("/{rest}"))),

@@ -12,11 +12,11 @@ pub struct UrlTemplate {
     template: MessageTemplate,
     /// The text before the first variable, if it is a URL by itself.
     literal: Option<TargetUrl>,
-    /// The host ends before the first variable begins.
+    /// Whether the host ends before the first variable begins.
     has_fixed_host: bool,
 }
 
-/// Why a call has no URL.
+/// An error while rendering the URL of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UrlError {
     Unresolved(UnresolvedVariable),
@@ -34,6 +34,7 @@ impl UrlTemplate {
             Some((_, rest)) => rest.contains(['/', '?']),
             None => false,
         };
+
         Self {
             literal: TargetUrl::parse(text, true, None).ok(),
             has_fixed_host,
@@ -41,11 +42,11 @@ impl UrlTemplate {
         }
     }
 
-    /// The URL of one call. It is trusted if no variable has changed its destination.
+    /// Renders the URL of one call. It is trusted if no variable has changed its destination.
     ///
     /// # Errors
     ///
-    /// A variable has no value, or the text is no URL.
+    /// A variable has no value, or the text is not a URL.
     pub fn render(
         &self,
         state: &FlowState,
@@ -55,11 +56,13 @@ impl UrlTemplate {
         if let (Some(_), Some(url), None) = (self.template.as_plain(), &self.literal, tls) {
             return Ok(url.clone());
         }
+
         let text = self
             .template
             .render_url(state, ignores_unresolved)
             .map_err(UrlError::Unresolved)?;
         let url = TargetUrl::parse(&text, false, tls).map_err(UrlError::Invalid)?;
+
         let is_literal =
             |literal: &TargetUrl| literal.destination.is_same_address(&url.destination);
         let is_trusted = self.has_fixed_host || self.literal.as_ref().is_some_and(is_literal);

@@ -15,7 +15,8 @@ use crate::variable::FlowState;
 
 /// The maximum number of repetitions for `*` and `+` in a random text.
 const RANDOM_REPEATS: u32 = 20;
-/// How many of these a pattern may have. With more, the length of its longest text could overflow.
+/// The maximum number of unbounded repetitions in a pattern. With more, the length of its longest
+/// text could overflow.
 const MAX_OPEN_REPEATS: usize = 9;
 /// The longest random text, in bytes.
 const MAX_RANDOM_TEXT_BYTES: usize = 64 << 10;
@@ -70,7 +71,7 @@ impl ExpressionKind {
     ///
     /// # Errors
     ///
-    /// It is not valid, or is missing.
+    /// The expression is invalid or missing.
     pub fn compile(self, arguments: &[Option<String>]) -> Result<FunctionExpression, String> {
         let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
         let first = argument(0).unwrap_or_default();
@@ -102,7 +103,7 @@ impl FunctionExpression {
         }
     }
 
-    /// The result of the function. An argument or a result without a value is `None`.
+    /// Evaluates the function. An argument or a result without a value is `None`.
     pub fn apply(&self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
         let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
         match self {
@@ -141,9 +142,12 @@ impl FunctionExpression {
     }
 }
 
+/// Compiles a generator of random strings that match `pattern`, with a limit on their length.
+///
 /// Nested repetitions multiply the length of a random text, and the library has no limit.
 fn compile_text_generator(pattern: &str) -> Result<rand_regex::Regex, String> {
     let too_long = || format!("the texts of {pattern:.40} can be too long");
+
     // This parser limits the product of the repetitions that have a count.
     regex::Regex::new(pattern).map_err(|error| error.to_string())?;
     if pattern
@@ -154,6 +158,7 @@ fn compile_text_generator(pattern: &str) -> Result<rand_regex::Regex, String> {
     {
         return Err(too_long());
     }
+
     let generator =
         rand_regex::Regex::compile(pattern, RANDOM_REPEATS).map_err(|error| error.to_string())?;
     if generator.capacity() <= MAX_RANDOM_TEXT_BYTES {
@@ -187,6 +192,7 @@ fn java_replacement(text: &str, groups: usize) -> String {
                     group = Some(longer);
                     rest.next();
                 }
+
                 match group {
                     Some(group) => translated.push_str(&format!("${{{group}}}")),
                     None => translated.push_str("$$"),
@@ -198,7 +204,7 @@ fn java_replacement(text: &str, groups: usize) -> String {
     translated
 }
 
-/// `options`: namespaces as `prefix:uri`, and the type of the result.
+/// Compiles an XPath. `options` holds namespaces as `prefix:uri`, and the type of the result.
 fn compile_xpath(
     expression: &str,
     options: &[Option<String>],
@@ -219,6 +225,7 @@ fn compile_xpath(
             (None, _) => {}
         }
     }
+
     Ok(FunctionExpression::XPath {
         query: XmlQuery::parse(expression, &namespaces)?,
         result_type,

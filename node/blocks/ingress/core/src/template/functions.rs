@@ -31,6 +31,7 @@ pub enum TextEscape {
     Html,
 }
 
+/// A built-in function that a template can call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TemplateFunction {
     Hash { kind: HashKind, is_hex: bool },
@@ -58,6 +59,7 @@ impl TemplateFunction {
                 return Some(Self::Hash { kind, is_hex });
             }
         }
+
         Some(match name {
             "encodeBase64" => Self::EncodeBase64,
             "decodeBase64" => Self::DecodeBase64,
@@ -108,7 +110,7 @@ impl TemplateFunction {
         allowed.contains(&count)
     }
 
-    /// Pays for a call, and holds the memory for its longest result.
+    /// Charges the budget for a call, and reserves memory for its longest possible result.
     fn charge<'a>(
         self,
         arguments: impl Iterator<Item = &'a str>,
@@ -136,6 +138,7 @@ impl TemplateFunction {
             | Self::FirstNonNull
             | Self::Expression(_) => text.len(),
         };
+
         let bytes = arguments.map(weight).sum::<usize>() as u64;
         ResultMeter::check_size(bytes, budget)?;
         budget.spend(2 * bytes)?;
@@ -143,7 +146,7 @@ impl TemplateFunction {
         budget.hold(2 * bytes)
     }
 
-    /// An argument or a result without a value is `None`.
+    /// Evaluates the function. An argument or a result without a value is `None`.
     pub fn call(self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
         let clock = &*state.clock;
         let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
@@ -154,6 +157,7 @@ impl TemplateFunction {
                 &state.budget,
             )
             .ok()?;
+
         match self {
             Self::Hash { kind, is_hex } => {
                 let digest = kind.digest(first.as_bytes());
@@ -224,6 +228,7 @@ impl HashKind {
             let mac = <M as Mac>::new_from_slice(key).ok()?;
             Some(mac.chain_update(bytes).finalize().into_bytes().to_vec())
         }
+
         match self {
             Self::Md5 => compute_mac::<Hmac<Md5>>(key, bytes),
             Self::Sha1 => compute_mac::<Hmac<Sha1>>(key, bytes),
@@ -247,6 +252,7 @@ fn hmac(
         Some("base64") => BASE64_STANDARD.decode(key).ok()?,
         Some(_) | None => key.as_bytes().to_vec(),
     };
+
     let mac = kind.sign(&key, text.as_bytes())?;
     Some(match output_encoding {
         Some("hex" | "base16") => hex::encode(mac),
@@ -254,7 +260,7 @@ fn hmac(
     })
 }
 
-/// Counts characters. A negative number counts from the end.
+/// Returns the characters from `start` up to `end`. A negative index counts from the end.
 fn substring(text: &str, start: &str, end: Option<&str>) -> String {
     let length = text.chars().count() as i64;
     let position = |number: &str| {
@@ -273,7 +279,8 @@ fn substring(text: &str, start: &str, end: Option<&str>) -> String {
         .collect()
 }
 
-/// A random number from `from` up to `to`, which is excluded. Without `to` there is no upper limit.
+/// Returns a random number from `from` up to `to`, which is excluded. Without `to` there is no
+/// upper limit.
 fn random(from: Option<&str>, to: Option<&str>, clock: &dyn FlowClock) -> Option<String> {
     let number = |text: Option<&str>| text.and_then(|text| text.trim().parse::<i64>().ok());
     let (from, to) = match (number(from), number(to)) {
@@ -281,6 +288,7 @@ fn random(from: Option<&str>, to: Option<&str>, clock: &dyn FlowClock) -> Option
         (Some(from), None) => (from, i64::MAX),
         (None, _) => (0, i64::MAX),
     };
+
     let span = i128::from(to) - i128::from(from);
     let offset = (clock.random() >> 1) as i128 % span.max(1);
     Some((i128::from(from) + offset).to_string())

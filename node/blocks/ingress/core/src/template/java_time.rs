@@ -1,10 +1,13 @@
-//! Times in the patterns of Java's `SimpleDateFormat`, such as `yyyy-MM-dd'T'HH:mm:ss.SSSZ`.
+//! Formats times with the patterns of Java's `SimpleDateFormat`, such as
+//! `yyyy-MM-dd'T'HH:mm:ss.SSSZ`.
 
 use chrono::{DateTime, Datelike, Timelike, Utc};
 
-/// `None`: the pattern has an unsupported letter.
+/// Formats a Unix time in UTC. Returns `None` if it is out of range or the pattern has an
+/// unsupported letter.
 pub fn format(pattern: &str, milliseconds: i64) -> Option<String> {
     let time = DateTime::from_timestamp_millis(milliseconds)?;
+
     let mut text = String::new();
     let mut letters = pattern.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -24,12 +27,14 @@ pub fn format(pattern: &str, milliseconds: i64) -> Option<String> {
     Some(text)
 }
 
+/// Formats the field that `count` repetitions of `letter` stand for.
 fn format_field(letter: char, count: usize, time: DateTime<Utc>) -> Option<String> {
     let number = |value: u32| format!("{value:0count$}", count = count.min(20));
     let name = |short: &str, long: &str| {
         time.format(if count < 4 { short } else { long })
             .to_string()
     };
+
     Some(match letter {
         'y' | 'Y' if count == 2 => format!("{:02}", time.year() % 100),
         'y' | 'Y' => format!("{:0count$}", time.year(), count = count.min(20)),

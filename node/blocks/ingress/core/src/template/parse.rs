@@ -1,4 +1,4 @@
-//! Splits a template into texts, variables and calls of functions.
+//! Splits a template into literal text, variables and function calls.
 
 use super::expression::FunctionExpression;
 use super::functions::TemplateFunction;
@@ -9,7 +9,7 @@ use super::{FunctionArgument, MessageTemplate, TemplatePart, TemplateVariable};
 pub struct TemplateSyntax {
     pub(crate) prefix: String,
     pub(crate) suffix: String,
-    /// In a URL, `${x}` is the value of `x`, without the `$`.
+    /// Whether the template is a URL, in which `${x}` is the value of `x` without the `$`.
     pub(crate) is_url: bool,
 }
 
@@ -41,7 +41,7 @@ impl TemplateSyntax {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpressionTime {
     Now,
-    /// Then the budget of the request pays for it.
+    /// On each use, at the expense of the request's budget.
     WhenUsed,
 }
 
@@ -55,6 +55,7 @@ struct TemplateParser<'a> {
     find_variable: FindVariable<'a>,
 }
 
+/// Parses a template, and returns it with the problems that were found.
 pub fn parse(
     text: &str,
     syntax: &TemplateSyntax,
@@ -68,11 +69,13 @@ pub fn parse(
         compile_time,
         find_variable,
     };
+
     match syntax.has_braces() {
         true => parser.parse_braces(text, syntax.is_url),
         false => parser.parse_delimited(text, &syntax.prefix, &syntax.suffix),
     }
     parser.flush_text();
+
     (
         MessageTemplate {
             parts: parser.parts,
@@ -89,6 +92,7 @@ impl TemplateParser<'_> {
         }
     }
 
+    /// Parses a template in the default syntax. A backslash escapes an opening brace.
     fn parse_braces(&mut self, text: &str, is_url: bool) {
         let mut rest = text;
         while let Some(index) = rest.find('{') {
@@ -99,6 +103,7 @@ impl TemplateParser<'_> {
                 rest = after;
                 continue;
             }
+
             self.pending_text.push_str(before);
             rest = match self.push_expression(after, is_url) {
                 Some(length) => &after[length..],
@@ -112,12 +117,13 @@ impl TemplateParser<'_> {
     }
 
     /// Parses the expression at the beginning of the text, and returns its length with the closing
-    /// brace. `None`: there is no expression, so the brace before it is plain text.
+    /// brace. Returns `None` if there is no expression, so the brace before it is plain text.
     fn push_expression(&mut self, text: &str, is_url: bool) -> Option<usize> {
         let is_name_start = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
         if !text.starts_with(is_name_start) {
             return None;
         }
+
         let part = match end_of_expression(text) {
             Some(end) => self.parse_expression(&text[..end]).map(|part| (part, end)),
             None => Err("the brace does not end".to_owned()),
@@ -150,6 +156,7 @@ impl TemplateParser<'_> {
         if let Some(default) = rest.strip_prefix(':') {
             return Ok(self.variable(name, Some(default.to_owned())));
         }
+
         let arguments = rest
             .strip_prefix('(')
             .and_then(|rest| rest.strip_suffix(')'));
@@ -160,6 +167,7 @@ impl TemplateParser<'_> {
         if !function.accepts_arity(arguments.len()) {
             return Err(format!("{name} has another number of arguments"));
         }
+
         let expression = self.precompile(name, function, &arguments);
         Ok(TemplatePart::Function {
             function,
@@ -178,6 +186,7 @@ impl TemplateParser<'_> {
         let TemplateFunction::Expression(kind) = function else {
             return None;
         };
+
         let literals: Vec<Option<String>> =
             arguments.iter().map(FunctionArgument::literal).collect();
         if self.compile_time == ExpressionTime::WhenUsed
@@ -188,6 +197,7 @@ impl TemplateParser<'_> {
         {
             return None;
         }
+
         match kind.compile(&literals) {
             Ok(compiled) => Some(compiled),
             Err(reason) => {
@@ -218,6 +228,7 @@ impl TemplateParser<'_> {
                 end = rest.find(',').unwrap_or(rest.len());
                 arguments.push(self.parse_bare_argument(rest[..end].trim())?);
             }
+
             let after = rest[end..].trim_start();
             rest = match after.strip_prefix(',').map(str::trim_start) {
                 Some("") => return Err("an argument is missing".to_owned()),
@@ -229,7 +240,7 @@ impl TemplateParser<'_> {
         Ok(arguments)
     }
 
-    /// A number, `true`, `false` or the name of a variable.
+    /// Parses an unquoted argument: a number, `true`, `false` or the name of a variable.
     fn parse_bare_argument(&mut self, text: &str) -> Result<FunctionArgument, String> {
         let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
         if text.is_empty() || !text.chars().all(is_inner) {
@@ -241,7 +252,7 @@ impl TemplateParser<'_> {
         Ok(FunctionArgument::Variable((self.find_variable)(text)))
     }
 
-    /// Variables between marks that the author has chosen, such as `@name#`.
+    /// Parses a template whose variables have custom delimiters, such as `@name#`.
     fn parse_delimited(&mut self, text: &str, prefix: &str, suffix: &str) {
         let mut rest = text;
         while let Some(index) = rest
@@ -275,6 +286,7 @@ fn end_of_expression(text: &str) -> Option<usize> {
     let has_arguments = text
         .find(['(', '}', ':'])
         .is_some_and(|index| text[index..].starts_with('('));
+
     for (index, letter) in text.char_indices() {
         match letter {
             '\'' if has_arguments => is_quoted = !is_quoted,

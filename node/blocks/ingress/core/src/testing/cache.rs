@@ -12,9 +12,9 @@ use crate::cache::{
 #[derive(Debug, Default)]
 pub struct MemoryCache {
     values: BTreeMap<CacheEntryId, EncodedCacheValue>,
-    /// Of the latest entry.
+    /// The time to live of the latest entry.
     pub last_time_to_live: Duration,
-    /// Every request fails with this.
+    /// The error that every request fails with, if set.
     pub failure: Option<CacheError>,
 }
 

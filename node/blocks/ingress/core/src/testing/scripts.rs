@@ -1,5 +1,5 @@
-//! Runs scripts on the thread of the test. Each step has a realm of its own, and each call is
-//! answered at once.
+//! Runs scripts on the thread of the test. Each step has a realm of its own, and each call
+//! completes immediately.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use crate::message::HttpMessage;
 use crate::outside::scripts::{ScriptOutside, ScriptRunner, ScriptStep};
 use crate::outside::{CallError, OutboundCall};
 
-/// The time limit of a script passes when the engine has asked so often.
+/// The number of interrupt checks after which a script counts as timed out.
 const MAX_INTERRUPT_CHECKS: u32 = 500;
 
 struct TestScriptRunner {
@@ -56,8 +56,10 @@ impl TestIngress {
             calls,
             responses,
         });
+
         let result = (step.work)(&mut ScriptRealm::new()?, runner.clone());
         self.calls.lock().extend(runner.calls.take());
+
         if result == Err(ScriptFailure::Interrupted) {
             Err(ScriptFailure::TimeLimit(step.time_limit))
         } else {

@@ -7,14 +7,15 @@ use crate::outside::tokens::{
     StoredToken, TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite,
 };
 
-/// What a [`TestIngress`] has stored of tokens. It forgets nothing.
+/// The token store of a [`TestIngress`]. Nothing expires.
 #[derive(Debug, Default)]
 pub struct MemoryTokens {
-    /// By their keys.
+    /// The stored tokens, by key.
     pub values: BTreeMap<String, StoredToken>,
-    /// No read and no write succeeds.
+    /// Whether all reads and writes fail.
     pub is_down: bool,
-    /// Another request writes each key between a read and the write that follows it.
+    /// Whether to simulate another request that writes each key between a read and the write that
+    /// follows it.
     pub is_contested: bool,
 }
 
@@ -37,6 +38,7 @@ impl TokenStore for TestIngress {
         if tokens.is_down {
             return Err(TokenStoreUnavailable);
         }
+
         let revision = tokens
             .values
             .get(&write.key)

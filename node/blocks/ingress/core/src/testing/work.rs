@@ -8,9 +8,9 @@ use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget, WorkHost};
 /// Whether work gets a thread.
 #[derive(Debug, Clone, Copy)]
 pub enum TestPool {
-    /// At once.
+    /// Work gets a thread immediately.
     Free,
-    /// Never.
+    /// Work never gets a thread.
     Busy,
 }
 

@@ -1,4 +1,4 @@
-//! What a request reads and writes, for its trace. A trace hides secrets.
+//! Records the variables that a request reads and writes for its trace, and masks secrets.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -9,31 +9,33 @@ use crate::message::{HttpMessage, MessageKind, pairs};
 
 /// What traces show instead of a secret.
 pub const MASK: &str = "*****";
-/// Shorter secrets are not looked for in other values.
+/// The minimum length of a secret that is also masked inside other values.
 const MIN_SECRET_BYTES: usize = 4;
-/// A script may use variables in a loop. A step records no more after so many accesses, or bytes of
-/// them.
+/// The maximum number of accesses that a step records, and their maximum size in bytes. A script
+/// may access variables in a loop.
 const MAX_RECENT: (usize, usize) = (1_000, 16 << 20);
 
 /// A variable that a policy has read or written, for traces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VariableAccess {
     pub name: String,
-    /// `None`: it has no value.
+    /// The value, or `None` if the variable is unset.
     pub value: Option<String>,
     pub is_write: bool,
 }
 
+/// The variable accesses of a traced request, and the secrets seen in them.
 #[derive(Debug, Default)]
 pub struct RecordedAccesses {
-    /// Since the last step.
+    /// The accesses since the last step.
     pub recent: Vec<VariableAccess>,
     /// Values of secret variables, as they are and as URLs and JSON spell them.
     secrets: Vec<String>,
 }
 
 impl RecordedAccesses {
-    /// `secrets`: texts that are hidden in variables of any name, from [`spellings`].
+    /// Creates a recorder that masks `secrets` in variables of any name. They come from
+    /// [`spellings`].
     pub fn with_secrets(secrets: Vec<String>) -> Self {
         Self {
             recent: Vec::new(),
@@ -41,13 +43,16 @@ impl RecordedAccesses {
         }
     }
 
+    /// Records an access, and masks its value if that is secret.
     pub fn add(&mut self, name: &str, value: Option<String>, is_write: bool) {
         let value = value.map(|value| {
             let credentials = extract_credentials(&value);
             if !is_secret(name) && credentials.is_empty() {
                 return value;
             }
-            // `tokenAnswer.status.code` is hidden, but it is no secret that others may contain.
+
+            // `tokenAnswer.status.code` is hidden, but its value must not be masked in other
+            // variables.
             if is_secret(name.rsplit('.').next().unwrap_or(name)) || is_private(name) {
                 self.remember_secret(&value);
             }
@@ -56,6 +61,7 @@ impl RecordedAccesses {
                 .for_each(|secret| self.remember_secret(secret));
             MASK.to_owned()
         });
+
         let bytes = |access: &VariableAccess| {
             access.name.len() + access.value.as_ref().map_or(0, String::len)
         };
@@ -84,6 +90,7 @@ impl RecordedAccesses {
                 .iter()
                 .for_each(|secret| self.remember_secret(secret));
         }
+
         let form = message.form().unwrap_or_default();
         for (_, value) in pairs::pairs(&message.query)
             .chain(pairs::pairs(form))
@@ -91,6 +98,7 @@ impl RecordedAccesses {
         {
             self.remember_secret(&value);
         }
+
         let summary = match message.kind {
             MessageKind::Request => format!("{} {}", message.verb, message.path),
             MessageKind::Response => {
@@ -104,11 +112,13 @@ impl RecordedAccesses {
         });
     }
 
+    /// Remembers a secret, with its URL and JSON encodings, so that it is masked everywhere.
     pub fn remember_secret(&mut self, secret: &str) {
         // A short one would also match other texts.
         if secret.len() < MIN_SECRET_BYTES || secret == "true" || secret == "false" {
             return;
         }
+
         let quoted = serde_json::Value::from(secret).to_string();
         let in_url = |escaped| utf8_percent_encode(secret, escaped).to_string();
         for spelling in [
@@ -133,8 +143,8 @@ impl RecordedAccesses {
     }
 }
 
-/// The texts by which these secrets can be recognized. A `Get` of a map can also read one part of a
-/// list.
+/// Returns the strings by which these secrets can be recognized. A `Get` of a map can also read one
+/// part of a list.
 pub fn spellings<'a>(secrets: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut recorder = RecordedAccesses::default();
     for secret in secrets {
@@ -146,7 +156,7 @@ pub fn spellings<'a>(secrets: impl Iterator<Item = &'a str>) -> Vec<String> {
     recorder.secrets()
 }
 
-/// Whether traces do not show the value.
+/// Returns whether traces mask a variable of this name.
 fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     is_private(&name)
@@ -169,12 +179,13 @@ fn is_private(name: &str) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case("private."))
 }
 
-/// The secrets in a value of the header `Authorization`, which a variable of any name may have.
-/// Empty: it is none.
+/// Extracts the secrets from a `Bearer` or `Basic` value, which a variable of any name may hold.
+/// Returns nothing for other values.
 fn extract_credentials(value: &str) -> Vec<String> {
     if let Some(token) = strip_scheme(value, "Bearer").filter(|token| !token.contains(' ')) {
         return vec![token.to_owned()];
     }
+
     let Some(encoded) = strip_scheme(value, "Basic") else {
         return Vec::new();
     };

@@ -1,4 +1,4 @@
-//! Variables that the node knows: about the client, the proxy, the target and the time.
+//! The built-in variables that describe the client, the proxy, the target and the time.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,17 +12,19 @@ use crate::concurrency::ConcurrencyPermit;
 use crate::message::id_and_method;
 use crate::message::unclear_path::UnclearPath;
 
-/// Time and randomness, which a pure crate does not have.
+/// A source of time and randomness, which this pure crate does not have itself.
 pub trait FlowClock: Send + Sync {
-    /// Milliseconds since 1970.
+    /// Returns the wall-clock time in milliseconds since 1970.
     fn now(&self) -> i64;
-    /// Milliseconds of a clock that is never set. It measures what outlasts a request, such as the
-    /// pause of a server that has failed. By the other clock, the pause would take an hour longer
-    /// if that is set back by an hour.
+    /// Returns the time of a monotonic clock in milliseconds.
+    ///
+    /// It measures periods that outlast a request, such as the ejection of a failed server. Setting
+    /// the wall clock back must not prolong them.
     fn steady(&self) -> i64 {
         self.now()
     }
-    /// [`steady`](Self::steady), for circuit breakers, retries and ejections.
+    /// Returns [`steady`](Self::steady) as an `Instant`, for circuit breakers, retries and
+    /// ejections.
     fn instant(&self) -> Instant {
         Instant(
             u64::try_from(self.steady())
@@ -62,24 +64,25 @@ pub struct ClientFacts {
     pub scheme: String,
     /// The `Host` of the client's request.
     pub host: String,
-    /// What limits take for one client, also behind a trusted proxy: its address, or its network
-    /// with IPv6.
+    /// The client's identity for rate limits, even behind a trusted proxy: its address or, with
+    /// IPv6, its network.
     pub network: Option<IpAddr>,
 }
 
+/// The values of the `target.*` variables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TargetFacts {
     pub name: String,
     pub url: String,
-    /// The bundle itself names the host of `url`.
+    /// Whether the bundle itself names the host of `url`.
     pub(crate) is_trusted: bool,
     pub scheme: String,
     pub host: String,
     pub port: u16,
     pub base_path: String,
     pub(crate) sent_at: i64,
-    /// The path and query that the target has got. Empty: it was not called, or the proxy does not
-    /// ask for them.
+    /// The path and query that were sent to the target. Empty if it was not called, or if the proxy
+    /// does not read them.
     pub(crate) request_uri: String,
     pub(crate) received_at: i64,
 }
@@ -92,16 +95,15 @@ pub(crate) struct BalancingFacts {
     pub(crate) is_fallback: bool,
 }
 
-/// A policy has made the response while the flow handled the request. No target is called, and
-/// steps are skipped.
+/// Where the flow resumes after a policy has produced the response early. No target is called.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FlowShortcut {
-    /// The flow goes on with the response flow of the proxy endpoint.
+    /// The flow continues with the response flow of the proxy endpoint.
     ToResponse,
-    /// The same, but the request flow that is running ends first. So its later checks can still
-    /// refuse the request.
+    /// The current request flow finishes first, so its later checks can still refuse the request.
+    /// Then the flow continues as for `ToResponse`.
     AfterRequestFlow,
-    /// The flow goes on behind the step of the response flow that has this name.
+    /// The flow continues after the step of the response flow that has this name.
     AfterStep(String),
 }
 
@@ -110,7 +112,7 @@ pub(crate) enum FlowShortcut {
 pub(crate) struct FlowFacts {
     pub proxy: Arc<ProxyIdentity>,
     pub client: ClientFacts,
-    /// The client's path behind the base path.
+    /// The client's path after the base path.
     pub path_suffix: String,
     /// Set if servers may read the client's path in several ways.
     pub(crate) unclear_path: Option<UnclearPath>,
@@ -124,28 +126,29 @@ pub(crate) struct FlowFacts {
     pub target: Option<TargetFacts>,
     pub(crate) balancing: Option<BalancingFacts>,
     pub(crate) flow_name: String,
-    /// Of a conditional flow.
+    /// The description of the current conditional flow.
     pub(crate) flow_description: String,
     pub(crate) is_error: bool,
-    /// The flows of a target endpoint run.
+    /// Whether the flows of a target endpoint are running.
     pub(crate) is_at_target: bool,
     pub(crate) shortcut: Option<FlowShortcut>,
-    /// A step has changed the request as a `response` or a `message`. A route without a target then
-    /// echoes its body.
+    /// Whether a step has changed the request as a `response` or a `message`. A route without a
+    /// target then echoes its body.
     pub(crate) echoes_body: bool,
-    /// The places of the conditional flows that the request has taken, in the proxy endpoint and in
-    /// the target.
+    /// The indexes of the conditional flows that the request has taken, in the proxy endpoint and
+    /// in the target.
     pub(crate) chosen_flows: [Vec<usize>; 2],
-    /// A step has put a new message in the place of the request.
+    /// Whether a step has replaced the request with a new message.
     pub(crate) is_request_replaced: bool,
-    /// The headers of a CORS policy. The client gets them with any answer.
+    /// The headers of a CORS policy. The client gets them with any response.
     pub(crate) cors: Option<Box<HeaderMap>>,
-    /// The place of the call to a target that has a cap.
+    /// The permit for the call to a target with a concurrency cap.
     pub(crate) call_permit: Option<Arc<ConcurrencyPermit>>,
     /// When the time limit of the whole request ends, in milliseconds since 1970.
     pub(crate) deadline: Option<i64>,
 }
 
+/// A function that reads one built-in variable.
 pub(crate) type ContextReader = fn(&FlowFacts, &dyn FlowClock) -> Option<FlowValue>;
 
 fn text(value: &str) -> Option<FlowValue> {
@@ -156,7 +159,8 @@ fn time(clock: &dyn FlowClock) -> DateTime<Utc> {
     DateTime::from_timestamp_millis(clock.now()).unwrap_or_default()
 }
 
-/// `None`: the moment has not come.
+/// Formats a timestamp as a date. Returns `None` for 0, which means that the event has not
+/// happened.
 fn format_date(milliseconds: i64) -> Option<FlowValue> {
     let time = DateTime::from_timestamp_millis(milliseconds).filter(|_| milliseconds > 0)?;
     Some(time.format("%a, %d %b %Y %H:%M:%S UTC").to_string().into())
@@ -180,7 +184,7 @@ pub(crate) fn uuid(clock: &dyn FlowClock) -> String {
     .join("-")
 }
 
-/// How a variable of the node is read. `None`: the node knows no such variable.
+/// Returns the reader of a built-in variable, or `None` if there is no such variable.
 pub(crate) fn reader(name: &str) -> Option<ContextReader> {
     time_reader(name)
         .or_else(|| target_reader(name))

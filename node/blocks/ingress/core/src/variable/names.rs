@@ -26,10 +26,10 @@ impl VariableId {
     pub const RESPONSE: Self = Self(1);
     /// The response while a fault is handled.
     pub const ERROR: Self = Self(2);
-    /// One of the three above: the flow handles the request, the response or a fault.
+    /// An alias of the message that the flow is handling: the request, the response or the error.
     pub const MESSAGE: Self = Self(3);
 
-    /// Whether it is one of the four messages above.
+    /// Whether this is `request`, `response`, `error` or `message`.
     pub(crate) const fn is_flow_message(self) -> bool {
         self.0 <= Self::MESSAGE.0
     }
@@ -39,10 +39,12 @@ impl VariableId {
     }
 }
 
+/// What is known about a variable when the proxy is compiled.
 #[derive(Debug, Clone)]
 pub struct VariableEntry {
     pub name: Box<str>,
-    /// The variable names this part of a message, if the other variable holds a message.
+    /// The parent variable and the message part that the name refers to, if the parent holds a
+    /// message.
     pub part: Option<(VariableId, MessagePart)>,
     /// Reads the value, if the node provides this variable.
     pub context: Option<ContextReader>,
@@ -57,15 +59,15 @@ pub(crate) enum VariableUse {
     Unread,
     /// A policy writes it into a message, a log or another variable.
     Copied,
-    /// A condition or a policy may decide by it.
+    /// A condition or a policy may depend on it.
     Checked,
 }
 
-/// What steps read of a message.
+/// The parts of a message that steps read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MessageUse {
     body: bool,
-    /// They change parameters of the body, if that is a form.
+    /// Whether steps change form parameters, which needs the body if it is a form.
     form: bool,
 }
 
@@ -76,17 +78,18 @@ impl MessageUse {
     }
 }
 
-/// Variables that the flow itself reads or writes. `None`: the proxy does not use this one.
+/// Variables that the flow itself reads or writes. Those that the proxy does not use are `None`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct FlowVariables {
     pub(crate) target_url: Option<VariableId>,
-    /// The proxy uses the URL of the target, or a part of it. It may do so before the target is
-    /// called.
+    /// Whether the proxy uses the URL of the target, or a part of it. It may do so before the
+    /// target is called.
     pub(crate) has_target: bool,
-    /// `target.copy.pathsuffix` and `target.copy.queryparams`
+    /// The variable `target.copy.pathsuffix`.
     pub(crate) copies_path: Option<VariableId>,
+    /// The variable `target.copy.queryparams`.
     pub(crate) copies_query: Option<VariableId>,
-    /// `target.header.host`
+    /// The variable `target.header.host`.
     pub(crate) host_header: Option<VariableId>,
     pub(crate) fault_name: Option<VariableId>,
     pub(crate) fault_reason: Option<VariableId>,
@@ -110,6 +113,7 @@ impl FlowVariables {
             "target.ssl.enabled",
         ];
         self.has_target |= target_variables.contains(&name) || name == "request.url";
+
         let slot = match name {
             "target.url" => &mut self.target_url,
             "target.copy.pathsuffix" => &mut self.copies_path,
@@ -130,7 +134,7 @@ impl FlowVariables {
 }
 
 /// Numbers the variables of a proxy while it is compiled, so that requests find them by index. It
-/// also notes which bodies the steps read: the node streams all others.
+/// also records which bodies the steps read: the node streams all others.
 #[derive(Debug, Clone)]
 pub struct VariableNames {
     ids: HashMap<Box<str>, VariableId>,
@@ -150,16 +154,17 @@ pub struct VariableNames {
     /// The named secrets of the environment, in all spellings and the longest first. Traces and
     /// faults hide them.
     pub(crate) secrets: Vec<String>,
-    /// The proxy uses a property that is a named secret, and this node does not have it.
+    /// Whether the proxy uses a property whose named secret this node does not have.
     pub(crate) has_missing_secret: bool,
-    /// A script computes names of variables, so it may read one that the proxy does not mention.
+    /// Whether a script computes names of variables, so it may read one that the proxy does not
+    /// mention.
     pub(crate) computes_names: bool,
-    /// A step or a condition can take long even for a small request. The flow then always leaves
-    /// the workers.
+    /// Whether a step or a condition can take long even for a small request. The flow is then
+    /// always offloaded from the workers.
     pub(crate) is_costly: bool,
     /// What the policy that is being compiled does with the variables that it names.
     pub(crate) current_use: VariableUse,
-    /// A condition or a policy may decide by a variable that is the copy of another one.
+    /// Whether a condition or a policy may depend on a variable that is a copy of another.
     pub(crate) checks_copies: bool,
     /// The texts that conditions compare with.
     pub(crate) compared_texts: BTreeSet<String>,
@@ -186,6 +191,7 @@ impl Default for VariableNames {
             compared_texts: BTreeSet::new(),
             sources: VariableSources::default(),
         };
+
         for name in ["request", "response", "error", "message"] {
             names.output(name);
         }
@@ -194,18 +200,18 @@ impl Default for VariableNames {
 }
 
 impl VariableNames {
-    /// The number of a variable. A new name gets a new number.
+    /// Returns the id of a variable, and assigns one if the name is new.
     pub(crate) fn id(&mut self, name: &str) -> VariableId {
         self.id_for(name, self.current_use)
     }
 
-    /// As [`id`](Self::id), for a variable that a step reads.
+    /// Returns the id of a variable, and records that a step reads it.
     pub(crate) fn input(&mut self, name: &str) -> VariableId {
         self.sources.read(name);
         self.id(name)
     }
 
-    /// As [`id`](Self::id), for a variable that a step writes.
+    /// Returns the id of a variable, and records that a step writes it.
     pub(crate) fn output(&mut self, name: &str) -> VariableId {
         self.sources.write(name);
         self.id(name)
@@ -225,10 +231,11 @@ impl VariableNames {
         })
     }
 
-    /// As [`id`](Self::id), for an operand of a condition.
+    /// Returns the id of a variable, and records that a condition depends on it.
     pub(crate) fn id_in_condition(&mut self, name: &str) -> VariableId {
         self.sources.read(name);
         let id = self.id_for(name, VariableUse::Checked);
+
         if matches!(self.entry(id).part, Some((_, MessagePart::Verb))) {
             // A form can name another verb.
             self.read_form(VariableId::REQUEST);
@@ -250,13 +257,13 @@ impl VariableNames {
         }
     }
 
-    /// As [`id`](Self::id), for another use than the current one.
+    /// Returns the id of a variable, and records `usage` instead of the current use.
     pub(crate) fn id_for(&mut self, name: &str, usage: VariableUse) -> VariableId {
         let id = self.find(name).unwrap_or_else(|| self.add(name));
         let entry = &mut self.entries[id.index()];
         entry.strongest_use = entry.strongest_use.max(usage);
-        // Also if the name is known: another flow may use it, for which `message` is another
-        // message.
+
+        // Do this for known names too: in another flow, `message` may refer to a different message.
         let body_part = self
             .entry(id)
             .part
@@ -278,6 +285,7 @@ impl VariableNames {
             constant: None,
             strongest_use: VariableUse::Unread,
         });
+
         self.ids.insert(name.into(), id);
         self.flow.add(name, id);
         id
@@ -314,8 +322,8 @@ impl VariableNames {
         }
     }
 
-    /// A policy uses the body of this message. If it comes from a client or a target, the node must
-    /// read it whole.
+    /// Records that a policy uses the body of this message. If it comes from a client or a target,
+    /// the node must read it whole.
     pub(crate) fn read_body(&mut self, message: VariableId) {
         match message {
             VariableId::REQUEST => self.request_use.body = true,
@@ -326,7 +334,7 @@ impl VariableNames {
         }
     }
 
-    /// A policy changes form parameters of this message.
+    /// Records that a policy changes form parameters of this message.
     pub(crate) fn read_form(&mut self, message: VariableId) {
         match message {
             VariableId::REQUEST => self.request_use.form = true,
@@ -335,14 +343,15 @@ impl VariableNames {
         }
     }
 
-    /// The steps and conditions that were compiled since the last call belong to a flow in which
-    /// `message` means this message. So a step of the request's flow does not hold up the response.
+    /// Attributes the uses of the variable `message` since the last call to the given message.
+    ///
+    /// This way, a step of the request flow does not cause the response to be buffered.
     pub(crate) fn end_flow(&mut self, message: VariableId) {
         let usage = std::mem::take(&mut self.message_use);
         if usage.body {
             self.read_body(message);
         }
-        // A response is no form.
+        // A response is never a form.
         if usage.form && message == VariableId::REQUEST {
             self.read_form(message);
         }
@@ -357,8 +366,7 @@ impl VariableNames {
         self.reads_response
     }
 
-    /// Whether the body of the response is read only if the response is a failure. Fault rules need
-    /// no other ones.
+    /// Whether the response body is read only for failures, which is all that fault rules need.
     pub(crate) fn reads_only_failures(&self) -> bool {
         self.reads_failures && !self.reads_response
     }

@@ -12,21 +12,22 @@ use crate::message::{
     HttpMessage, InvalidHeader, MessageContent, MessageKind, header_value, pairs,
 };
 
-/// A script cannot add a header to a message that has so many. `HeaderMap` panics at 24,576.
+/// The number of headers beyond which a script cannot add more. `HeaderMap` panics at 24,576.
 pub(crate) const MAX_HEADERS: usize = 1_000;
 
-/// Which values of a name are meant.
+/// Selects among the values of a repeated header or parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ValuePick {
     First,
-    /// From 1.
+    /// The value at this index, counting from 1.
     Nth(usize),
     All,
     Count,
-    /// All of them in one text, with commas.
+    /// All values, joined by commas.
     Joined,
 }
 
+/// A part of a message that a variable name can refer to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MessagePart {
     Content,
@@ -51,8 +52,8 @@ pub enum MessagePart {
 }
 
 impl MessagePart {
-    /// Splits the name of a variable into the name of a message and its part. `None`: it names no
-    /// part.
+    /// Splits the name of a variable into the name of a message and its part. Returns `None` if it
+    /// names no part.
     pub(crate) fn split(name: &str) -> Option<(&str, Self)> {
         let dots = name
             .char_indices()
@@ -128,7 +129,7 @@ impl MessagePart {
     }
 }
 
-/// Splits what follows the name of a header or parameter: `X-A.2`, `X-A.values.count`.
+/// Splits the selector off a header or parameter name, as in `X-A.2` or `X-A.values.count`.
 fn split_pick(name: &str) -> (&str, ValuePick) {
     let endings = [
         (".values.count", ValuePick::Count),
@@ -140,6 +141,7 @@ fn split_pick(name: &str) -> (&str, ValuePick) {
             return (name, pick);
         }
     }
+
     let numbered = name.rsplit_once('.').filter(|(name, _)| !name.is_empty());
     match numbered.and_then(|(name, nth)| Some((name, nth.parse().ok().filter(|nth| *nth > 0)?))) {
         Some((name, nth)) => (name, ValuePick::Nth(nth)),
@@ -172,7 +174,7 @@ fn non_empty_text(text: &str) -> Option<FlowValue> {
 }
 
 impl HttpMessage {
-    /// `None`: the message has no such part.
+    /// Returns the value of a part, or `None` if the message does not have it.
     pub(crate) fn read(&self, part: &MessagePart) -> Option<FlowValue> {
         let is_request = self.kind == MessageKind::Request;
         match part {
@@ -209,7 +211,7 @@ impl HttpMessage {
             MessagePart::FormCount => {
                 Some(FlowValue::Integer(pairs::pairs(self.form()?).count() as i64))
             }
-            // The node removes this header from answers, because policies may change the body.
+            // The node removes this header from responses, because policies may change the body.
             MessagePart::Header(name, pick) if *name == CONTENT_LENGTH && !is_request => {
                 let length = match &self.content {
                     MessageContent::Whole(bytes) => Some(bytes.len().to_string()),
@@ -287,8 +289,8 @@ impl HttpMessage {
         Ok(())
     }
 
-    /// Replaces one value of a header, from 1, or adds it if there are fewer. The other values stay
-    /// in their lines.
+    /// Replaces the `nth` value of a header, counting from 1, or adds it if there are fewer. The
+    /// other values stay in their lines.
     fn set_nth_header(
         &mut self,
         name: &HeaderName,
@@ -309,6 +311,7 @@ impl HttpMessage {
             }
             nth -= values.len();
         }
+
         if self.headers.len() >= MAX_HEADERS {
             return Err(InvalidHeader);
         }

@@ -1,11 +1,11 @@
-//! Finds the variables of the vendor that a proxy reads, and that have no source here.
+//! Finds the vendor's variables that a proxy reads but that nothing sets here.
 //!
-//! A name is the vendor's if its first word is. So a variable that the vendor adds later is found,
-//! too. Other names belong to the author, who may leave them unset on purpose.
+//! A name counts as the vendor's if its first segment does, which also covers variables that the
+//! vendor adds later. Other names belong to the author, who may leave them unset on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first words of the variables that policies set.
+/// The first segments of the variables that policies set.
 const POLICY_ROOTS: &str = "acl apigee assertcondition assignmessage basicauthentication \
                             cross_origin_resource_sharing extractvariables hmac invalidatecache \
                             javascript jsonattack jsontoxml jwt keyvaluemapoperations \
@@ -13,13 +13,13 @@ const POLICY_ROOTS: &str = "acl apigee assertcondition assignmessage basicauthen
                             oauthv2authcode oauthv2client oauthv2refreshtoken populatecache \
                             raisefault ratelimit regularexpressionprotection responsecache \
                             servicecallout verifyapikey xmlattack xmltojson";
-/// The other first words in the vendor's references.
+/// The other first segments in the vendor's references.
 const OTHER_ROOTS: &str = "apiproxy appgroup application client company current environment \
                            error fault graphql is jws loadbalancing message mint organization \
                            proxy publishmessage request response route router system target tls \
                            variable virtualhost";
-/// Clients and tokens have attributes of any name. Among these, the vendor has facts that the node
-/// does not keep.
+/// The vendor's facts about clients and tokens that the node does not keep. They must be listed,
+/// because custom attributes can have any name.
 const MISSING_FACTS: [&str; 8] = [
     "app.accessType",
     "app.created_by",
@@ -31,7 +31,7 @@ const MISSING_FACTS: [&str; 8] = [
     "revoke_reason",
 ];
 const MISSING_FAMILIES: [&str; 3] = [".appgroup.", ".company.", ".developer.llmQuota."];
-/// Bytes. The vendor has no longer name.
+/// An upper bound on the length of the vendor's variable names.
 const MAX_NAME_BYTES: usize = 512;
 
 /// What the steps of a proxy read and write, by name.
@@ -39,13 +39,13 @@ const MAX_NAME_BYTES: usize = 512;
 pub(crate) struct VariableSources {
     /// The variables of the vendor that are read, each with the first file that does so.
     readers: BTreeMap<String, String>,
-    /// Those that were read since the last [`locate`](Self::locate).
+    /// The variables that were read since the last [`locate`](Self::locate).
     recent: Vec<String>,
     written: BTreeSet<String>,
-    /// A step may write any name that begins with one of these.
+    /// The prefixes under which a step may write any name.
     families: BTreeSet<String>,
-    /// A shared flow is checked without its caller, or the reverse. The missing part may have any
-    /// policy.
+    /// Whether a shared flow is being checked without its caller, or the reverse. The missing part
+    /// may contain any policy.
     pub(crate) has_unknown_steps: bool,
 }
 
@@ -57,7 +57,7 @@ impl VariableSources {
         }
     }
 
-    /// The latest reads are in this file.
+    /// Attributes the recent reads to `file`.
     pub(crate) fn locate(&mut self, file: &str) {
         for name in self.recent.drain(..) {
             self.readers.entry(name).or_insert_with(|| file.to_owned());
@@ -68,7 +68,7 @@ impl VariableSources {
         self.written.insert(name.into());
     }
 
-    /// A step writes variables whose names begin so, such as the claims of a token.
+    /// Records that a step writes variables with this prefix, such as the claims of a token.
     pub(crate) fn write_family(&mut self, prefix: impl Into<String>) {
         self.families.insert(prefix.into());
     }
@@ -105,6 +105,7 @@ fn is_missing_fact(name: &str) -> bool {
     };
     let is_missing = MISSING_FACTS.iter().any(ends_with)
         || MISSING_FAMILIES.iter().any(|family| name.contains(family));
+
     is_missing
         && [
             "verifyapikey.",

@@ -20,6 +20,7 @@ pub enum HeldKind {
     Message,
 }
 
+/// The variables, messages and work budget of one request in a proxy.
 pub struct FlowState {
     names: Arc<VariableNames>,
     values: Vec<Option<FlowValue>>,
@@ -31,14 +32,14 @@ pub struct FlowState {
     pub clock: Arc<dyn FlowClock>,
     /// What the steps and conditions of this request may still use.
     pub budget: WorkBudget,
-    /// For the large values that policies have made.
+    /// The memory reservations for large values that policies have created.
     memory: Vec<WorkMemory>,
     /// URLs that callouts themselves have written into their variables. A different value comes
     /// from the flow.
     pub callout_urls: Vec<(VariableId, String)>,
-    /// The client's form is searched only once, because it may be large.
+    /// The verbs named in the client's form, cached because the form may be large.
     verbs_in_form: OnceLock<BTreeSet<String>>,
-    /// `None`: the request is not traced.
+    /// The accesses for the trace, or `None` if the request is not traced.
     accesses: Option<Mutex<RecordedAccesses>>,
 }
 
@@ -69,8 +70,10 @@ impl FlowState {
         }
     }
 
-    /// Comes before each step and condition. Unless they are certainly cheap, they then run in the
-    /// compute pool. So do cheap ones when they have added up. Returns the [`size`](Self::size).
+    /// Checks the budget before a step or a condition, and returns the [`size`](Self::size).
+    ///
+    /// Moves the flow to the compute pool unless the work is certainly cheap, or once cheap work
+    /// has added up.
     pub async fn checkpoint(&self) -> Result<usize, OverBudget> {
         let size = self.size();
         if size > INLINE_BYTES || self.names.is_costly || self.budget.steps_spent() > INLINE_STEPS {
@@ -163,16 +166,17 @@ impl FlowState {
         }
     }
 
-    /// As [`FlowState::read_named`], as a text.
+    /// Reads a variable by name as a string.
     pub fn text_named(&self, name: &str) -> Option<String> {
         self.read_named(name).map(|value| value.to_text())
     }
 
-    /// As [`FlowState::read`], for a name that is known only while a request runs.
+    /// Reads a variable whose name is known only at run time. See [`FlowState::read`].
     pub fn read_named(&self, name: &str) -> Option<FlowValue> {
         if let Some(id) = self.names.find(name) {
             return self.read(id);
         }
+
         let part = MessagePart::split(name).and_then(|(message, part)| {
             let message = self.message(self.names.find(message)?)?;
             message.read(&part)
@@ -180,6 +184,7 @@ impl FlowState {
         let value = part
             .or_else(|| self.unlisted.get(name).cloned())
             .or_else(|| context::reader(name)?(&self.facts, &*self.clock));
+
         if let Some(accesses) = &self.accesses {
             accesses
                 .lock()
@@ -188,7 +193,7 @@ impl FlowState {
         value
     }
 
-    /// As [`FlowState::write`], for a name that is known only while a request runs.
+    /// Writes a variable whose name is known only at run time. See [`FlowState::write`].
     ///
     /// # Errors
     ///
@@ -202,11 +207,13 @@ impl FlowState {
         if let Some(id) = self.names.find(name) {
             return self.write(id, value);
         }
+
         if let Some(accesses) = &self.accesses {
             accesses
                 .lock()
                 .add(name, value.as_ref().map(FlowValue::to_text), true);
         }
+
         if let Some((message, part)) = MessagePart::split(name)
             && let Some(id) = self.names.find(message)
             && let Some(message) = self.message_mut(id)
@@ -225,6 +232,7 @@ impl FlowState {
                 ),
             };
         }
+
         match value {
             Some(value) => self.unlisted.insert(name.to_owned(), value),
             None => self.unlisted.remove(name),
@@ -240,15 +248,18 @@ impl FlowState {
         }
     }
 
+    /// Returns the value of a variable without recording the access in the trace.
     fn read_untraced(&self, id: VariableId) -> Option<FlowValue> {
         let id = self.resolve(id);
         let entry = self.names.entry(id);
+
         // A message has priority over a value that was written before the message existed.
         if let Some((message, part)) = &entry.part
             && let Some(message) = self.message(*message)
         {
             return message.read(part);
         }
+
         match &self.values[id.index()] {
             Some(FlowValue::Message(message)) => message.text().map(FlowValue::Text),
             Some(value) => Some(value.clone()),
@@ -285,18 +296,18 @@ impl FlowState {
                 &value.map(|value| value.to_text()).unwrap_or_default(),
             );
         }
+
         self.values[id.index()] = value;
         Ok(())
     }
 
-    /// As [`FlowState::write`], for variables that are not parts of messages.
+    /// Sets a variable that is not a part of a message, which cannot fail.
     pub fn set(&mut self, id: VariableId, value: impl Into<FlowValue>) {
         // Only a header can refuse a value.
         let _ = self.write(id, Some(value.into()));
     }
 
-    /// The text that a policy has written into a variable. `None`: it has only the value that the
-    /// node knows, or none.
+    /// Returns the text that a policy has written to a variable, ignoring any built-in value.
     pub fn written_text(&self, id: VariableId) -> Option<String> {
         self.values[self.resolve(id).index()]
             .as_ref()
@@ -376,14 +387,14 @@ impl FlowState {
         }
     }
 
-    /// The trace must not show this text, whatever the name of its variable is.
+    /// Masks `secret` in the trace, whichever variable holds it.
     pub fn hide(&self, secret: &str) {
         if let Some(accesses) = &self.accesses {
             accesses.lock().remember_secret(secret);
         }
     }
 
-    /// What was read and written since the last call.
+    /// Takes the accesses that were recorded since the last call.
     pub fn take_accesses(&self) -> Vec<VariableAccess> {
         self.accesses
             .as_ref()

@@ -1,4 +1,4 @@
-//! The cache at the owner of its partition: answers the requests of all nodes, and queues their
+//! The cache at the owner of its partition: handles the requests of all nodes, and queues their
 //! changes.
 
 use std::sync::Arc;
@@ -20,11 +20,12 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::removals::RecentRemovals;
 use super::writer::{CacheChange, CacheWriter, QueuedCacheChange};
 
-/// So many changes wait for the writer, with so many bytes. All of them fit into one command.
+/// The maximum number of changes that wait for the writer. All of them fit into one command.
 const MAX_QUEUED_CHANGES: usize = 1_024;
+/// The maximum total size of the waiting changes.
 const MAX_QUEUED_BYTES: u32 = 8 << 20;
 
-/// Whose cache a request means.
+/// Identifies the cache of one environment.
 #[derive(Serialize, Deserialize)]
 pub struct CacheBucket {
     pub namespace: String,
@@ -33,23 +34,26 @@ pub struct CacheBucket {
 
 #[derive(Serialize, Deserialize)]
 pub enum CacheRequest {
-    /// The response is a `Result<(), CacheError>`.
+    /// Changes the cache. The response is a `Result<(), CacheError>`.
     Change(CacheChange),
-    /// The response is [`AgedRemovals`](super::removals::AgedRemovals).
+    /// Lists the recent removals. The response is [`AgedRemovals`](super::removals::AgedRemovals).
     Removals { max_age: Duration },
 }
 
+/// Starts a `CacheOwner` for each epoch in which this node owns a partition.
 pub struct CacheService {
     pub actors: Actors,
 }
 
+/// Serves the caches of one partition for one epoch.
 struct CacheOwner {
     epoch: OwnedEpoch,
     queue: mpsc::Sender<QueuedCacheChange>,
     queue_bytes: Arc<Semaphore>,
-    /// Until it runs.
+    /// The writer, until `run` takes it.
     writer: Mutex<Option<CacheWriter>>,
-    /// Of all environments in this partition. A removal in another one costs a node only a miss.
+    /// The removals of all environments in this partition. One from another environment only costs
+    /// a node a cache miss.
     removals: Mutex<RecentRemovals>,
 }
 
@@ -100,6 +104,7 @@ impl EpochService for CacheOwner {
             let (bucket, request): (CacheBucket, _) =
                 serde_json::from_slice(&body).map_err(malformed)?;
             self.epoch.check()?;
+
             let response = match request {
                 CacheRequest::Change(change) => {
                     serde_json::to_vec(&self.change(&bucket, change, body.len()).await?)
@@ -114,6 +119,7 @@ impl EpochService for CacheOwner {
 }
 
 impl CacheOwner {
+    /// Queues a change for the writer, and waits for its outcome.
     async fn change(
         &self,
         bucket: &CacheBucket,
@@ -123,11 +129,13 @@ impl CacheOwner {
         let Ok(bytes @ ..=MAX_QUEUED_BYTES) = u32::try_from(bytes) else {
             return Ok(Err(CacheError::TooLarge));
         };
+
         if let CacheChange::Remove(removal) = &change {
             self.removals
                 .lock()
                 .push(removal.clone(), clock::monotonic());
         }
+
         let not_serving = || Error::NotServing(self.epoch.partition());
         let permit = self
             .queue_bytes
@@ -135,6 +143,7 @@ impl CacheOwner {
             .acquire_many_owned(bytes)
             .await
             .map_err(|_| not_serving())?;
+
         let (caller, response) = oneshot::channel();
         let queued = QueuedCacheChange {
             bucket: bucket.actor_key(),
@@ -143,6 +152,7 @@ impl CacheOwner {
             _permit: permit,
         };
         self.queue.send(queued).await.map_err(|_| not_serving())?;
+
         response
             .await
             .map_err(|_| Error::Unknown("the cache has moved to another node".into()))

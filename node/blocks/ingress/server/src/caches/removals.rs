@@ -15,7 +15,7 @@ const EVERYTHING: CacheRemoval = CacheRemoval::WithChildren(CacheEntryId::ROOT);
 /// Removals with the time that has passed since, the oldest first.
 pub type AgedRemovals = Vec<(CacheRemoval, Duration)>;
 
-/// The first one is always [`EVERYTHING`].
+/// A bounded log of removals, whose first entry is always [`EVERYTHING`].
 pub struct RecentRemovals(VecDeque<(CacheRemoval, Instant)>);
 
 impl RecentRemovals {

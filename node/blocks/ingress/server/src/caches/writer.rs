@@ -3,7 +3,7 @@
 //!
 //! There is one writer for a bucket, so its ledger needs no lock and no row. The ledger is counted
 //! from the store when it is first needed, and again after a commit has failed. A restore or an
-//! import writes past it, so an old ledger is also counted again after it has refused an entry. All
+//! import bypasses it, so an old ledger is also counted again after it has refused an entry. All
 //! changes wait for a count.
 //!
 //! Only budgets depend on the ledger: a purge reads the store.
@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 /// How long the refusals of a ledger are trusted.
 const RECOUNT_AFTER: Duration = Duration::from_secs(600);
-/// The pause after a failure. Without it, a store that refuses all writes would be counted all the
+/// The delay after a failure. Without it, a store that refuses all writes would be counted all the
 /// time.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(500);
 /// How many rows are read at a time.
@@ -48,7 +48,7 @@ pub struct CacheWriter {
     actors: Actors,
     epoch: OwnedEpoch,
     queue: mpsc::Receiver<QueuedCacheChange>,
-    /// By bucket, each with the time at which it was counted.
+    /// The ledger of each bucket, with the time at which it was counted.
     ledgers: HashMap<ActorKey, (CacheLedger, Instant)>,
 }
 
@@ -89,12 +89,15 @@ impl CacheWriter {
                 vec![Err(CacheError::Unavailable); batch.len()]
             }
         };
+
         for (queued, outcome) in batch.into_iter().zip(outcomes) {
             // The caller may have left.
             let _ = queued.caller.send(outcome);
         }
     }
 
+    /// Commits a batch of changes, and returns the outcome of each. On an error, the ledger is
+    /// dropped.
     async fn apply(
         &mut self,
         bucket: &ActorKey,
@@ -104,6 +107,7 @@ impl CacheWriter {
             Some(cached) => cached,
             None => (self.rebuild_ledger(bucket).await?, clock::monotonic()),
         };
+
         let mut ops = Vec::new();
         let mut outcomes = vec![Ok(()); batch.len()];
         for (queued, outcome) in batch.iter().zip(&mut outcomes) {
@@ -120,6 +124,7 @@ impl CacheWriter {
             }
         }
         self.commit(bucket, ops).await?;
+
         let is_recent = clock::monotonic().saturating_since(counted_at) < RECOUNT_AFTER;
         if is_recent || !outcomes.contains(&Err(CacheError::Full)) {
             self.ledgers.insert(bucket.clone(), (ledger, counted_at));
@@ -137,6 +142,7 @@ impl CacheWriter {
             let Some((last, _)) = page.last() else {
                 return Ok(ledger);
             };
+
             after = last.clone();
             for (id, charge) in page
                 .into_iter()
@@ -147,6 +153,7 @@ impl CacheWriter {
         }
     }
 
+    /// Deletes all entries below `parent`, one page per commit.
     async fn purge(
         &self,
         bucket: &ActorKey,
@@ -159,13 +166,14 @@ impl CacheWriter {
             let Some((last, _)) = page.last() else {
                 return Ok(());
             };
+
             after = last.clone();
             let ops = page.iter().map(|(id, _)| delete(ledger, id)).collect();
             self.commit(bucket, ops).await?;
         }
     }
 
-    /// One page of the entries below `parent`. A row that cannot be decoded has no charge.
+    /// Reads one page of the entries below `parent`. A row that cannot be decoded has no charge.
     async fn scan_children(
         &self,
         bucket: &ActorKey,
@@ -190,7 +198,7 @@ impl CacheWriter {
         Ok(page.await?)
     }
 
-    /// Takes the way of all state, which has the checks of the disk and of the clock.
+    /// Commits through the regular state write path, which checks the disk and the clock.
     async fn commit(&self, bucket: &ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
         if ops.is_empty() {
             return Ok(());
@@ -203,12 +211,14 @@ fn upsert(ledger: &mut CacheLedger, write: &CacheWrite) -> Result<ActorOp, Cache
     let now = clock::wall();
     let expires_at = now.saturating_add(write.time_to_live);
     let value = serde_json::to_vec(&write.row).map_err(|_| CacheError::Unavailable)?;
+
     ledger.admit(
         write.id.clone(),
         write.row.charge(millis(expires_at)),
         write.budget,
         millis(now),
     )?;
+
     Ok(ActorOp::Upsert {
         key: write.id.0.clone(),
         value: value.into(),

@@ -1,8 +1,8 @@
-//! Answers the management API for products, developers, apps, target servers, flow hooks and key
+//! Serves the management API for products, developers, apps, target servers, flow hooks and key
 //! value maps.
 //!
-//! A change reads the organization, changes a copy, and stores it only if no other change has come
-//! between.
+//! A change reads the organization, changes a copy, and stores it only if no other change was
+//! stored in the meantime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +26,15 @@ use crate::store::{ClusterDeployments, ClusterOrganization, ORGANIZATION};
 
 /// How long a request may take, with its wait for other changes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before a request begins again.
+/// The delay before a request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 fn unavailable(reason: impl Into<String>) -> ManagementError {
     ManagementError(StatusCode::SERVICE_UNAVAILABLE, reason.into())
 }
 
+/// Handles a request about the organization, retrying on conflicts, and waits until this node
+/// serves the change.
 pub(crate) async fn handle(
     api: &ManagementApi<'_>,
     call: &ManagementCall<'_>,
@@ -50,6 +52,7 @@ pub(crate) async fn handle(
     let result = tokio::time::timeout(REQUEST_TIMEOUT, attempts).await;
     let (outcome, revision) =
         result.map_err(|_| unavailable("the cluster does not answer in time"))??;
+
     if api.deployments.is_serving() {
         let mut changes = api.deployments.changes();
         let is_served = changes
@@ -57,14 +60,16 @@ pub(crate) async fn handle(
         // The change is in the log, so it will be served, even if this takes longer.
         let _ = tokio::time::timeout(SERVE_TIMEOUT, is_served).await;
     }
+
     // Set-up scripts find a key with `grep`, so each field has a line of its own.
     let mut response = error::json(format!("{:#}\n", outcome.body));
     *response.status_mut() = outcome.status;
     Ok(response)
 }
 
-/// The response, and the revision that has it. `None`: another change has come between, and nothing
-/// was stored.
+/// Tries the request once, and returns the response with the resulting revision.
+///
+/// Returns `None` if another change interfered, in which case nothing was stored.
 async fn attempt(
     api: &ManagementApi<'_>,
     call: &ManagementCall<'_>,
@@ -91,6 +96,7 @@ async fn attempt(
             .await
             .map_err(unavailable)?;
     }
+
     let mut changed = stored.content.clone();
     let response = changed.handle(&to_organization_call(call, &file, &written));
     let response =
@@ -98,6 +104,7 @@ async fn attempt(
     if *call.verb == Method::GET {
         return Ok(Some((response, 0)));
     }
+
     check_change(
         api,
         &deployments,
@@ -105,6 +112,7 @@ async fn attempt(
         file.with_managed(&changed),
     )
     .await?;
+
     let document = ClusterOrganization::document(&changed);
     let document = document
         .map_err(|error| ManagementError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
@@ -119,6 +127,8 @@ async fn attempt(
         Err(ManagementError(StatusCode::PRECONDITION_FAILED, _)) => return Ok(None),
         Err(error) => return Err(error),
     }
+
+    // Remove the values that flows have written for the replaced keys.
     if let Some((environment_name, map)) = &map {
         for key in &response.replaced {
             api.maps
@@ -173,6 +183,7 @@ async fn check_change(
     if keeps_servers && attached.is_none() {
         return Ok(());
     }
+
     let environment_name = attached.map_or(&settings.name, |attached| &attached.environment);
     let bundles = api.bundles_in(deployments, environment_name).await;
     if let Some(name) = attached.map(|attached| &attached.hook.shared_flow) {
@@ -186,6 +197,7 @@ async fn check_change(
             return Err(ManagementError(StatusCode::BAD_REQUEST, reason));
         }
     }
+
     let check_result =
         tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &after)).await;
     let check_result = check_result

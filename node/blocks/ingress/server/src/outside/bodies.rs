@@ -1,5 +1,5 @@
-//! Bodies that flows read. They count against the memory for all bodies of the node until their
-//! flow has ended.
+//! Reads the bodies that flows need in memory. They count against the node's body memory until
+//! their flow has ended.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use http::{HeaderMap, StatusCode};
 
 use super::RequestOutside;
 
-/// Why a flow does not get a body.
+/// The reason why a body could not be read for a flow.
 #[derive(Debug, thiserror::Error)]
 pub enum FlowBodyError {
     #[error(transparent)]
@@ -34,7 +34,7 @@ impl RequestOutside {
     ///
     /// # Errors
     ///
-    /// It is too large, or ends too early.
+    /// The body is too large or ends too early.
     pub async fn accept_request_body(
         &self,
         body: Body,
@@ -45,6 +45,7 @@ impl RequestOutside {
         if length == Some(0) {
             return Ok(MessageContent::Absent);
         }
+
         let limit = entry
             .request_bytes
             .unwrap_or(self.ingress.max_parsed_body());
@@ -57,19 +58,21 @@ impl RequestOutside {
                 .map(MessageContent::Whole)
                 .map_err(request_body_fault);
         }
+
         if is_kept() {
-            // It stays as it is, because no policy reads it.
+            // The body is not decompressed, because no policy reads it.
             return self
                 .read_body(body, &mut HeaderMap::new(), limit)
                 .await
                 .map(MessageContent::Whole)
                 .map_err(request_body_fault);
         }
+
         *self.request_body.lock() = Some(body);
         Ok(MessageContent::Streamed)
     }
 
-    /// A response with its body in memory, which was to go to the client as it arrives.
+    /// Reads into memory the body of a response that would otherwise be streamed to the client.
     ///
     /// # Errors
     ///
@@ -85,6 +88,7 @@ impl RequestOutside {
             MessageContent::Whole(bytes) => Body::full(bytes),
             MessageContent::Streamed => self.response_body.lock().take().unwrap_or_default(),
         };
+
         let body = self
             .read_body(body, &mut response.headers, limit)
             .await
@@ -99,8 +103,8 @@ impl RequestOutside {
     ///
     /// # Errors
     ///
-    /// It is larger than `limit`, ends too early, cannot be unpacked, or the node has no memory for
-    /// it.
+    /// The body is larger than `limit`, ends too early, cannot be decompressed, or does not fit
+    /// into the node's memory.
     pub async fn read_body(
         &self,
         body: Body,
@@ -113,6 +117,7 @@ impl RequestOutside {
             .grow_to(whole.len() as u64)
             .map_err(body::Error::from)?;
         self.memory.lock().push(memory);
+
         if headers.contains_key(CONTENT_ENCODING) {
             self.decompress(whole, headers, limit).await
         } else {
@@ -120,8 +125,9 @@ impl RequestOutside {
         }
     }
 
-    /// A small body can be a thousand times larger when it is unpacked, so this always leaves the
-    /// workers.
+    /// Decompresses a body on the compute pool.
+    ///
+    /// Even a small body can grow a thousandfold, so this never runs on the runtime's workers.
     async fn decompress(
         &self,
         compressed: Bytes,
@@ -135,13 +141,14 @@ impl RequestOutside {
                 let mut counted_bytes = compressed.len() as u64;
                 let mut memory = Vec::new();
                 let plain = compression::decode(&mut plain_headers, compressed, limit, |bytes| {
-                    // The first pieces take over the memory of the packed body.
+                    // The first chunks take over the memory of the compressed body.
                     memory.push(budget.hold(bytes.saturating_sub(counted_bytes))?);
                     counted_bytes = counted_bytes.saturating_sub(bytes);
                     Ok(())
                 })?;
                 Ok::<_, FlowBodyError>((plain, plain_headers, memory))
             });
+
         let (plain, plain_headers, memory) = decompression.await??;
         *headers = plain_headers;
         self.decompression_memory.lock().extend(memory);
@@ -149,11 +156,12 @@ impl RequestOutside {
     }
 }
 
-/// The client gets this response.
+/// Converts an error in the request body to the fault that the client receives.
 fn request_body_fault(error: FlowBodyError) -> FlowFault {
     let protocol_fault = |status, code: &str| {
         FlowFault::new(status, format!("protocol.http.{code}"), error.to_string())
     };
+
     let error = match error {
         FlowBodyError::Budget(error) | FlowBodyError::Coding(DecodeError::Budget(error)) => {
             return error.into();
@@ -167,6 +175,7 @@ fn request_body_fault(error: FlowBodyError) -> FlowFault {
         FlowBodyError::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
         FlowBodyError::Transfer(error) => error,
     };
+
     match error {
         body::Error::TooLarge => {
             let (status, text) = (StatusCode::PAYLOAD_TOO_LARGE, "Body buffer overflow");
@@ -190,7 +199,7 @@ fn request_body_fault(error: FlowBodyError) -> FlowFault {
     }
 }
 
-/// A callout has failed because of the body of its response.
+/// Converts an error in the response body to the error of its callout.
 pub fn response_body_error(error: FlowBodyError) -> CallError {
     let error = match error {
         FlowBodyError::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
@@ -200,6 +209,7 @@ pub fn response_body_error(error: FlowBodyError) -> CallError {
         FlowBodyError::Coding(error) => return CallError::Broken(error.to_string()),
         FlowBodyError::Transfer(error) => error,
     };
+
     match error {
         body::Error::TooLarge => CallError::TooLarge,
         body::Error::Stalled | body::Error::Slow => CallError::Timeout,

@@ -9,11 +9,11 @@ use tokio::sync::mpsc;
 use super::RequestOutside;
 use crate::syslog::deliver;
 
-/// How many servers get lines at a time.
+/// The maximum number of syslog servers in use at the same time.
 const MAX_SERVERS: usize = 16;
-/// How many lines wait for one server. A line has up to 32 KiB.
+/// The maximum number of lines queued for one server. A line has up to 32 KiB.
 const MAX_QUEUED_LINES: usize = 256;
-/// The pause after a failure, before the next connection.
+/// The delay between a failure and the next connection attempt.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 impl MessageLog for RequestOutside {
@@ -31,6 +31,7 @@ impl MessageLog for RequestOutside {
         let syslog = &self.ingress.syslog;
         let mut queues = syslog.queues.lock();
         queues.retain(|_, queue| !queue.is_closed());
+
         if !queues.contains_key(server) && queues.len() < MAX_SERVERS {
             let (queue, lines) = mpsc::channel(MAX_QUEUED_LINES);
             queues.insert(server.clone(), queue);
@@ -46,9 +47,11 @@ impl MessageLog for RequestOutside {
 }
 
 impl RequestOutside {
+    /// Spawns the task that sends the queued lines to `server`.
     fn start_delivery(&self, server: SyslogServer, mut lines: mpsc::Receiver<String>) {
         let ingress = self.ingress.clone();
         let environment = self.served.environment.clone();
+
         self.ingress.context.tasks.spawn(TaskKind::Work, "syslog", async move {
             let delivery = async {
                 if let Err(error) = deliver(&server, &environment, &mut lines).await {
@@ -58,6 +61,7 @@ impl RequestOutside {
                     ingress.syslog.failed.inc_by(lines.len().max(1) as u64);
                 }
             };
+
             tokio::select! {
                 biased;
                 () = ingress.context.tasks.stopping() => {}

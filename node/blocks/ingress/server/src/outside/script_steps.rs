@@ -17,18 +17,20 @@ use super::RequestOutside;
 use crate::scripts::QueuedScript;
 use crate::scripts::step::{AdmittedScript, ScriptedRequest};
 
-/// The longest wait for a process and a permit.
+/// The maximum time that a step waits for a process and a permit.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ScriptOutside for RequestOutside {
     async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
         let ScriptStep { time_limit, work } = step;
         let user = self.user.clone();
+
         let admission = async {
             let cpu = self.ingress.context.tasks.compute().admit(&user);
             if self.script.lock().is_some() {
                 return Some((cpu.await.ok()?, self.script.lock().take()?));
             }
+
             let permits = self.ingress.scripts.acquire_permits(&user).await?;
             Some((
                 cpu.await.ok()?,
@@ -39,10 +41,12 @@ impl ScriptOutside for RequestOutside {
         };
         let admitted = tokio::time::timeout(ADMISSION_TIMEOUT, admission).await;
         let (cpu, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
+
         let written = Arc::new(HeldMemory::with_headroom());
         self.memory.lock().push(written.clone());
         let client_left = CancellationToken::new();
         let _cancel_on_drop = client_left.clone().drop_guard();
+
         let (done, result) = oneshot::channel();
         let step = AdmittedScript {
             user,
@@ -56,7 +60,8 @@ impl ScriptOutside for RequestOutside {
             .0
             .try_send(QueuedScript { step, done })
             .map_err(|_no_process| ScriptFailure::Busy)?;
-        // The thread keeps the time limit, which does not include the start of a process.
+
+        // The thread enforces the time limit, which does not include the start of a process.
         let (result, keeps_realm) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
         if keeps_realm {
             *self.script.lock() = Some(lease);
@@ -78,6 +83,7 @@ impl ScriptedRequest for RequestOutside {
             .ingress
             .detached
             .begin(&format!("{:?}", call.destination))?;
+
         Some(Box::pin(async move {
             let response = Outside::send(&*self, call).await;
             drop(slot);

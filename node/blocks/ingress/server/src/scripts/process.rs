@@ -15,12 +15,12 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// The first argument of a process for scripts.
 pub const SUBCOMMAND: &str = "__scripts";
-/// Bytes that a process with an unused realm does not share with others, roughly.
+/// The approximate private memory of a process with an unused realm.
 pub(super) const FRESH_BYTES: u64 = 4 << 20;
-/// The longest time for the start of a process, or for its next realm.
+/// The maximum time for a process to start, or to create its next realm.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The life of the child process.
+/// Runs the child process.
 pub fn main() -> ExitCode {
     child::main(|socket| {
         set_parent_process_death_signal(Some(Signal::KILL))?;
@@ -31,7 +31,7 @@ pub fn main() -> ExitCode {
 /// The node's handle of the process. Dropping it kills the process.
 pub(super) struct ScriptProcess {
     pub child: ComputeChild,
-    /// Its bytes with the first realm.
+    /// The resident memory of the process with its first realm.
     initial_resident_bytes: u64,
 }
 
@@ -53,7 +53,7 @@ impl ScriptProcess {
         self.realm(&|| clock::runtime() >= deadline).renew()
     }
 
-    /// The current realm. For `must_end` see [`ComputeChild::socket`].
+    /// Returns the current realm. For `must_end`, see [`ComputeChild::socket`].
     pub fn realm<'a>(
         &'a self,
         must_end: &'a dyn Fn() -> bool,
@@ -61,7 +61,7 @@ impl ScriptProcess {
         RemoteRealm::new(self.child.socket(must_end))
     }
 
-    /// The bytes that the process needs now.
+    /// Returns the current memory use of the process in bytes.
     pub fn memory(&self) -> io::Result<u64> {
         Ok(FRESH_BYTES
             + self

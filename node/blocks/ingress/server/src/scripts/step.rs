@@ -1,5 +1,5 @@
-//! One step of a script, on the thread that watches its process: its time, CPU, memory and
-//! calls.
+//! Runs one script step on the thread that supervises its process, and limits its time, CPU, memory
+//! and calls.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -23,22 +23,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::process::ScriptProcess;
 
-/// Calls that the scripts in one realm may make.
+/// The maximum number of calls that the scripts in one realm may make.
 const MAX_CALLS: u32 = 100;
-/// After so long, a script lets the work go first that waits for its permit. A time limit can be
+/// The time after which a script yields its permit to waiting work. A script's time limit can be
 /// minutes.
 const TIME_SLICE: Duration = Duration::from_millis(250);
 
-/// A call's number, and how it has ended.
+/// The number of a call and its result.
 type EndedScriptCall = (u32, Result<HttpMessage, CallError>);
 
-/// What scripts need from the request in which they run.
+/// The services that scripts need from the request in which they run.
 pub trait ScriptedRequest: Send + Sync {
-    /// Runs their calls, and has the compute pool.
+    /// Returns the spawner for the scripts' calls, which also provides the compute pool.
     fn tasks(&self) -> &Tasks;
 
-    /// Admits a call, which the future then sends. `None`: too many calls to its server are in
-    /// progress.
+    /// Admits a call, which the future then sends. Returns `None` if too many calls to its server
+    /// are in progress.
     fn begin_call(
         self: Arc<Self>,
         call: OutboundCall,
@@ -47,7 +47,7 @@ pub trait ScriptedRequest: Send + Sync {
 
 /// A step that has its permit.
 pub struct AdmittedScript {
-    /// Whose share of the compute pool it takes.
+    /// The share of the compute pool that the step uses.
     pub user: String,
     pub work: ScriptWork,
     pub time_limit: Duration,
@@ -57,17 +57,18 @@ pub struct AdmittedScript {
     pub written: Arc<HeldMemory>,
 }
 
-/// What the steps of one request share. Their calls go on if no script waits for them.
+/// The state that the script steps of one request share. Their calls continue even if no script
+/// waits for them.
 pub struct RequestRealm {
     process: Rc<ScriptProcess>,
     memory: HeldMemory,
-    /// `None`: the realm waits for a call or for its next step.
+    /// The compute permit, or `None` while the realm waits for a call or for its next step.
     cpu: RefCell<Option<ComputePermit>>,
     /// Sends the calls, and accounts for the memory of their responses.
     outside: Arc<dyn ScriptedRequest>,
     runtime: Handle,
     calls: Cell<u32>,
-    /// It has a place for the response to every call.
+    /// Delivers the results of calls. The channel has capacity for every call.
     sender: mpsc::Sender<EndedScriptCall>,
     responses: RefCell<mpsc::Receiver<EndedScriptCall>>,
 }
@@ -91,8 +92,9 @@ impl RequestRealm {
         })
     }
 
-    /// Returns the result of the step, and whether the realm waits for further steps. If the script
-    /// has not reached its end, its process has been killed.
+    /// Runs a step, and returns its result and whether the realm waits for further steps.
+    ///
+    /// Kills the process if the script does not run to completion.
     pub fn run(self: &Rc<Self>, step: AdmittedScript) -> (Result<(), ScriptFailure>, bool) {
         let AdmittedScript {
             user,
@@ -103,6 +105,7 @@ impl RequestRealm {
             written,
         } = step;
         self.cpu.replace(Some(cpu));
+
         let started_at = clock::runtime();
         let running = Rc::new(RunningScript {
             realm: self.clone(),
@@ -115,6 +118,7 @@ impl RequestRealm {
             admitted_at: Cell::new(started_at),
             failure: OnceCell::new(),
         });
+
         let must_end = || running.must_end();
         let mut engine = self.process.realm(&must_end);
         let result = work(&mut engine, running.clone());
@@ -123,6 +127,7 @@ impl RequestRealm {
         } else if engine.keeps_objects() {
             running.ok_or_abort(running.release_cpu());
         }
+
         if let Some(failure) = running.failure.get() {
             self.process.child.kill();
             return (Err(failure.clone()), false);
@@ -130,6 +135,7 @@ impl RequestRealm {
         (result, engine.keeps_objects())
     }
 
+    /// Measures the memory of the process, and charges it to the node's body memory.
     fn count_memory(&self) -> Result<(), ScriptFailure> {
         let bytes = self
             .process
@@ -141,6 +147,7 @@ impl RequestRealm {
     }
 }
 
+/// The limits and the supervision state of a step while it runs.
 struct RunningScript {
     realm: Rc<RequestRealm>,
     user: String,
@@ -164,6 +171,7 @@ impl RunningScript {
             .ok()
     }
 
+    /// Checks the limits of the script, and yields its permit at the end of a time slice.
     fn supervise(&self) -> Result<(), ScriptFailure> {
         let now = clock::runtime();
         if self.client_left.is_cancelled() {
@@ -172,6 +180,7 @@ impl RunningScript {
         if now >= self.deadline {
             return Err(ScriptFailure::TimeLimit(self.time_limit));
         }
+
         if now >= self.admitted_at.get() + TIME_SLICE {
             return self
                 .realm
@@ -186,8 +195,9 @@ impl RunningScript {
         Ok(())
     }
 
-    /// The permits limit the memory that is not counted yet. So a realm is measured before it gives
-    /// its permit back.
+    /// Measures the realm, and then releases its compute permit.
+    ///
+    /// The order matters, because the permits bound the memory that is not counted yet.
     fn release_cpu(&self) -> Result<(), ScriptFailure> {
         self.realm.count_memory()?;
         drop(self.realm.cpu.take());
@@ -197,6 +207,7 @@ impl RunningScript {
     /// Waits for `event` without a permit, and then for the next permit.
     fn wait_for<T>(&self, event: impl Future<Output = T>) -> Result<T, ScriptFailure> {
         self.release_cpu()?;
+
         let pool = self.realm.outside.tasks().compute();
         let waiting = async { (event.await, pool.admit(&self.user).await) };
         let with_deadline = async { tokio::time::timeout_at(self.deadline, waiting).await };
@@ -207,6 +218,7 @@ impl RunningScript {
         let (output, permit) = outcome
             .ok_or(ScriptFailure::Interrupted)?
             .map_err(|_late| ScriptFailure::TimeLimit(self.time_limit))?;
+
         self.realm
             .cpu
             .replace(Some(permit.map_err(|_busy| ScriptFailure::Busy)?));
@@ -230,6 +242,7 @@ impl ScriptRunner for RunningScript {
         } = &*self.realm;
         let number = Some(calls.get()).filter(|number| *number < MAX_CALLS)?;
         calls.set(number + 1);
+
         let Some(response) = outside.clone().begin_call(call) else {
             let refusal =
                 CallError::Refused("too many calls to this server are in progress".to_owned());
@@ -238,12 +251,14 @@ impl ScriptRunner for RunningScript {
                 .ok()
                 .map(|()| number);
         };
+
         let sender = sender.clone();
         let task = async move {
             let response = response.await;
             // The request may have ended.
             let _ = sender.try_send((number, response));
         };
+
         let _entered = runtime.enter();
         outside.tasks().spawn(TaskKind::Work, "script-call", task);
         Some(number)
@@ -261,6 +276,7 @@ impl ScriptRunner for RunningScript {
         if ready.is_some() || max_wait.is_zero() {
             return ready;
         }
+
         self.ok_or_abort(self.wait_for(async {
             tokio::time::timeout(max_wait, responses.recv())
                 .await

@@ -1,8 +1,8 @@
-//! What each stored event is to one consumer group: whether the group wants it, and which events it
-//! must wait for.
+//! Classifies stored events for one consumer group: whether the group wants an event, and which
+//! other events it must wait for.
 //!
-//! This runs the group's expression for the id of the actor, which can take long. So it is apart
-//! from the window, has no state that changes, and may run on any thread.
+//! This runs the group's expression for the id of the actor, which can take long. So it is separate
+//! from the window, has no mutable state, and may run on any thread.
 
 use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression, EventScope};
 use callboard_dapr::pubsub::received::ReceivedEvent;
@@ -19,18 +19,19 @@ const COMMON_LANE: u64 = 0;
 /// Classifies the events of one shard for one group.
 #[derive(Debug)]
 pub struct EventClassifier {
-    /// With its stored name.
+    /// The topic, under its stored name.
     pub topic: TopicKey,
     /// The offer that says which events wait for each other. Instances that disagree with it get
     /// nothing.
     pub terms: SubscriberOffer,
-    /// `terms.actor_id`. `None` also if this node cannot compile it.
+    /// The compiled `terms.actor_id`. It is `None` if there is none, or if this node cannot compile
+    /// it.
     pub actor_id: Option<EventExpression>,
-    /// What the log had when the group's window was opened.
+    /// The group's progress in the log when its window was opened.
     pub stored: GroupProgress,
 }
 
-/// What an event is to a group.
+/// Whether and how an event is delivered to a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventClass {
     /// The log has its acknowledgement.
@@ -42,18 +43,18 @@ pub enum EventClass {
         /// Hashes of its key and of its actor. A collision only makes two events wait for each
         /// other.
         lanes: [Option<u64>; 2],
-        /// In bytes.
+        /// The size of the event in bytes.
         size: usize,
     },
-    /// Finding its actor needs more than an event may use.
+    /// Computing its actor id exceeds the work budget of an event.
     OverBudget(OverBudget),
 }
 
-/// The position and the class of each of some events, in order and without a gap.
+/// The positions and classes of consecutive events.
 pub type ClassifiedEvents = Vec<(u64, EventClass)>;
 
 impl EventClassifier {
-    /// Classifies all events if that is little work.
+    /// Classifies all events, or returns `None` if that is too much work to do inline.
     pub fn classify_inline(&self, events: &[StoredEvent]) -> Option<ClassifiedEvents> {
         WorkBudget::try_inline(|budget| {
             events
@@ -74,6 +75,7 @@ impl EventClassifier {
             if matches!(class, EventClass::OverBudget(over) if over.is_transient()) {
                 break;
             }
+
             classes.push((stored.position, class));
             if turn.spend(EVENT_STEPS - budget.steps_left()).is_err() {
                 break;
@@ -89,6 +91,7 @@ impl EventClassifier {
         if !self.is_for_group(stored) {
             return EventClass::Unwanted;
         }
+
         // The routing key of a dead letter was meant for its first topic.
         let is_dead_letter = stored
             .origin
@@ -100,6 +103,7 @@ impl EventClassifier {
         {
             return EventClass::Unwanted;
         }
+
         let key_lane = stored
             .event
             .key
@@ -115,6 +119,7 @@ impl EventClassifier {
             key_lane.or(self.terms.is_ordered.then_some(COMMON_LANE)),
             actor_lane,
         ];
+
         budget
             .check()
             .map_or_else(EventClass::OverBudget, |()| EventClass::Wanted {
@@ -136,7 +141,10 @@ impl EventClassifier {
         }
     }
 
-    /// `None`: the budget has ended, or the subscriber's node finds no actor for this event either.
+    /// Computes the id of the actor that receives the event.
+    ///
+    /// Returns `None` if the budget is exhausted, or if the subscriber's node would find no actor
+    /// either.
     fn evaluate_actor_id(
         &self,
         expression: &EventExpression,
@@ -150,6 +158,7 @@ impl EventClassifier {
                 record.metadata.iter().map(|(name, value)| (name, value)),
             ))
             .ok()?;
+
         let event = if self.terms.is_raw {
             let TopicKey { pubsub, name, .. } = &self.topic;
             let metadata = record.metadata.iter().cloned().collect();

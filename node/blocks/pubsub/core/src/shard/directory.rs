@@ -1,4 +1,4 @@
-//! Which nodes have a healthy subscriber of which consumer group.
+//! Tracks which nodes have a healthy subscriber of each consumer group.
 //!
 //! Gossip brings the offers, so they are only hints. A node without the subscriber gives the events
 //! back.
@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::registration::GroupSettings;
 
-/// The most binding keys that a group keeps of its former instances. Each event is compared with
-/// them.
+/// The maximum number of binding keys that a group keeps from its former instances. Each event is
+/// compared with them.
 const MAX_KEPT_BINDINGS: usize = 1_024;
 
-/// What a node says about one subscription whose app or stream takes events.
+/// A node's announcement of one subscription whose app or stream accepts events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SubscriberOffer {
@@ -30,16 +30,17 @@ pub struct SubscriberOffer {
     pub topic: String,
     /// The name of the consumer group.
     pub group: String,
-    /// How many requests one shard may have at work at this node.
+    /// How many requests one shard may have in flight to this node.
     pub window: u32,
-    /// The most events in one request. 1: the subscription is not for bulk delivery.
+    /// The maximum number of events in one request. It is 1 without bulk delivery.
     pub batch: u32,
-    /// How long a request that is not full may wait for more events, while another one is at work.
+    /// How long a request that is not full may wait for more events, while another one is in
+    /// flight.
     pub linger: Duration,
-    /// `concurrency: 1`: events without a key go one at a time and in order, as if they had the
-    /// same key.
+    /// Whether events without a key are delivered one at a time and in order, as if they had the
+    /// same key (`concurrency: 1`).
     pub is_ordered: bool,
-    /// `singleActiveConsumer`: one instance of the group gets all events.
+    /// Whether one instance of the group gets all events (`singleActiveConsumer`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_single_active: bool,
     /// The routing keys that the group wants. Empty: all events.
@@ -47,7 +48,7 @@ pub struct SubscriberOffer {
     pub bindings: BTreeSet<BindingKey>,
     /// The expression for the id of the actor, if the events go to actors.
     pub actor_id: Option<String>,
-    /// The subscription has `rawPayload`.
+    /// Whether the subscription has `rawPayload`.
     pub is_raw: bool,
     /// What the node registers for the group.
     pub group_settings: GroupSettings,
@@ -55,7 +56,7 @@ pub struct SubscriberOffer {
     pub max_events: Option<u64>,
     /// The component's `maxBytes`, for its dead letter topics.
     pub max_bytes: Option<u64>,
-    /// The component has `whenFull: dropOldest`, for its dead letter topics.
+    /// Whether the component has `whenFull: dropOldest`, for its dead letter topics.
     pub drops_oldest: bool,
 }
 
@@ -70,6 +71,7 @@ impl SubscriberOffer {
         if self.bindings.is_empty() {
             return true;
         }
+
         let found = metadata
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case(ROUTING_KEY));
@@ -77,7 +79,8 @@ impl SubscriberOffer {
         self.bindings.iter().any(|binding| binding.matches(key))
     }
 
-    /// Also wants the events that `other` wants. A queue has the bindings of all its consumers.
+    /// Widens the bindings to include the events that `other` wants. A queue has the bindings of
+    /// all its consumers.
     pub fn add_bindings(&mut self, other: &Self) {
         if self.bindings.is_empty() || other.bindings.is_empty() {
             self.bindings.clear();
@@ -86,12 +89,12 @@ impl SubscriberOffer {
         }
     }
 
-    /// See [`GroupSettings::actor_target`].
+    /// The fingerprint of a subscription for actors. See [`GroupSettings::actor_target`].
     pub fn actor_target(&self) -> Option<u64> {
         self.group_settings.actor_target
     }
 
-    /// Whose share of the compute pool the expressions of the subscription take.
+    /// The name under which the subscription's expressions are charged in the compute pool.
     pub fn compute_user(&self) -> String {
         format!("events/{}/{}", self.namespace, self.app_id)
     }
@@ -126,6 +129,7 @@ fn share_bindings(offers: &mut GroupOffers) {
     else {
         return;
     };
+
     offers.values().for_each(|offer| merged.add_bindings(offer));
     offers
         .values_mut()
@@ -150,7 +154,7 @@ pub struct SubscriberDirectory {
 }
 
 impl SubscriberDirectory {
-    /// The directory of these offers, which may be in any order.
+    /// Creates a directory from these offers, which may be in any order.
     pub fn new(offers: impl IntoIterator<Item = (NodeId, SubscriberOffer)>) -> Self {
         let mut offers: Vec<_> = offers.into_iter().collect();
         offers.sort_by_key(|(node, _)| *node);
@@ -160,8 +164,10 @@ impl SubscriberDirectory {
         }
     }
 
-    /// The rule "a queue keeps its bindings until its last consumer leaves", as in `RabbitMQ`.
-    /// Otherwise a group would skip the events of an instance that restarts.
+    /// Carries over from `previous` the bindings of instances that have left their group.
+    ///
+    /// A queue keeps its bindings until its last consumer leaves, as in `RabbitMQ`. Otherwise a
+    /// group would skip the events of an instance that restarts.
     pub fn inherit_bindings(&mut self, previous: &Self) {
         let queues = self.bindings_by_queue();
         let mut kept_bindings = BTreeMap::<QueueName, BTreeSet<BindingKey>>::new();
@@ -180,6 +186,7 @@ impl SubscriberDirectory {
                 kept_bindings.insert(queue, inherited);
             }
         }
+
         kept_bindings.retain(|_, inherited| !inherited.is_empty());
         self.kept_bindings = kept_bindings;
     }
@@ -209,8 +216,8 @@ impl SubscriberDirectory {
         offer
     }
 
-    /// The groups that have a subscriber of the topic. If a node has several offers for a group,
-    /// the one with the exact name counts.
+    /// Returns the groups that have a subscriber of the topic. If a node has several offers for a
+    /// group, the one with the exact name counts.
     pub fn groups_for(&self, topic: &TopicKey) -> BTreeMap<String, GroupOffers> {
         let mut groups: BTreeMap<String, GroupOffers> = BTreeMap::new();
         for (node, offer) in &self.offers {
@@ -227,6 +234,7 @@ impl SubscriberDirectory {
                 }
             }
         }
+
         groups.values_mut().for_each(share_bindings);
         groups
     }

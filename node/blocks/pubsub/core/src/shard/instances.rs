@@ -1,12 +1,12 @@
 //! Chooses the instance of a consumer group that gets the next delivery of a shard.
 //!
-//! The instance with the fewest deliveries at work gets it. Among equals the owner's own node comes
-//! first, because that saves a round trip; the others take turns. So one busy shard uses all
-//! instances, and a slow instance gets less.
+//! The instance with the fewest deliveries in flight wins. Ties go to the owner's own node, which
+//! saves a round trip, and then round robin. So one busy shard uses all instances, and a slow
+//! instance gets less.
 //!
-//! An instance that fails at once always has the fewest deliveries at work. So it is ejected,
+//! An instance that fails immediately always has the fewest deliveries in flight, so it is ejected,
 //! unless all are. After its ejection it gets one first attempt at a time until one succeeds. A
-//! retry waits for an instance that is not failing, and among those for another one than its last.
+//! retry waits for an instance that is not failing, preferably not the one of its last attempt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use super::outcome::DeliveryOutcome;
 
 /// An instance that has given events back gets no others for this long.
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(200);
-/// The most requests of one shard at one instance, whatever it offers.
+/// The maximum number of requests in flight from one shard to one instance, whatever it offers.
 const MAX_WINDOW: u32 = 1_024;
 /// A retry stops waiting for an instance that has handled no event of the shard for this long.
 const RETRY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same, if that instance is busy and the retry would go to a failing one. All shards queue at
-/// a slow instance, so one of them may see no response for minutes.
+/// How long a retry waits for a busy instance if it would otherwise go to a failing one. All shards
+/// queue at a slow instance, so one of them may see no response for minutes.
 const BUSY_RETRY_WAIT_TIMEOUT: Duration = Duration::from_secs(1_800);
 
-/// What decides which instances may get an event.
+/// The kind of an event's next attempt, which decides the instances that may get it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NextAttempt {
     First,
@@ -40,15 +40,16 @@ pub(super) enum NextAttempt {
     },
 }
 
-/// The instances of one group, and what one shard has at work in each.
+/// The instances of one group, and the deliveries that one shard has in flight to each.
 #[derive(Debug)]
 pub(super) struct GroupInstances {
     local_node: NodeId,
     offers: GroupOffers,
-    /// Never 0. It may have nodes whose offer is gone.
+    /// The number of deliveries in flight, by node. No value is 0. It may include nodes whose offer
+    /// is gone.
     in_flight: BTreeMap<NodeId, u32>,
     paused_until: BTreeMap<NodeId, Instant>,
-    /// The shards of a topic share these.
+    /// The outlier detector of each instance, shared by all shards of the topic.
     outliers: BTreeMap<NodeId, Arc<OutlierDetector>>,
     succeeded_at: BTreeMap<NodeId, Instant>,
     last_used: Option<NodeId>,
@@ -87,7 +88,7 @@ impl GroupInstances {
             .collect();
     }
 
-    /// `None`: no instance that may get the attempt has room.
+    /// Returns the best instance for the attempt, or `None` if no eligible instance has capacity.
     pub fn choose(&self, attempt: NextAttempt, now: Instant) -> Option<(NodeId, &SubscriberOffer)> {
         self.available(now)
             .filter(|(node, _)| self.is_eligible(*node, attempt, now))
@@ -104,7 +105,7 @@ impl GroupInstances {
         self.available(now).next().is_some()
     }
 
-    /// The rule "an attempt waits for a better instance, if there is one".
+    /// Whether `node` may get the attempt. An attempt waits for a better instance if there is one.
     pub fn is_eligible(&self, node: NodeId, attempt: NextAttempt, now: Instant) -> bool {
         let mut nodes = self.offers.keys().copied();
         match attempt {
@@ -120,6 +121,8 @@ impl GroupInstances {
                 due,
                 failed_on: failed_at,
             } => {
+                // Lower is better: healthy before failing, then any other before the last one
+                // tried.
                 let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
                 let is_awaited = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
@@ -136,12 +139,13 @@ impl GroupInstances {
         }
     }
 
-    /// Tells the instance's detector how a delivery has ended. One handled event makes a batch a
-    /// success.
+    /// Reports the outcomes of a delivery to the instance's outlier detector. One handled event
+    /// makes a batch a success.
     pub fn observe(&mut self, node: NodeId, outcomes: &[DeliveryOutcome], now: Instant) {
         let Some(outlier) = self.outliers.get(&node) else {
             return;
         };
+
         if outcomes
             .iter()
             .any(|outcome| matches!(outcome, DeliveryOutcome::Done))

@@ -1,4 +1,4 @@
-//! What the owner of a shard sends to a subscriber's node, and what that node answers.
+//! The delivery request from a shard's owner to a subscriber's node, and its outcomes.
 //!
 //! The subscriber's node has the retry policy, so it decides whether another attempt follows. The
 //! owner counts the attempts, and keeps their number in the log.
@@ -9,31 +9,32 @@ use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_types::ShardKey;
 
-/// Without a policy: the pause after the first failed attempt. It doubles with each further one.
+/// The default delay after the first failed attempt. It doubles with each further one.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Without a policy: the pause grows no further.
+/// The limit of the default backoff.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Without a policy: the number of attempts.
+/// The number of attempts without a policy.
 const DEFAULT_MAX_ATTEMPTS: u32 = 10;
 
 /// Events of one shard for one instance of a group. No two of them have the same key or the same
 /// actor.
 #[derive(Debug, Clone)]
 pub struct DeliveryRequest {
-    /// Its topic has the stored name.
+    /// The shard, with the stored name of its topic.
     pub shard: ShardKey,
     /// The name of the consumer group.
     pub group: String,
-    /// What stands for the group in the name of the actor's mark. `None`: the events do not go to
+    /// The name that identifies the group in the actor's mark. `None`: the events do not go to
     /// actors.
     pub marks: Option<String>,
     /// The expression by which the owner keeps the events of each actor in order. A subscription
     /// with another one must give the events back.
     pub actor_id: Option<String>,
-    /// The only event was at work when an app crashed. The app gets no other event at the same
-    /// time.
+    /// Whether the request has a single event that was in flight when an app crashed. The app then
+    /// gets no other event at the same time.
     pub is_isolated: bool,
-    /// By position. At most [`SubscriberOffer::batch`](super::directory::SubscriberOffer::batch).
+    /// The events, ordered by position. There are at most
+    /// [`SubscriberOffer::batch`](super::directory::SubscriberOffer::batch).
     pub events: Vec<DeliveredEvent>,
 }
 
@@ -46,46 +47,48 @@ pub struct DeliveredEvent {
     pub revision: u64,
     /// The number of this attempt, from 1.
     pub attempt: u32,
-    /// As it was published.
+    /// The event as it was published.
     pub event: OutgoingEvent,
 }
 
-/// What has become of one event of a [`DeliveryRequest`].
+/// The outcome of one event of a [`DeliveryRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeliveryOutcome {
     /// The app has handled it.
     Done,
-    /// The app has not got it, or stops. This is no attempt, and any instance may get the event
-    /// next.
+    /// The app has not received it, or is stopping. No attempt is counted, and any instance may get
+    /// the event next.
     GivenBack,
-    /// The app has crashed, and another event may be the cause. This is no attempt, and the event
-    /// is tried alone next.
+    /// The app has crashed, and another event may be the cause. No attempt is counted, and the
+    /// event is tried alone next.
     Interrupted,
     /// The attempt has failed, and another one follows.
     Retry {
-        /// The pause before the next attempt.
+        /// The delay before the next attempt.
         after: Duration,
-        /// For logs.
+        /// The cause, for logs.
         reason: String,
     },
     /// The last attempt has failed.
     Failed {
-        /// For operators.
+        /// The cause, for operators.
         reason: String,
         /// The stored name of the dead letter topic. `None`: the event is parked.
         dead_letter: Option<String>,
     },
     /// The app does not want the event, no route matches it, or it has expired.
     Dropped {
-        /// For operators.
+        /// The cause, for operators.
         reason: String,
         /// The stored name of the dead letter topic. `None`: the event is gone, and is counted.
         dead_letter: Option<String>,
     },
 }
 
-/// The pause that a Resiliency policy makes after the failed attempt with this number, from 1.
-/// `None`: it was the last one. `random` is from 0 to 1.
+/// Returns the delay that a Resiliency policy sets after a failed attempt, or `None` if it was the
+/// last one.
+///
+/// `attempt` counts from 1, and `random` is from 0 to 1.
 pub fn retry_delay(
     policy: &RetryPolicy,
     attempt: u32,
@@ -95,8 +98,9 @@ pub fn retry_delay(
     policy.delay_after(attempt.saturating_sub(1), failure, Duration::MAX, random)
 }
 
-/// Like [`retry_delay`], without a policy. The component may set the first pause (1 s) and the
-/// number of attempts (10).
+/// Returns the delay after a failed attempt without a policy, or `None` if it was the last one.
+///
+/// The component may override the initial delay (1 s) and the number of attempts (10).
 pub fn default_retry_delay(
     initial: Option<Duration>,
     max_attempts: Option<u32>,

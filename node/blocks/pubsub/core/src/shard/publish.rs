@@ -11,13 +11,13 @@ use xxhash_rust::xxh3::xxh3_64;
 /// partitions, so a key stays in its shard after a restore. This number and the hash are part of
 /// the disk format.
 pub const SHARDS: u32 = 16;
-/// The most events of one shard, unless the component sets `maxEvents`.
+/// The maximum number of events in one shard, unless the component sets `maxEvents`.
 pub const MAX_EVENTS: u64 = 10_000_000;
-/// The most bytes of one shard, unless the component sets `maxBytes`.
+/// The maximum number of bytes in one shard, unless the component sets `maxBytes`.
 pub const MAX_BYTES: u64 = 4 << 30;
 
-/// The number of the shard for an event with this key. Without a key it is the topic's home shard,
-/// or with `order: none` the one that `random` chooses.
+/// Returns the number of the shard for an event with this key. Without a key it is the topic's home
+/// shard, or with `order: none` the one that `random` chooses.
 pub fn choose_shard(
     topic: &TopicKey,
     key: Option<&str>,
@@ -45,8 +45,8 @@ pub fn backlog_limit(settings: &BrokerSettings) -> BacklogLimit {
     }
 }
 
-/// An event as the log stores it. It expires by its TTL or by the component's `maxAge`, whichever
-/// ends first. The age of a delayed event counts from its due time.
+/// Converts an event to the record that the log stores. It expires by its TTL or by the component's
+/// `maxAge`, whichever ends first. The age of a delayed event counts from its due time.
 pub fn to_record(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp) -> EventRecord {
     let begins_at = event.due_at.map_or(now, |due_at| due_at.max(now));
     let kept_until = settings.max_age.map(|age| begins_at.saturating_add(age));
@@ -59,7 +59,7 @@ pub fn to_record(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp
     }
 }
 
-/// The operation that appends the events in this order.
+/// Builds the operation that appends the events in this order.
 pub fn publish_op(
     shard: ShardKey,
     settings: &BrokerSettings,
@@ -79,7 +79,7 @@ pub fn publish_op(
     }
 }
 
-/// A stored event as a subscriber gets it.
+/// Converts a stored record to the event that a subscriber gets.
 pub fn to_outgoing(record: EventRecord) -> OutgoingEvent {
     let EventRecord {
         data,

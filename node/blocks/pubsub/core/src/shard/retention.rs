@@ -1,9 +1,9 @@
-//! Which events of a shard may be deleted, and which consumer groups are forgotten.
+//! Decides which events of a shard may be deleted, and which consumer groups are forgotten.
 //!
 //! An event waits until every group has passed it. Then it is retained, until it is older than the
-//! retention time or its room is needed. In a topic without a group all new events wait, up to its
-//! limit. An expired event goes earlier if only absent groups still need it; a group that runs gets
-//! it, for its dead letters.
+//! retention time or its disk space is needed. In a topic without a group all new events wait, up
+//! to its limit. An expired event goes earlier if only absent groups still need it; a group that
+//! runs gets it, for its dead letters.
 //!
 //! The shell reads the cursors first and the registry of groups afterwards. So every group that was
 //! registered before the others had passed an event is known here, and gets a cursor in the same
@@ -30,16 +30,16 @@ const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// The longest time that an old event waits for later ones, to share their trim.
 const MAX_TRIM_DELAY: Duration = Duration::from_secs(60);
 
-/// What the owner knows of a shard.
+/// The state of a shard from which its owner plans retention.
 #[derive(Debug)]
 pub struct RetentionFacts<'a> {
     /// The stored name of the topic.
     pub topic: &'a str,
-    /// Read before `registry`.
+    /// The head and the cursors of the shard. They must be read before `registry`.
     pub progress: &'a ShardProgress,
     /// All groups of the component.
     pub registry: &'a [GroupRecord],
-    /// The groups that have a subscriber of the topic, or events at work.
+    /// The groups that have a subscriber of the topic, or events in flight.
     pub running: &'a BTreeSet<String>,
     /// All kept events before this position have [expired](expired_before).
     pub expired_before: u64,
@@ -51,7 +51,7 @@ pub struct RetentionFacts<'a> {
     pub now: Timestamp,
 }
 
-/// What the owner has to commit.
+/// The changes that the owner has to commit to enforce retention.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RetentionPlan {
     /// The groups that must get a cursor first, in the command of `ops`.
@@ -60,12 +60,11 @@ pub struct RetentionPlan {
     pub ops: Vec<TopicOp>,
     /// Groups to remove from the registry. Each shard then removes their cursors.
     pub forgotten: Vec<GroupRecord>,
-    /// For each durable group whose cursor `ops` removes: the number of its waiting and parked
-    /// events.
+    /// The number of waiting and parked events of each durable group whose cursor `ops` removes.
     pub lost: Vec<(String, u64)>,
 }
 
-/// The position after the expired events at the start of `events`, if there are any.
+/// Returns the position after the expired events at the start of `events`, if there are any.
 pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
     let has_expired = |end: Timestamp| end.saturating_add(EXPIRY_GRACE) <= now;
     let expired = events
@@ -76,8 +75,8 @@ pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
         .map(|stored| stored.position.saturating_add(1))
 }
 
-/// The longest retention time among the groups of a topic. Without a group, it is the last one of
-/// the shard.
+/// Returns the longest retention time among the groups of a topic. Without a group, it is the last
+/// one of the shard.
 pub fn retention_time(registry: &[GroupRecord], topic: &str, head: ShardHead) -> Duration {
     let covering = registry.iter().filter(|record| record.covers(topic));
     let longest = covering
@@ -86,7 +85,7 @@ pub fn retention_time(registry: &[GroupRecord], topic: &str, head: ShardHead) ->
     longest.or(head.retained.time).unwrap_or(DEFAULT_RETENTION)
 }
 
-/// When a shard needs its next trim, if this is its oldest event and no group needs it.
+/// Returns when a shard needs its next trim, if this is its oldest event and no group needs it.
 pub fn trim_due(oldest: &StoredEvent, retention: Duration) -> Timestamp {
     let aged = oldest
         .published_at
@@ -98,8 +97,8 @@ pub fn trim_due(oldest: &StoredEvent, retention: Duration) -> Timestamp {
         .map_or(aged, |end| aged.min(end.saturating_add(EXPIRY_GRACE)))
 }
 
-/// One step that makes room on a disk: it deletes the oldest quarter of the retained events.
-/// `None`: there are none.
+/// Returns the operation that frees disk space by deleting the oldest quarter of the retained
+/// events, if there are any.
 pub fn eviction_op(head: ShardHead) -> Option<TopicOp> {
     let count = head.retained.events.div_ceil(4);
     (count > 0).then_some(TopicOp::Trim {
@@ -114,7 +113,7 @@ pub fn outlives_marks(stored: &StoredEvent, now: Timestamp) -> bool {
 }
 
 impl RetentionFacts<'_> {
-    /// What follows from the facts. The plan is empty if nothing has to change.
+    /// Plans the changes to the shard and the registry. The plan is empty if nothing has to change.
     pub fn plan(&self) -> RetentionPlan {
         let ShardProgress { head, groups } = self.progress;
         let covering: Vec<&GroupRecord> = self
@@ -137,6 +136,7 @@ impl RetentionFacts<'_> {
         let joining = joining.cloned().collect();
 
         let mut ops = Vec::new();
+
         let slowest = groups
             .values()
             .map(|progress| progress.cursor)
@@ -148,6 +148,7 @@ impl RetentionFacts<'_> {
         if trimmed > head.first {
             ops.push(TopicOp::Trim { before: trimmed });
         }
+
         let time = retention_time(self.registry, self.topic, *head);
         if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time))
         {
@@ -156,6 +157,7 @@ impl RetentionFacts<'_> {
                 time,
             });
         }
+
         let cursors = self.running.iter().map(|group| {
             groups
                 .get(group)

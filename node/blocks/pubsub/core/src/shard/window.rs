@@ -1,5 +1,5 @@
 //! The open events of one consumer group in one shard: which may go out next, and what the log must
-//! record of each.
+//! record for each.
 //!
 //! An event is open from when the owner has read it until the group is done with it. The window has
 //! only its position, size and lanes; the shell reads the content for each delivery. A lane is a
@@ -26,7 +26,7 @@
 //! - At most [`MAX_OPEN`] events are open. If failing keys hold that many, the other keys of the
 //!   shard wait, too.
 //!
-//! Deliberately absent: a time limit for an event at work. Only its outcome ends an attempt.
+//! Deliberately absent: a time limit for an event in flight. Only its outcome ends an attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,27 +44,27 @@ use super::instances::{GroupInstances, NextAttempt};
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
 
-/// The most open events of one group in one shard. The same number limits the outcomes that wait
-/// for the log.
+/// The maximum number of open events of one group in one shard. The same number limits the outcomes
+/// that wait for the log.
 pub const MAX_OPEN: usize = 4_096;
-/// The most events of one read.
+/// The maximum number of events in one read.
 pub const MAX_READ_EVENTS: usize = 256;
-/// The most events of one request, whatever the subscriber offers.
+/// The maximum number of events in one request, whatever the subscriber offers.
 const MAX_BATCH: usize = 1_024;
-/// No further event goes out while this many bytes are at work.
+/// No further event goes out while this many bytes are in flight.
 const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
-/// How often events that wait for an instance look again. Other shards eject instances, too, and
-/// waits end.
+/// How often to choose again for events that wait for an instance. Other shards may eject instances
+/// meanwhile, and waits time out.
 const CHOOSE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Both clocks at one moment. Pauses use the monotonic one, and the log has the wall clock.
+/// Both clocks at one moment. Delays use the monotonic one, and the log has the wall clock.
 pub type BothClocks = (Instant, Timestamp);
 
 /// The open events of one group in one shard.
 #[derive(Debug)]
 pub struct GroupWindow {
     classifier: Arc<EventClassifier>,
-    /// See [`Self::retire`].
+    /// Whether a seek has ended this window. See [`Self::retire`].
     is_retired: bool,
     /// The first position that has not been read.
     read_to: u64,
@@ -75,16 +75,18 @@ pub struct GroupWindow {
     /// How many of the ready events are retries that wait for another instance. Later events pass
     /// them.
     passed_over: usize,
+    /// The due time and position of each event that waits for its retry.
     delayed: BTreeSet<(Instant, u64)>,
     instances: GroupInstances,
-    /// A failed event counts until the log has the failure, because a command may have to copy it.
+    /// The size of the events in flight. A failed event counts until the log has the failure,
+    /// because a command may have to copy it.
     bytes_in_flight: usize,
     /// Until when a request that is not full waits for more events.
     lingers_until: Option<Instant>,
     buffered: GroupOutcomes,
-    /// The outcomes in `buffered`, and those on their way to the log.
+    /// The number of outcomes that are buffered or being committed.
     unrecorded: usize,
-    /// The events among them that are over their budget.
+    /// The positions of the unrecorded events that are over their budget.
     over_budget: BTreeSet<u64>,
 }
 
@@ -93,11 +95,11 @@ struct OpenEvent {
     lanes: [Option<u64>; 2],
     size: usize,
     failed_attempts: u32,
-    /// `None`: its next attempt need not wait.
+    /// When the next attempt is due, if it has to wait.
     due: Option<Instant>,
     /// The instance at which its last attempt has failed.
     failed_on: Option<NodeId>,
-    /// It was at work when an app crashed.
+    /// Whether it was in flight when an app crashed.
     is_isolated: bool,
 }
 
@@ -111,25 +113,25 @@ impl OpenEvent {
     }
 }
 
-/// Events that are at work until [`GroupWindow::settle`] gets this value back.
+/// Events that are in flight until [`GroupWindow::settle`] gets this value back.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PlannedDelivery {
     /// The node of the instance.
     pub node: NodeId,
     /// The position of each event, and the number of its attempt.
     pub events: Vec<(u64, u32)>,
-    /// The only event was at work when an app crashed, and is tried alone.
+    /// Whether this is a single event that was in flight when an app crashed, and is tried alone.
     pub is_isolated: bool,
     /// The expression for the id of the actor, if the events become turns.
     pub actor_id: Option<String>,
 }
 
-/// What the log has to record for one group. [`GroupWindow::mark_recorded`] gets it back when all
-/// of it is committed.
+/// The outcomes that the log has to record for one group. [`GroupWindow::mark_recorded`] gets them
+/// back when all are committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupOutcomes {
-    /// That of the group when its window was opened. The log ignores the outcomes after a later
-    /// seek.
+    /// The generation of the group when its window was opened. The log ignores the outcomes after a
+    /// later seek.
     pub generation: u64,
     /// The positions that the group is done with.
     pub acknowledged: Vec<u64>,
@@ -142,13 +144,13 @@ pub struct GroupOutcomes {
 /// A failed attempt.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EventFailure {
-    /// The event.
+    /// The position of the event.
     pub position: u64,
-    /// How many attempts have failed, with this one.
+    /// How many attempts have failed, including this one.
     pub attempts: u32,
-    /// For operators.
+    /// The cause, for operators.
     pub reason: String,
-    /// What follows.
+    /// What happens to the event next.
     pub fate: EventFate,
 }
 
@@ -165,13 +167,13 @@ pub enum EventFate {
 }
 
 impl GroupOutcomes {
-    /// How many events it is about.
+    /// The number of events with an outcome.
     pub fn count(&self) -> usize {
         self.acknowledged.len() + self.dropped.len() + self.failures.len()
     }
 
-    /// The operations for everything but dead letters, which need commands of their own. A repeat
-    /// changes nothing.
+    /// Returns the idempotent operations for everything but dead letters, which need commands of
+    /// their own.
     pub fn ops(&self, group: &str) -> Vec<TopicOp> {
         let acknowledge = || TopicOp::Acknowledge {
             group: group.to_owned(),
@@ -197,6 +199,7 @@ impl GroupOutcomes {
             group: group.to_owned(),
             positions: self.dropped.clone(),
         });
+
         (!self.acknowledged.is_empty())
             .then(acknowledge)
             .into_iter()
@@ -207,7 +210,7 @@ impl GroupOutcomes {
 }
 
 impl EventFailure {
-    /// The operation that parks the event.
+    /// Returns the operation that parks the event.
     pub fn park(&self, group: &str) -> TopicOp {
         let (position, attempts) = (self.position, self.attempts);
         TopicOp::Park {
@@ -220,7 +223,7 @@ impl EventFailure {
 }
 
 impl GroupWindow {
-    /// The window of a group at the owner `local_node`. It has no instance until
+    /// Creates the window of a group at its owner `local_node`. It has no instance until
     /// [`Self::set_offers`].
     pub fn new(local_node: NodeId, classifier: EventClassifier) -> Self {
         Self {
@@ -241,12 +244,12 @@ impl GroupWindow {
         }
     }
 
-    /// Prepares events for [`Self::admit`].
+    /// The classifier that prepares events for [`Self::admit`].
     pub fn classifier(&self) -> &Arc<EventClassifier> {
         &self.classifier
     }
 
-    /// Replaces the instances. What is at work in one that is gone stays at work.
+    /// Replaces the instances. Deliveries to a removed instance stay in flight.
     pub fn set_offers(&mut self, mut offers: GroupOffers) {
         if self.is_retired {
             offers.clear();
@@ -255,29 +258,29 @@ impl GroupWindow {
         self.instances.set_offers(offers);
     }
 
-    /// After [`Self::set_offers`]: takes the outlier detector of each instance. Events for actors
-    /// need none, because an instance only passes them on.
+    /// Sets the outlier detector of each instance. Call it after [`Self::set_offers`].
+    ///
+    /// Events for actors need none, because an instance only passes them on.
     pub fn set_outliers(&mut self, detector_for: impl Fn(NodeId) -> Arc<OutlierDetector>) {
         if self.classifier.terms.actor_id.is_none() {
             self.instances.set_outliers(detector_for);
         }
     }
 
-    /// A seek has moved the group, so no further event goes out. The window is over when its
-    /// deliveries have ended.
+    /// Stops further deliveries, because a seek has moved the group. The window is finished when
+    /// those in flight have ended.
     pub fn retire(&mut self) {
         self.is_retired = true;
         self.set_offers(GroupOffers::new());
     }
 
-    /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has
+    /// Whether the window can be dropped: it has no instance, nothing is in flight, and the log has
     /// all outcomes.
     pub fn is_finished(&self) -> bool {
         self.instances.offers().is_empty() && self.instances.is_idle() && self.unrecorded == 0
     }
 
-    /// The position from which to read for [`Self::admit`], if the window needs events. `shard_end`
-    /// ends the shard.
+    /// Returns the position from which to read for [`Self::admit`], if the window needs events.
     pub fn next_read_position(&self, shard_end: u64) -> Option<u64> {
         let batch = self
             .instances
@@ -292,7 +295,7 @@ impl GroupWindow {
             .then_some(self.read_to)
     }
 
-    /// Takes the kept events from [`Self::next_read_position`] on, in order, and at most
+    /// Adds the stored events from [`Self::next_read_position`] on, in order, and at most
     /// [`MAX_READ_EVENTS`].
     pub fn admit(&mut self, events: ClassifiedEvents, clocks: BothClocks) {
         for (position, class) in events {
@@ -300,6 +303,7 @@ impl GroupWindow {
                 continue;
             }
             self.read_to = position.saturating_add(1);
+
             match class {
                 EventClass::Acknowledged => {}
                 EventClass::Unwanted => self.acknowledge(position),
@@ -322,13 +326,16 @@ impl GroupWindow {
         self.assert_counts();
     }
 
-    /// The events before `first` are deleted. Those that are open rest no longer: the shell does
-    /// not find them, and settles them as done.
+    /// Skips the events before `first`, which have been deleted.
+    ///
+    /// Open ones among them stop waiting for their retry: the shell does not find them, and settles
+    /// them as done.
     pub fn skip_to(&mut self, first: u64) {
         self.read_to = self.read_to.max(first);
         self.open
             .range_mut(..first)
             .for_each(|(_, event)| event.due = None);
+
         self.ready.extend(
             self.delayed
                 .iter()
@@ -339,19 +346,20 @@ impl GroupWindow {
         self.assert_counts();
     }
 
-    /// The node that should get a delivery at this moment, from [`Self::begin`]. `shard_end` ends
-    /// the shard.
+    /// Returns the node that should get a delivery now. [`Self::begin`] starts that delivery.
     pub fn choose(&mut self, now: Instant, shard_end: u64) -> Option<NodeId> {
         while let Some((_, position)) = self.delayed.first().copied().filter(|(due, _)| *due <= now)
         {
             self.delayed.pop_first();
             self.ready.insert(position);
         }
+
         self.passed_over = 0;
         let waits_for_log = self.unrecorded >= MAX_OPEN || !self.over_budget.is_empty();
         if self.ready.is_empty() || self.bytes_in_flight >= MAX_BYTES_IN_FLIGHT || waits_for_log {
             return None;
         }
+
         let (position, node) = self.first_deliverable(now)?;
         let offer = self.instances.offers().get(&node)?;
         if self.ready.len() >= batch_size(offer) + self.passed_over
@@ -359,6 +367,8 @@ impl GroupWindow {
         {
             return Some(node);
         }
+
+        // The batch is not full: linger while more events may become ready.
         let until = *self
             .lingers_until
             .get_or_insert(now.saturating_add(offer.linger));
@@ -366,11 +376,13 @@ impl GroupWindow {
         (!may_fill || until <= now).then_some(node)
     }
 
-    /// Puts the oldest ready events to work at the node that [`Self::choose`] has just named.
+    /// Starts a delivery of the oldest ready events to the node that [`Self::choose`] has just
+    /// returned.
     pub fn begin(&mut self, node: NodeId, now: Instant) -> PlannedDelivery {
         let batch = self.instances.offers().get(&node).map_or(1, batch_size);
         let mut events = Vec::new();
         let mut is_isolated = false;
+
         for position in self.ready.iter().skip(self.passed_over) {
             let Some(event) = self.open.get(position) else {
                 continue;
@@ -390,11 +402,13 @@ impl GroupWindow {
             }
         }
         debug_assert!(!events.is_empty(), "the chosen instance may get an event");
+
         for (position, _) in &events {
             self.ready.remove(position);
         }
         self.lingers_until = None;
         self.instances.begin(node);
+
         debug_assert!(
             !events
                 .iter()
@@ -419,6 +433,7 @@ impl GroupWindow {
     ) {
         self.instances.end(delivery.node);
         self.instances.observe(delivery.node, &outcomes, now);
+
         let mut outcomes = outcomes.into_iter();
         for (position, mut attempts) in delivery.events {
             debug_assert!(
@@ -432,6 +447,7 @@ impl GroupWindow {
             let Some(event) = self.open.get_mut(&position) else {
                 continue;
             };
+
             let (reason, fate) = match outcomes.next().unwrap_or(DeliveryOutcome::GivenBack) {
                 DeliveryOutcome::Done => {
                     self.bytes_in_flight -= event.size;
@@ -478,6 +494,7 @@ impl GroupWindow {
                     dead_letter: Some(topic),
                 } => (reason, self.dead_letter_fate(topic)),
             };
+
             self.unrecorded += 1;
             self.buffered.failures.push(EventFailure {
                 position,
@@ -494,7 +511,8 @@ impl GroupWindow {
         self.buffered.count()
     }
 
-    /// The outcomes since the last call. The shell commits them in the order of these calls.
+    /// Takes the outcomes buffered since the last call. The shell commits them in the order of
+    /// these calls.
     pub fn take_outcomes(&mut self) -> GroupOutcomes {
         GroupOutcomes {
             generation: self.classifier.stored.history.generation,
@@ -502,7 +520,7 @@ impl GroupWindow {
         }
     }
 
-    /// The log has these outcomes, so the failed events may go on.
+    /// Marks these outcomes as committed, so that the failed events are retried or closed.
     pub fn mark_recorded(&mut self, outcomes: GroupOutcomes) {
         self.unrecorded -= outcomes.count();
         for EventFailure { position, fate, .. } in outcomes.failures {
@@ -516,8 +534,8 @@ impl GroupWindow {
         self.assert_counts();
     }
 
-    /// The next time after `now` at which [`Self::choose`] may have another answer, although
-    /// nothing else happens.
+    /// Returns the next time after `now` at which [`Self::choose`] may have a different result,
+    /// even if nothing else happens.
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
         let times = [
             self.delayed.first().map(|(due, _)| *due),
@@ -525,6 +543,7 @@ impl GroupWindow {
             self.instances.resumes_at(now),
         ];
         let has_choice = !self.ready.is_empty() && self.instances.offers().len() > 1;
+
         times
             .into_iter()
             .flatten()
@@ -533,11 +552,12 @@ impl GroupWindow {
             .min()
     }
 
-    /// The oldest ready event that an instance can take at the moment, and that instance.
+    /// Finds the oldest ready event that an instance can take at the moment, and that instance.
     fn first_deliverable(&mut self, now: Instant) -> Option<(u64, NodeId)> {
         if !self.instances.has_capacity(now) {
             return None;
         }
+
         for position in &self.ready {
             let attempt = self.open.get(position)?.next_attempt();
             match self.instances.choose(attempt, now) {
@@ -560,6 +580,7 @@ impl GroupWindow {
             self.open.range(position..).next().is_none(),
             "events open in the order of their positions"
         );
+
         let previous = self.classifier.stored.attempts.get(&position);
         let failed = previous.map_or(0, |previous| previous.attempts);
         let due =
@@ -568,6 +589,7 @@ impl GroupWindow {
             .extend(lanes.into_iter().flatten().map(|lane| (lane, position)));
         let is_isolated =
             previous.is_some_and(|previous| previous.next_at == FailedAttempts::INTERRUPTED);
+
         self.open.insert(
             position,
             OpenEvent {
@@ -582,8 +604,8 @@ impl GroupWindow {
         self.unblock(position);
     }
 
-    /// A dead letter that the same subscription would get again is parked, because it could go
-    /// round without end.
+    /// Decides whether an event goes to the dead letter `topic`. It is parked if the same
+    /// subscription would get it again, because it could loop forever.
     fn dead_letter_fate(&self, topic: String) -> EventFate {
         let offer = self
             .instances
@@ -603,6 +625,7 @@ impl GroupWindow {
             drops_oldest,
             ..BrokerSettings::default()
         });
+
         if topic.is_empty() || offer.covers(&topic) {
             EventFate::Park
         } else {
@@ -615,6 +638,7 @@ impl GroupWindow {
         self.buffered.acknowledged.push(position);
     }
 
+    /// Removes an open event, and unblocks the next one in each of its lanes.
     fn close(&mut self, position: u64) {
         let Some(event) = self.open.remove(&position) else {
             return;
@@ -628,11 +652,12 @@ impl GroupWindow {
         }
     }
 
-    /// The rule "an event waits for all earlier ones of its key and of its actor".
+    /// Schedules the event, unless an earlier one with its key or its actor is still open.
     fn unblock(&mut self, position: u64) {
         let Some(event) = self.open.get(&position) else {
             return;
         };
+
         if event
             .lanes
             .into_iter()

@@ -1,4 +1,4 @@
-//! The row that has the [`AliasTable`] of a namespace, and the list of topics under all their
+//! Stores the [`AliasTable`] of a namespace in a row, and lists topics under all their
 //! names.
 //!
 //! A change is a compare-and-set, so nodes that start together agree.
@@ -22,14 +22,14 @@ use super::operators::{self, TopicFilter};
 const ALIASES_KEY: &str = "n";
 /// The largest table, in bytes. That is enough for thousands of names.
 const MAX_TABLE_BYTES: usize = 1 << 20;
-/// How often a change is tried while other nodes change the table.
+/// How many times a change is tried while other nodes change the table.
 const MAX_ATTEMPTS: usize = 32;
 
 /// Reads and changes the tables.
 pub(crate) struct AliasRows<'a>(pub(super) &'a BrokerContext);
 
 impl AliasRows<'_> {
-    /// The table, and the revision of its row. The read is linearizable.
+    /// Returns the table and the revision of its row. The read is linearizable.
     pub(crate) async fn read(&self, namespace: &str) -> Result<(AliasTable, Option<u64>), Error> {
         let storage_key = table_key(namespace);
         let Some(row) = self
@@ -41,6 +41,7 @@ impl AliasRows<'_> {
         else {
             return Ok(Default::default());
         };
+
         let table = serde_json::from_slice(&row.value).map_err(|_| {
             Error::Invalid(format!(
                 "cannot read the pub/sub names of the namespace {namespace}"
@@ -69,6 +70,7 @@ impl AliasRows<'_> {
                     add_use(&mut used, line);
                 }
             }
+
             let mut table = current.clone();
             table.declare(app_id, components, &used);
             if table == current || self.compare_and_set(namespace, revision, &table).await? {
@@ -84,6 +86,7 @@ impl AliasRows<'_> {
         for line in self.stored_topics(TopicFilter::default()).await?.topics {
             add_use(namespaces.entry(line.namespace.clone()).or_default(), line);
         }
+
         for (namespace, used) in namespaces {
             self.separate_in(&namespace, &used).await?;
         }
@@ -119,6 +122,7 @@ impl AliasRows<'_> {
             let matching = self.stored_topics(filter.clone()).await?;
             namespaces.extend(matching.topics.into_iter().map(|line| line.namespace));
         }
+
         let mut list = TopicList::default();
         for namespace in namespaces {
             let (table, _) = self.read(&namespace).await?;
@@ -131,6 +135,8 @@ impl AliasRows<'_> {
                 pubsub,
                 ..filter.clone()
             };
+
+            // A truncated list may miss topics of this component, so query it by its stored name.
             let is_truncated = all.is_partial && exact.pubsub.is_some();
             let narrowed = if is_truncated {
                 Some(self.stored_topics(exact.clone()).await?)
@@ -138,6 +144,7 @@ impl AliasRows<'_> {
                 None
             };
             let found = narrowed.as_ref().unwrap_or(&all);
+
             list.is_partial |= found.is_partial;
             for line in found
                 .topics
@@ -160,7 +167,7 @@ impl AliasRows<'_> {
         operators::topics(self.0, filter).boxed().await
     }
 
-    /// False: the row no longer has this revision.
+    /// Writes the table if its row still has this revision, and returns whether it did.
     async fn compare_and_set(
         &self,
         namespace: &str,
@@ -173,6 +180,7 @@ impl AliasRows<'_> {
                 "the namespace {namespace} has too many pub/sub names or protected topics"
             )));
         }
+
         let ops = vec![
             ActorOp::Expect {
                 key: ALIASES_KEY.to_owned(),
@@ -184,6 +192,7 @@ impl AliasRows<'_> {
                 expires_at: None,
             },
         ];
+
         let storage_key = table_key(namespace);
         match self
             .0
@@ -201,11 +210,12 @@ impl AliasRows<'_> {
     }
 }
 
-/// No component has an empty name.
+/// Returns the key under which the table is stored. It uses the empty name, which no component has.
 fn table_key(namespace: &str) -> ActorKey {
     ShardKey::for_groups(namespace, "").storage_key()
 }
 
+/// Records that the line's component is in use, and also its topic if that has events.
 fn add_use(used: &mut UsedNames, line: TopicLine) {
     let has_events =
         line.events + line.delayed > 0 || line.groups.iter().any(|group| group.parked > 0);

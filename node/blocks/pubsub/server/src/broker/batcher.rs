@@ -5,7 +5,7 @@
 //! collects the next one meanwhile. A publish that comes alone never waits. One that is large, or
 //! finds the batch full, gets a command of its own at once.
 //!
-//! Invariants: a publish is answered only after the command with its events; it waits for at most
+//! Invariants: a publish completes only after the command with its events; it waits for at most
 //! one other command.
 //!
 //! Source: Kafka's producer does the same for each partition, with `linger.ms=0`.
@@ -27,16 +27,16 @@ use tokio::sync::oneshot;
 
 /// A publish with more bytes gains nothing from a batch.
 const MAX_BATCHED_PUBLISH_BYTES: usize = 16 << 10;
-/// The most bytes that wait for one shard.
+/// The maximum number of bytes that wait for one shard.
 const MAX_BATCH_BYTES: usize = 256 << 10;
-/// No publish waits for a command that is older. An owner without a majority holds a command for a
-/// long time, and the next one may already reach its successor.
+/// The age of a running command from which publishes stop waiting for it. An owner without a
+/// majority holds a command for a long time, and the next one may already reach its successor.
 const STALE_AFTER: Duration = Duration::from_millis(50);
 
-/// All publishers of a batch get the same error.
+/// The result of a publish. All publishers of a batch share the same error.
 type PublishOutcome = Result<(), Arc<Error>>;
 
-/// The way to the owners of shards.
+/// Commits operations at the owners of shards.
 pub(super) trait ShardWriter: Send + Sync + 'static {
     /// Commits the operation as one command.
     fn commit(
@@ -60,11 +60,12 @@ impl ShardWriter for Actors {
     }
 }
 
-/// The publishes of one node.
+/// Batches the publishes of one node by shard.
 pub(super) struct PublishBatcher<W> {
     writer: W,
     tasks: Tasks,
-    /// A shard has an entry for as long as its [`RunningBatch`] exists.
+    /// The next batch of each shard. A shard has an entry for as long as its [`RunningBatch`]
+    /// exists.
     waiting: Mutex<BTreeMap<ShardKey, PublishBatch>>,
 }
 
@@ -78,8 +79,8 @@ struct PublishBatch {
     publishers: Vec<oneshot::Sender<PublishOutcome>>,
 }
 
-/// The command that the batch of a shard waits for. Its drop begins that batch, also if its
-/// publisher has left.
+/// A guard for the command that a shard's next batch waits for. Dropping it starts that batch, even
+/// if the command's publisher was cancelled.
 struct RunningBatch<W: ShardWriter> {
     batcher: Arc<PublishBatcher<W>>,
     shard: ShardKey,
@@ -87,8 +88,11 @@ struct RunningBatch<W: ShardWriter> {
 
 /// How a publish gets into the log.
 enum BatchDecision<W: ShardWriter> {
+    /// In a command of its own, which no batch waits for.
     Alone,
+    /// In a command of its own, which the next batch waits for.
     First(RunningBatch<W>),
+    /// As part of the next batch.
     Batched(oneshot::Receiver<PublishOutcome>),
 }
 
@@ -124,9 +128,11 @@ impl<W: ShardWriter> PublishBatcher<W> {
                 }
             },
         };
+
         self.commit(shard, events, limit).await
     }
 
+    /// Adds the events to the shard's next batch, or decides that they get their own command.
     fn join_batch(
         self: &Arc<Self>,
         shard: &ShardKey,
@@ -137,6 +143,7 @@ impl<W: ShardWriter> PublishBatcher<W> {
         if bytes > MAX_BATCHED_PUBLISH_BYTES {
             return BatchDecision::Alone;
         }
+
         let mut waiting = self.waiting.lock();
         let Some(batch) = waiting.get_mut(shard) else {
             waiting.insert(shard.clone(), PublishBatch::new(limit));
@@ -145,6 +152,7 @@ impl<W: ShardWriter> PublishBatcher<W> {
                 shard: shard.clone(),
             });
         };
+
         if batch.publishers.is_empty() {
             batch.limit = limit;
         }
@@ -152,6 +160,7 @@ impl<W: ShardWriter> PublishBatcher<W> {
         if is_stale || batch.limit != limit || batch.bytes + bytes > MAX_BATCH_BYTES {
             return BatchDecision::Alone;
         }
+
         let (publisher, outcome) = oneshot::channel();
         batch.events.extend_from_slice(events);
         batch.bytes += bytes;
@@ -159,8 +168,7 @@ impl<W: ShardWriter> PublishBatcher<W> {
         BatchDecision::Batched(outcome)
     }
 
-    /// The batch that waits for a shard. Without one, the shard has no command under way from now
-    /// on.
+    /// Takes the batch that waits for a shard. If there is none, this marks the shard as idle.
     fn take(&self, shard: &ShardKey) -> Option<PublishBatch> {
         let mut waiting = self.waiting.lock();
         let batch = waiting.get_mut(shard)?;
@@ -171,7 +179,8 @@ impl<W: ShardWriter> PublishBatcher<W> {
         Some(std::mem::replace(batch, PublishBatch::new(batch.limit)))
     }
 
-    /// The future is boxed: it is large, and most publishes only wait.
+    /// Commits the events as one command. The future is boxed: it is large, and most publishes only
+    /// wait.
     async fn commit(
         &self,
         shard: &ShardKey,
@@ -210,6 +219,7 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
         else {
             return;
         };
+
         let next = Self {
             batcher: self.batcher.clone(),
             shard: self.shard.clone(),
@@ -222,16 +232,18 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
             };
             let outcome = tokio::select! {
                 biased;
-                // Otherwise the router would go on to retry a command that has no caller.
+                // Otherwise the router would keep retrying a command that has no caller.
                 () = all_cancelled => return,
                 outcome = next.batcher.commit(&next.shard, events, limit) => outcome,
             };
+
             drop(next);
             for publisher in publishers {
                 // A publisher may have left.
                 let _ = publisher.send(outcome.clone());
             }
         };
+
         // Carried work without a caller gets its own task, unless the runtime has ended.
         drop(self.batcher.tasks.run_to_completion("publish", commit));
     }

@@ -1,4 +1,4 @@
-//! What all shards of a node share, and the way to the registry of consumer groups.
+//! The state that all shards of a node share, and access to the registry of consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::delivery::DeliveryLinks;
 use super::outliers::SubscriberOutliers;
 use super::stats::ShardStats;
 
-/// What has happened in the shards of this node since it has started.
+/// Counters for the shards of this node, since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BrokerCounts {
     /// Events that went to a dead letter topic.
@@ -42,18 +42,19 @@ pub(super) struct BrokerContext {
     /// Changes when a seek has moved a group in a shard of this node.
     pub seeks: watch::Sender<()>,
     pub counts: Mutex<BrokerCounts>,
-    /// Of each shard that has a task. The task of an earlier epoch may end after that of the next
-    /// one has begun.
+    /// The statistics of each shard that has a task. The task of an earlier epoch may end after
+    /// that of the next one has begun.
     pub shard_stats: Mutex<BTreeMap<(ShardKey, Epoch), ShardStats>>,
 }
 
 impl BrokerContext {
-    /// The groups of all topics of this topic's component. The read is linearizable.
+    /// Reads the groups of all topics of this topic's component. The read is linearizable.
     pub async fn registry(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
         let storage_key = registry_shard(topic).storage_key();
         let Some(row) = Box::pin(self.actors.state(&storage_key, GROUPS_KEY)).await? else {
             return Ok(Vec::new());
         };
+
         let records = Vec::<GroupRecord>::from_row(&row.value);
         records.ok_or_else(|| {
             Error::Invalid(format!(

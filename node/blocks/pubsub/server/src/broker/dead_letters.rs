@@ -1,4 +1,4 @@
-//! Dead letters for operators: where they come from, and their way back.
+//! Describes dead letters for operators, and sends them back to their original topic.
 
 use std::ops::Range;
 
@@ -9,10 +9,10 @@ use callboard_util::human::rfc3339;
 
 use super::shard_log::ShardLog;
 
-/// The most events of one read, and so of one command.
+/// The maximum number of events in one read, and so in one command.
 const BATCH_SIZE: u64 = 256;
 
-/// The fields of a line that a dead letter has. They are empty for another event.
+/// Returns a line with only the dead-letter fields. They are empty for other events.
 pub(super) fn origin_line(origin: Option<&StoredOrigin>) -> EventLine {
     let Some(StoredOrigin {
         letter: Some(letter),
@@ -22,6 +22,7 @@ pub(super) fn origin_line(origin: Option<&StoredOrigin>) -> EventLine {
     else {
         return EventLine::default();
     };
+
     let DeadLetterRecord {
         topic,
         group,
@@ -42,8 +43,8 @@ pub(super) fn origin_line(origin: Option<&StoredOrigin>) -> EventLine {
     }
 }
 
-/// Sends the dead letters at these positions back, and returns how many have gone. With `group`,
-/// only its own go.
+/// Sends the dead letters at these positions back, and returns how many were sent. With `group`,
+/// only the letters of that group are sent.
 pub(super) async fn send_back(
     log: &ShardLog,
     mut positions: Range<u64>,
@@ -68,8 +69,8 @@ pub(super) async fn send_back(
     Ok(sent)
 }
 
-/// The letters that can go back among the first of these events, and the position where the read
-/// has ended.
+/// Reads the first batch of these events. Returns the positions of the letters that can be sent
+/// back, and the position where the read ended.
 async fn find_unsent(
     log: &ShardLog,
     positions: Range<u64>,
@@ -82,6 +83,7 @@ async fn find_unsent(
         .epoch
         .read(move |reader| reader.events(&shard, start, limit))
         .await?;
+
     events.retain(|stored| stored.position < end);
     let read_to = events.last().map_or(end, |last| last.position + 1);
     events.retain(|stored| {

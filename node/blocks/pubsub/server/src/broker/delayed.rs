@@ -1,4 +1,4 @@
-//! The delayed events of one shard, as operators name, list and delete them.
+//! Lists, finds and deletes the delayed events of one shard, for operators.
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::topics::EventLine;
@@ -20,8 +20,8 @@ pub struct DelayedAddress {
 }
 
 impl DelayedAddress {
-    /// Reads [`EventLine::event`]: the shard, the sequence number and the due time in microseconds,
-    /// with `-` between.
+    /// Parses [`EventLine::event`]: the shard, the sequence number and the due time in
+    /// microseconds, separated by `-`.
     pub fn parse(text: &str) -> Option<Self> {
         let (shard, rest) = text.split_once('-')?;
         let (sequence, due) = rest.split_once('-')?;
@@ -43,7 +43,7 @@ impl DelayedAddress {
         }
     }
 
-    /// The lowest id of this shard that follows in a list.
+    /// Returns the lowest id in `shard` that sorts after this address.
     fn successor_in(self, shard: &ShardKey) -> DelayedId {
         if shard.number > self.shard {
             self.id()
@@ -53,7 +53,7 @@ impl DelayedAddress {
     }
 }
 
-/// The first events of the shard that follow `after`. The list may end early because they are
+/// Lists the first events of the shard that follow `after`. The list may end early because they are
 /// large.
 pub(super) fn list(
     reader: &PartitionReader,
@@ -71,6 +71,7 @@ pub(super) fn list(
         };
         (address, event_line(address, record))
     };
+
     Ok(reader
         .delayed(shard, from, limit)?
         .iter()
@@ -78,7 +79,7 @@ pub(super) fn list(
         .collect())
 }
 
-/// `None`: there is no such event, or it has been released.
+/// Returns the delayed event at `address`, or `None` if it does not exist or has been released.
 pub(super) fn find(
     reader: &PartitionReader,
     shard: &ShardKey,
@@ -92,7 +93,7 @@ pub(super) fn find(
     Ok(Some((record.event, line)))
 }
 
-/// Deletes them all, and returns how many there were.
+/// Deletes all delayed events of the shard, and returns how many there were.
 pub(super) async fn purge(log: &ShardLog) -> Result<u64, OwnerError> {
     let events = log.progress().await?.head.delayed.events;
     if events > 0 {

@@ -1,4 +1,4 @@
-//! The way of a delivery from the owner of a shard to the node of a subscriber, which may be the
+//! Carries a delivery from the owner of a shard to the node of a subscriber, which may be the
 //! same node.
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,13 +14,14 @@ use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, Del
 use callboard_types::{NodeId, Timestamp, TopicKey};
 use futures_util::future::BoxFuture;
 
-/// The broker has no clock for a handler, but a call between nodes needs a limit.
+/// A timeout that is practically infinite. The broker does not limit the time of a handler, but a
+/// call between nodes needs a limit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(24 * 24 * 3_600);
-/// The most deliveries of one node at work. A link takes twice as many calls, so actors always have
-/// room.
+/// The maximum number of deliveries in flight from one node. A link takes twice as many calls, so
+/// capacity remains for actors.
 const MAX_IN_FLIGHT: usize = 8_192;
-/// Each subscription may have so many more. One that hangs in all its shards can hold all the
-/// others.
+/// The additional deliveries that are reserved for each subscription. One that hangs in all its
+/// shards can hold all shared permits.
 const RESERVED_IN_FLIGHT: usize = 64;
 /// The longest reason that is taken from another node, in bytes.
 const MAX_REASON_BYTES: usize = 1_024;
@@ -36,8 +37,8 @@ pub trait EventReceiver: Send + Sync {
     ) -> BoxFuture<'static, Vec<DeliveryOutcome>>;
 }
 
-/// The subscriber holds the broker. A strong reference would make a cycle, which keeps the store
-/// open after a stop.
+/// A weak reference to the subscriber. The subscriber holds the broker, so a strong reference would
+/// make a cycle, which keeps the store open after a stop.
 type ReceiverSlot = Arc<OnceLock<Weak<dyn EventReceiver>>>;
 
 /// Both ends of this node's deliveries.
@@ -64,8 +65,8 @@ impl DeliveryLinks {
         handlers.serve(&self.receiver, handle_delivery)
     }
 
-    /// Sends the request if `may_send` still agrees when there is room. Without a response there
-    /// are no outcomes.
+    /// Waits for a permit, and sends the request if `may_send` still holds. Returns no outcomes if
+    /// there is no response.
     pub async fn send(
         &self,
         to: NodeId,
@@ -79,6 +80,7 @@ impl DeliveryLinks {
         if !may_send() {
             return Vec::new();
         }
+
         let call = self
             .links
             .request(to, &encode_request(request), RESPONSE_TIMEOUT);
@@ -134,6 +136,7 @@ fn encode_request(
             .map(|(name, value)| wire::MetadataEntry { name, value })
             .collect(),
     };
+
     wire::DeliverEvents {
         namespace: shard.topic.namespace.to_string(),
         pubsub: shard.topic.pubsub.to_string(),
@@ -175,6 +178,7 @@ fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
             event,
         }
     };
+
     let shard =
         TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
     let events = request.events.into_iter().map(decode).collect();
@@ -203,6 +207,7 @@ fn encode_outcome(outcome: DeliveryOutcome) -> wire::EventOutcome {
             dead_letter,
         } => (Kind::Dropped, Duration::ZERO, reason, dead_letter),
     };
+
     let after_micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
     wire::EventOutcome {
         kind: kind.into(),
@@ -212,7 +217,7 @@ fn encode_outcome(outcome: DeliveryOutcome) -> wire::EventOutcome {
     }
 }
 
-/// An unknown kind counts as given back.
+/// Decodes an outcome. An unknown kind counts as given back.
 fn decode_outcome(outcome: wire::EventOutcome) -> DeliveryOutcome {
     let kind = outcome.kind();
     let wire::EventOutcome {
@@ -222,6 +227,7 @@ fn decode_outcome(outcome: wire::EventOutcome) -> DeliveryOutcome {
         ..
     } = outcome;
     reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
+
     match kind {
         Kind::GivenBack => DeliveryOutcome::GivenBack,
         Kind::Interrupted => DeliveryOutcome::Interrupted,

@@ -19,16 +19,16 @@ use futures_util::future::join_all;
 
 use super::context::BrokerContext;
 
-/// The longest time that the groups add to the stop of their node.
+/// How long a stopping node waits for the removal of its groups.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that has been down for this long loses its groups.
 const NODE_DOWN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The shortest pause between two reads of the registry.
+/// The shortest interval between two reads of the registry.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest one. A restore may bring records although no node changes.
+/// The longest interval between two reads. A restore may bring records although no node changes.
 const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Since when each node that has an ephemeral group is down.
+/// The time at which each node with an ephemeral group was first seen down.
 type DownNodes = BTreeMap<NodeRun, Instant>;
 
 /// Removes the records of this node. What fails is left to [`end_orphans`].
@@ -44,15 +44,17 @@ pub(super) async fn end_local_groups(context: &BrokerContext, offers: &[Subscrib
             removals.push(unregister(context, topic, offer.group.clone()));
         }
     }
+
     let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, join_all(removals)).await;
 }
 
-/// Removes the records of nodes that are gone, until it is dropped. `epoch` is one of the partition
-/// of the registry.
+/// Removes the records of nodes that are gone, until the future is dropped. `epoch` must belong to
+/// the registry's partition.
 pub(super) async fn end_orphans(context: &Weak<BrokerContext>, epoch: &OwnedEpoch) {
     let Some(mut nodes) = context.upgrade().map(|context| context.nodes.subscribe()) else {
         return;
     };
+
     let mut down = DownNodes::new();
     loop {
         tokio::time::sleep(MIN_SCAN_INTERVAL).await;
@@ -62,12 +64,14 @@ pub(super) async fn end_orphans(context: &Weak<BrokerContext>, epoch: &OwnedEpoc
         let is_done =
             end_expired_groups(&context, epoch, &mut down).await.is_ok() && down.is_empty();
         drop(context);
+
         if is_done {
             let _ = tokio::time::timeout(MAX_SCAN_INTERVAL, nodes.changed()).await;
         }
     }
 }
 
+/// Unregisters the groups whose node has restarted, or has been down for too long.
 async fn end_expired_groups(
     context: &BrokerContext,
     epoch: &OwnedEpoch,
@@ -80,6 +84,7 @@ async fn end_expired_groups(
         .filter_map(|(_, record)| record.terms.ends_with)
         .collect();
     let ended = ended_runs(&runs, &up, down, clock::monotonic());
+
     for (topic, record) in records {
         if record
             .terms
@@ -92,8 +97,7 @@ async fn end_expired_groups(
     Ok(())
 }
 
-/// Those of `runs` whose node has started again, or has been down for too long. This brings `down`
-/// up to date.
+/// Returns the `runs` whose node has restarted or has been down for too long, and updates `down`.
 fn ended_runs(
     runs: &BTreeSet<NodeRun>,
     up: &BTreeSet<NodeRun>,
@@ -105,6 +109,7 @@ fn ended_runs(
     for &run in runs.difference(up) {
         let since = previously_down.get(&run).copied().unwrap_or(now);
         down.insert(run, since);
+
         let has_restarted = up
             .iter()
             .any(|other| other.node == run.node && other.node_start > run.node_start);

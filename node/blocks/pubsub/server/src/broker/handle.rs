@@ -47,9 +47,9 @@ pub struct Broker(Arc<BrokerContext>);
 /// The events of one shard that a publish has not committed.
 #[derive(Debug)]
 pub struct FailedPublish {
-    /// Their places in the request, from 0.
+    /// Their indexes in the request, from 0.
     pub indexes: Vec<usize>,
-    /// Its class says whether they may have been committed all the same.
+    /// The error. Its class says whether the events may have been committed anyway.
     pub error: Arc<Error>,
 }
 
@@ -85,8 +85,8 @@ impl Broker {
         self.0.deliveries.serve(handlers)
     }
 
-    /// Names what takes the deliveries to this node. Until then they are given back. Only the first
-    /// call counts.
+    /// Sets the receiver of the deliveries to this node. Until then they are given back. Only the
+    /// first call counts.
     pub fn set_receiver(&self, receiver: Weak<dyn EventReceiver>) {
         self.0.deliveries.set_receiver(receiver);
     }
@@ -145,6 +145,7 @@ impl Broker {
             indexes.push(index);
             events.push(to_record(event, settings, now));
         }
+
         let commits = shards
             .into_iter()
             .map(|(number, (indexes, events))| async move {
@@ -158,8 +159,8 @@ impl Broker {
         join_all(commits).await.into_iter().flatten().collect()
     }
 
-    /// As [`Self::publish`], but a repetition with the same key stores only the events that are
-    /// missing.
+    /// Publishes idempotently: a retry with the same key stores only the events that are missing.
+    /// See [`Self::publish`].
     pub async fn publish_once(
         &self,
         topic: &TopicKey,
@@ -180,7 +181,7 @@ impl Broker {
     /// # Errors
     ///
     /// The component has too many groups, or the owner of the first partition has not committed the
-    /// record. A repeat is harmless.
+    /// record. A retry is harmless.
     pub async fn register(
         &self,
         topic: &TopicKey,
@@ -204,7 +205,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// The owner of the first partition has not committed the change. A repeat is harmless.
+    /// The owner of the first partition has not committed the change. A retry is harmless.
     pub async fn unregister(&self, topic: &TopicKey, group: &str) -> Result<(), Error> {
         let op = TopicOp::Unregister {
             topic: topic.name.to_string(),
@@ -219,32 +220,32 @@ impl Broker {
         ephemeral::end_local_groups(&self.0, offers).await;
     }
 
-    /// The groups of all topics of this topic's component.
+    /// Returns the groups of all topics of this topic's component.
     ///
     /// # Errors
     ///
-    /// The owner of the first partition does not answer.
+    /// The owner of the first partition does not respond.
     pub async fn registered_groups(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
         self.0.registry(topic).await
     }
 }
 
-/// For operators.
+/// Queries and edits for operators.
 impl Broker {
-    /// The topics of the cluster, from the owners of all partitions.
+    /// Fetches the topics of the cluster, from the owners of all partitions.
     ///
     /// # Errors
     ///
-    /// An owner does not answer.
+    /// An owner does not respond.
     pub async fn topics(&self, filter: TopicFilter) -> Result<TopicList, Error> {
         self.alias_rows().topics(filter).await
     }
 
-    /// A page of the kept events of a topic, or of the parked ones of the group `parked_group`.
+    /// Returns a page of a topic's stored events, or of the parked events of `parked_group`.
     ///
     /// # Errors
     ///
-    /// An owner does not answer.
+    /// An owner does not respond.
     pub async fn events(
         &self,
         topic: &TopicKey,
@@ -255,11 +256,11 @@ impl Broker {
         operators::events(&self.0, topic, parked_group, after, limit).await
     }
 
-    /// A page of the delayed events of a topic, by due time.
+    /// Returns a page of the delayed events of a topic, by due time.
     ///
     /// # Errors
     ///
-    /// An owner does not answer.
+    /// An owner does not respond.
     pub async fn delayed_events(
         &self,
         topic: &TopicKey,
@@ -269,11 +270,11 @@ impl Broker {
         operators::delayed_events(&self.0, topic, after, limit).await
     }
 
-    /// One delayed event. `None`: there is no such event, or it has been released.
+    /// Returns one delayed event, or `None` if it does not exist or has been released.
     ///
     /// # Errors
     ///
-    /// Its owner does not answer.
+    /// Its owner does not respond.
     pub async fn delayed_event(
         &self,
         topic: &TopicKey,
@@ -282,11 +283,11 @@ impl Broker {
         operators::delayed_event(&self.0, topic, event).await
     }
 
-    /// One kept event, or a parked one of the group `parked_group`. `None`: there is no such event.
+    /// Returns one stored event, or one parked event of `parked_group`, if it exists.
     ///
     /// # Errors
     ///
-    /// Its owner does not answer.
+    /// Its owner does not respond.
     pub async fn event(
         &self,
         topic: &TopicKey,
@@ -315,9 +316,9 @@ impl Broker {
         operators::seek(&self.0, topic, seek).await
     }
 
-    /// The figures of the shards that this node owns, about a second old. A shard that has been
-    /// empty for a minute is left out. After 500 topics, the others of a component count as its
-    /// topic `_`.
+    /// Returns the statistics of the shards that this node owns, about a second old. A shard that
+    /// has been empty for a minute is left out. After 500 topics, the others of a component count
+    /// as its topic `_`.
     pub fn owned_topics(&self) -> TopicList {
         let lines: Vec<_> = self
             .0
@@ -330,15 +331,15 @@ impl Broker {
         stats::sum_for_metrics(lines, &directory, MAX_METRIC_TOPICS)
     }
 
-    /// The groups without a subscriber whose events have waited for long in the shards that this
-    /// node owns.
+    /// Returns the groups without a subscriber whose events have waited for long in the shards that
+    /// this node owns.
     pub fn absent_groups(&self) -> Vec<Problem> {
         let shards: Vec<_> = self.0.shard_stats.lock().values().cloned().collect();
         let directory = self.0.directory.borrow().clone();
         stats::absent_groups(&shards, &directory, clock::wall())
     }
 
-    /// What has happened in the shards of this node.
+    /// Returns the counters for the shards of this node.
     pub fn counts(&self) -> BrokerCounts {
         *self.0.counts.lock()
     }

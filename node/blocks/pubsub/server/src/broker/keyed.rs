@@ -9,7 +9,7 @@
 //! first, even if it gets no event: it binds the key to one request before any other shard stores
 //! something.
 //!
-//! These commands pass no batcher, because one used key would reject the whole batch.
+//! These commands bypass the batcher, because one used key would reject the whole batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ use callboard_pubsub_core::shard::publish::{choose_shard, publish_op};
 use callboard_types::{ShardKey, TopicKey};
 use futures_util::future::join_all;
 
-/// Returns the places in the request of the events that may not be stored, with the reason.
+/// Publishes the events idempotently. Returns the indexes of those that may not be stored, with the
+/// error.
 pub(super) async fn publish(
     actors: &Actors,
     topic: &TopicKey,
@@ -34,8 +35,8 @@ pub(super) async fn publish(
     events: Vec<OutgoingEvent>,
     key: &IdempotencyKey,
 ) -> Vec<(Vec<usize>, Arc<Error>)> {
-    // A repetition must choose the same shards, so neither chance nor the component's settings
-    // count.
+    // A retry must choose the same shards, so the choice depends neither on randomness nor on the
+    // component's settings.
     let unspread = BrokerSettings::default();
     let count = events.len();
     let mut shards = BTreeMap::<u32, (Vec<usize>, Vec<OutgoingEvent>)>::new();
@@ -46,11 +47,13 @@ pub(super) async fn publish(
         indexes.push(index);
         events.push(event);
     }
+
     let home = choose_shard(topic, None, &unspread, 0);
     let (_, home_events) = shards.remove(&home).unwrap_or_default();
     if let Err(error) = commit_once(actors, topic.shard(home), settings, home_events, key).await {
         return vec![((0..count).collect(), Arc::new(error))];
     }
+
     // These keys outlast that of the home shard. They must not refuse the next request that it
     // accepts.
     let key = &IdempotencyKey {
@@ -67,6 +70,7 @@ pub(super) async fn publish(
     join_all(commits).await.into_iter().flatten().collect()
 }
 
+/// Commits the events of one shard together with the key. A repeated key counts as success.
 async fn commit_once(
     actors: &Actors,
     shard: ShardKey,
@@ -85,6 +89,7 @@ async fn commit_once(
     if !events.is_empty() {
         ops.push(publish_op(shard, settings, events, now));
     }
+
     match Box::pin(actors.write(&storage_key, ops, now)).await {
         Err(Error::Owner(OwnerError::Rejected(CommandRejection::Key(KeyRefusal::Repeated)))) => {
             Ok(())

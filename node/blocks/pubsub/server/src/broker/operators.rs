@@ -1,8 +1,8 @@
-//! What operators ask and do. Their node sends the same request to the owner of each partition, and
-//! joins the responses.
+//! The queries and edits of operators. The operator's node sends the same request to the owner of
+//! each partition, and merges the responses.
 //!
-//! Requests and answers travel as JSON. An owner reads its rows, not the windows, so all owners
-//! agree with the log.
+//! Requests and responses are JSON. An owner reads its rows, not the windows, so all owners agree
+//! with the log.
 
 use std::sync::Arc;
 
@@ -31,9 +31,9 @@ use super::stats;
 
 /// The name of the broker among the services of the owners.
 pub(super) const SERVICE: &str = "pubsub";
-/// The most topics that one partition lists.
+/// The maximum number of topics that one partition lists.
 const MAX_LISTED_TOPICS: usize = 4_096;
-/// The most events of a page, and the most rows of one read.
+/// The maximum number of events in a page, and of rows in one read.
 const MAX_PAGE: usize = 1_000;
 /// One partition ends its part of a page after this many bytes of events.
 const PAGE_BYTES: u64 = 8 << 20;
@@ -60,28 +60,28 @@ pub struct EventAddress {
     position: u64,
 }
 
-/// What an operator does to a topic.
+/// A change that an operator makes to a topic.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum TopicEdit {
     /// Gives parked events to their group again, at the end of their shard.
     Redeliver {
         /// The name of the consumer group.
         group: String,
-        /// `None`: all that are parked at the moment.
+        /// The event, or `None` for all that are parked.
         event: Option<EventAddress>,
     },
     /// Gives the dead letters of this topic back to the groups that have given them up.
     SendBack {
         /// Only those of this consumer group.
         group: Option<String>,
-        /// `None`: all that the topic has at the moment.
+        /// The event, or `None` for all dead letters in the topic.
         event: Option<EventAddress>,
     },
     /// Deletes parked events.
     Discard {
         /// The name of the consumer group.
         group: String,
-        /// `None`: all.
+        /// The event, or `None` for all that are parked.
         event: Option<EventAddress>,
     },
     /// Deletes all kept and delayed events. Parked ones stay.
@@ -93,6 +93,7 @@ pub enum TopicEdit {
     },
 }
 
+/// An operator's request to the owner of a partition. A topic is its namespace, component and name.
 #[derive(Serialize, Deserialize)]
 enum TopicOwnerRequest {
     /// The response is a [`ListPart`].
@@ -127,25 +128,25 @@ enum TopicOwnerRequest {
     Change { topic: [String; 3], edit: TopicEdit },
 }
 
-/// What one partition has for the list of topics.
+/// One partition's part of the list of topics.
 #[derive(Serialize, Deserialize)]
 struct ListPart {
-    /// One for each shard, and one for each registered group.
+    /// One line for each shard, and one for each registered group.
     lines: Vec<TopicLine>,
-    /// It may have more.
+    /// Whether the partition may have more.
     is_cut: bool,
 }
 
-/// What one partition has for a page.
+/// One partition's part of a page.
 #[derive(Serialize, Deserialize)]
 struct PagePart<A = EventAddress> {
     events: Vec<(A, EventLine)>,
-    /// It may have more events after the last one.
+    /// Whether the partition may have more events after the last one.
     is_cut: bool,
 }
 
 impl EventAddress {
-    /// Reads [`EventLine::event`]: the shard, `-`, and the position.
+    /// Parses [`EventLine::event`]: the shard, `-`, and the position.
     pub fn parse(text: &str) -> Option<Self> {
         let (shard, position) = text.split_once('-')?;
         Some(Self {
@@ -268,6 +269,7 @@ pub(super) async fn change(
     if let TopicEdit::RemoveGroup { group } = &edit {
         unregister(context, topic, group).await?;
     }
+
     let targets_events = !matches!(edit, TopicEdit::RemoveGroup { .. });
     let counts: Vec<u64> = query_all_owners(
         context,
@@ -278,6 +280,7 @@ pub(super) async fn change(
     )
     .await?;
     let count = counts.into_iter().sum();
+
     // This comes last, because an app may also publish to a name that looks like a wildcard.
     if targets_events && count == 0 {
         refuse_wildcard(context, topic).await?;
@@ -285,8 +288,8 @@ pub(super) async fn change(
     Ok(TopicChange { done: count })
 }
 
-/// Events lie in the topics that a wildcard covers. An operator would read a count of 0 as "there
-/// are none".
+/// Refuses a wildcard. The events are in the topics that it covers, so an operator would mistake a
+/// count of 0 for "there are none".
 async fn refuse_wildcard(context: &BrokerContext, topic: &TopicKey) -> Result<(), Error> {
     match covered_topics(context, topic).await?.first() {
         Some([_, _, name]) => Err(Error::Invalid(format!(
@@ -297,7 +300,7 @@ async fn refuse_wildcard(context: &BrokerContext, topic: &TopicKey) -> Result<()
     }
 }
 
-/// If `topic` is a pattern, the group moves in each topic that it covers.
+/// Moves a group in `topic`, and in each topic that it covers if it is a pattern.
 pub(super) async fn seek(
     context: &BrokerContext,
     topic: &TopicKey,
@@ -315,6 +318,7 @@ pub(super) async fn seek(
         };
         counts.extend(query_all_owners::<Vec<SeekCounts>>(context, &request).await?);
     }
+
     let mut sum = SeekCounts::default();
     for shard_counts in counts.into_iter().flatten() {
         sum.replayed += shard_counts.replayed;
@@ -324,7 +328,7 @@ pub(super) async fn seek(
     Ok(sum)
 }
 
-/// The names of the other topics that `pattern` covers.
+/// Returns the names of the other topics that `pattern` covers.
 async fn covered_topics(
     context: &BrokerContext,
     pattern: &TopicKey,
@@ -337,6 +341,7 @@ async fn covered_topics(
         pattern: Some(name),
     };
     let list = topics(context, filter).await?;
+
     let others = list
         .topics
         .into_iter()
@@ -344,6 +349,7 @@ async fn covered_topics(
     let covered: Vec<[String; 3]> = others
         .map(|line| [line.namespace, line.pubsub, line.topic])
         .collect();
+
     if list.is_partial && !covered.is_empty() {
         return Err(Error::Invalid(
             "the wildcard covers too many topics: name each topic".to_owned(),
@@ -352,7 +358,7 @@ async fn covered_topics(
     Ok(covered)
 }
 
-/// Refuses a group that would get its cursors again at once.
+/// Removes a group from the registry. Refuses if it would immediately get its cursors back.
 async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> Result<(), Error> {
     let directory = context.directory.borrow().clone();
     if directory.groups_for(topic).contains_key(group) {
@@ -360,6 +366,7 @@ async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> R
             "group {group} has a subscriber: stop it first"
         )));
     }
+
     for record in context.registry(topic).await? {
         if record.group == group && *record.topic != *topic.name && record.covers(&topic.name) {
             return Err(Error::Invalid(format!(
@@ -368,6 +375,7 @@ async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> R
             )));
         }
     }
+
     context
         .change_registry(
             topic,
@@ -379,16 +387,19 @@ async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> R
         .await
 }
 
-/// The page ends where the first part was cut: later events of other parts would leave a gap.
+/// Merges parts in the order of their addresses. The page ends where the first part was cut: later
+/// events of other parts would leave a gap.
 fn merge_parts<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
     let cuts = parts
         .iter()
         .filter(|part| part.is_cut)
         .filter_map(|part| part.events.last());
     let cut = cuts.map(|(address, _)| *address).min();
+
     let mut events: Vec<_> = parts.into_iter().flat_map(|part| part.events).collect();
     events.retain(|(address, _)| cut.is_none_or(|cut| *address <= cut));
     events.sort_by_key(|(address, _)| *address);
+
     let has_more = cut.is_some() || events.len() > limit;
     events.truncate(limit);
     PagePart {
@@ -416,7 +427,7 @@ async fn query_all_owners<A: DeserializeOwned>(
     query_owners(context, None, request).await
 }
 
-/// Asks the owner of the shard with this number, or else all owners.
+/// Sends the request to the owner of `shard`, or to all owners if that is `None`.
 async fn query_owners<A: DeserializeOwned>(
     context: &BrokerContext,
     shard: Option<u32>,
@@ -434,6 +445,7 @@ async fn query_owners<A: DeserializeOwned>(
         body: body.clone(),
         is_idempotent,
     };
+
     let responses = context
         .actors
         .call_services(
@@ -441,6 +453,7 @@ async fn query_owners<A: DeserializeOwned>(
             for_range,
         )
         .await?;
+
     let unreadable = |_| OwnerError::Unknown("the owner's answer cannot be read".into()).into();
     responses
         .iter()
@@ -456,7 +469,7 @@ fn topic_names(topic: &TopicKey) -> [String; 3] {
     [&topic.namespace, &topic.pubsub, &topic.name].map(|text| text.to_string())
 }
 
-/// Answers at the owner.
+/// Handles an operator's request at the owner of a partition.
 pub(super) async fn handle_request(
     context: Arc<BrokerContext>,
     epoch: OwnedEpoch,
@@ -464,6 +477,7 @@ pub(super) async fn handle_request(
 ) -> Result<Bytes, OwnerError> {
     let request: TopicOwnerRequest = serde_json::from_slice(&body)
         .map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
+
     let range = epoch.range();
     // A shard has the number of a key's hash, or that of the actor or bucket that has published
     // beside its state.
@@ -474,6 +488,7 @@ pub(super) async fn handle_request(
             .map(|number| topic.shard(number))
             .collect()
     };
+
     match request {
         TopicOwnerRequest::List(filter) => Ok(to_json(
             &epoch
@@ -573,6 +588,7 @@ pub(super) async fn handle_request(
     }
 }
 
+/// Lists the matching shards of one partition, and the registered groups if it holds the registry.
 fn list(
     reader: &PartitionReader,
     range: HashRange,
@@ -598,6 +614,7 @@ fn list(
             }
         }
     }
+
     if range.partition == PartitionId(0) {
         let groups = reader.all_groups()?.into_iter();
         let groups = groups.filter(|(component, record)| {
@@ -609,12 +626,14 @@ fn list(
                 .map(|(component, record)| stats::registered_line(&component, record)),
         );
     }
+
     Ok(ListPart {
         is_cut: found.len() >= max_lines,
         lines: found,
     })
 }
 
+/// Reads one partition's part of a page of stored or parked events.
 fn page(
     reader: &PartitionReader,
     shards: &[ShardKey],
@@ -627,6 +646,7 @@ fn page(
         is_cut: false,
     };
     let mut bytes = 0;
+
     for shard in shards
         .iter()
         .filter(|shard| after.is_none_or(|after| after.shard <= shard.number))
@@ -639,6 +659,7 @@ fn page(
             if part.is_cut {
                 return Ok(part);
             }
+
             let from = last.map_or(0, |last| last.saturating_add(1));
             let found =
                 read_event_lines(reader, shard, parked_group, from, limit - part.events.len())?;
@@ -678,7 +699,7 @@ fn delayed_page(
     Ok(merge_parts(parts, limit))
 }
 
-/// The first kept or parked events from a position on.
+/// Reads the first stored or parked events from a position on.
 fn read_event_lines(
     reader: &PartitionReader,
     shard: &ShardKey,
@@ -701,6 +722,7 @@ fn read_event_lines(
         };
         (stored, line)
     };
+
     let describe_parked = |ParkedRecord {
                                stored,
                                attempts,
@@ -718,6 +740,7 @@ fn read_event_lines(
             },
         )
     };
+
     Ok(match parked_group {
         Some(group) => reader
             .parked(shard, group, from, limit)?
@@ -744,12 +767,14 @@ fn event_content(event: EventRecord, line: EventLine) -> EventContent {
     }
 }
 
-/// Returns how many events were deleted, or wait for a delivery again.
+/// Applies an edit to one shard. Returns how many events were deleted, or wait for a delivery
+/// again.
 async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerError> {
     let progress = log.progress().await?;
     let (head, parked) = (progress.head, |group: &String| {
         progress.groups.get(group).map(|group| group.parked)
     });
+
     let (op, count) = match edit {
         TopicEdit::Purge => (
             TopicOp::Purge { before: head.next },
@@ -797,12 +822,15 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
             return dead_letters::send_back(log, positions, group.as_deref()).await;
         }
     };
+
     let Some(count) = count else { return Ok(0) };
     log.commit(vec![op]).await?;
     Ok(count)
 }
 
-/// An event that is parked once more has a position from `next` on, so this ends.
+/// Gives parked events back to their group, and returns how many.
+///
+/// An event that is parked again gets a position from `next` on, so the loop terminates.
 async fn redeliver(
     log: &ShardLog,
     group: &str,
@@ -817,6 +845,7 @@ async fn redeliver(
             return Ok(count);
         };
         (count, from) = (count + positions.len() as u64, last + 1);
+
         let redeliver_op = |position: u64| TopicOp::Redeliver {
             group: group.to_owned(),
             position,
@@ -826,8 +855,8 @@ async fn redeliver(
     }
 }
 
-/// The position of the event `only`, if it is parked in this shard. Without it, those of the first
-/// ones from `from` on.
+/// Returns the positions of the first parked events from `from` on, or just that of `only` if it is
+/// parked in this shard.
 async fn parked_positions(
     log: &ShardLog,
     group: &str,
@@ -840,6 +869,7 @@ async fn parked_positions(
         .epoch
         .read(move |reader| reader.parked(&shard, &group, from, limit))
         .await?;
+
     let positions = parked.into_iter().map(|parked| parked.stored.position);
     let is_selected =
         |position: &u64| only.is_none_or(|only| (only.shard, only.position) == (number, *position));

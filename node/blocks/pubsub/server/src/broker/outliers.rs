@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 /// Topic, group, and the node of the instance.
 type SubscriberKey = (TopicKey, String, NodeId);
 
-/// A detector lives as long as a window has it.
+/// The detector of each subscriber. A detector lives as long as a window holds it.
 #[derive(Default)]
 pub(super) struct SubscriberOutliers(Mutex<BTreeMap<SubscriberKey, Weak<OutlierDetector>>>);
 
@@ -22,10 +22,12 @@ impl SubscriberOutliers {
         if let Some(existing) = detectors.get(&key).and_then(Weak::upgrade) {
             return existing;
         }
+
         // A sweep at every insertion would take quadratic time.
         if detectors.len().is_power_of_two() {
             detectors.retain(|_, detector| detector.strong_count() > 0);
         }
+
         let detector = Arc::new(OutlierDetector::default());
         detectors.insert(key, Arc::downgrade(&detector));
         detector

@@ -1,5 +1,5 @@
 //! The broker in one epoch of one partition: it starts a task for each shard that has events, and
-//! tells it of changes.
+//! notifies it of changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -24,12 +24,13 @@ use super::runner::{RunnerEnd, ShardRunner};
 use super::shard_log::{MAX_OPS_PER_COMMAND, RETRY_DELAY, ShardLog};
 use crate::dropped::{self, DropCause};
 
-/// The most shards of one read.
+/// The maximum number of shards in one read.
 const MAX_READ_SHARDS: usize = 256;
 
+/// Runs the shard tasks of one partition during one epoch.
 pub(super) struct PartitionBroker {
     epoch: OwnedEpoch,
-    /// Weak, because the context has the actor runtime, which has this.
+    /// The node's broker. It is weak because it holds the actor runtime, which holds this service.
     context: Weak<BrokerContext>,
     shards: Mutex<ActiveShards>,
     has_waiting: Notify,
@@ -69,6 +70,7 @@ impl PartitionBroker {
                 return;
             };
             after = Some(last.clone());
+
             let mut shards = self.shards.lock();
             for (shard, head, needs_task) in found {
                 // A head from `applied` may be later than this one.
@@ -97,12 +99,13 @@ impl PartitionBroker {
         }
     }
 
-    /// Deletes the oldest retained events of each shard, because a disk needs their room.
+    /// Deletes the oldest retained events of each shard, because a disk needs the space.
     async fn evict(&self) -> Result<(), Error> {
         let mut trims = Vec::new();
         for (shard, head) in &self.shards.lock().heads {
             trims.extend(retention::eviction_op(*head.borrow()).map(|op| (shard.clone(), op)));
         }
+
         for chunk in trims.chunks(MAX_OPS_PER_COMMAND) {
             // A restore may be replacing the shards.
             drop(self.epoch.begin_work()?);
@@ -120,6 +123,7 @@ impl PartitionBroker {
         let Some(context) = self.context.upgrade() else {
             return;
         };
+
         let waiting = std::mem::take(&mut self.shards.lock().waiting);
         for (shard, heads) in waiting {
             let log = Arc::new(ShardLog {
@@ -139,10 +143,12 @@ impl PartitionBroker {
         }
     }
 
+    /// Runs a shard until it is empty. A runner that is outdated is replaced.
     async fn run_shard(&self, log: &Arc<ShardLog>, mut heads: watch::Receiver<ShardHead>) {
         loop {
             let head = *heads.borrow_and_update();
             let end = ShardRunner::new(log.clone(), head).run(&mut heads).await;
+
             // Under the lock, a change either is seen here or starts another task.
             let mut shards = self.shards.lock();
             if matches!(end, RunnerEnd::Empty) && !heads.has_changed().unwrap_or(false) {
@@ -153,7 +159,10 @@ impl PartitionBroker {
         }
     }
 
-    /// An entry that appends and drops at once has met the limit. All other drops append nothing.
+    /// Counts the events that an entry has dropped, and reports an overflow.
+    ///
+    /// An entry that both appends and drops has hit the backlog limit. All other drops append
+    /// nothing.
     fn count_drops(&self, shard: &ShardKey, before: ShardHead, after: ShardHead) {
         let count = after.dropped.saturating_sub(before.dropped);
         if count > 0
@@ -179,7 +188,7 @@ impl PartitionBroker {
     }
 }
 
-/// The next shards of the store, and whether each needs a task.
+/// Reads the next shards of the store, and whether each needs a task.
 fn shards_after(
     reader: &PartitionReader,
     after: Option<&ShardKey>,
@@ -211,6 +220,7 @@ impl EpochService for PartitionBroker {
             let ended = CancellationToken::new();
             let _ends_tasks = ended.clone().drop_guard();
             self.find_shards().await;
+
             let has_registry = self.epoch.partition() == PartitionId(0);
             tokio::select! {
                 biased;

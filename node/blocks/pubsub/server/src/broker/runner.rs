@@ -6,8 +6,8 @@
 //! come meanwhile.
 //!
 //! A delivery to an app is a job of the epoch until the log has its outcome, so a planned move
-//! repeats no event. A delivery to an actor is none: the actor's mark makes a repeat safe, and its
-//! turn has a drain of its own.
+//! repeats no event. A delivery to an actor is not a job: the actor's mark makes a repeat safe, and
+//! its turn has a drain of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,14 +31,14 @@ use super::upkeep::{NextUpkeep, ShardUpkeep, UPKEEP_DELAY, UPKEEP_INTERVAL, Upke
 
 /// An outcome waits this long for others, to share their commit.
 const COMMIT_LINGER: Duration = Duration::from_millis(10);
-/// This many outcomes are committed at once.
+/// The number of outcomes from which they are committed without waiting for more.
 const COMMIT_THRESHOLD: usize = 1_024;
-/// How often the task looks whether a hand-over has ended without a move.
+/// How often the task checks whether a handover has ended without a move.
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why [`ShardRunner::run`] has returned.
 pub(super) enum RunnerEnd {
-    /// The shard has been empty for a while, and nothing is at work.
+    /// The shard has been empty for a while, and nothing is in flight.
     Empty,
     /// A restore or an operator has replaced rows that the windows rely on.
     Outdated,
@@ -48,7 +48,7 @@ pub(super) enum RunnerEnd {
 enum ShardStep {
     Opened(String, Option<Box<GroupWindow>>),
     Read(String, ClassifiedEvents),
-    /// Of the windows whose groups a seek has moved.
+    /// The classifiers of the windows whose groups a seek has moved.
     Moved(Vec<Arc<EventClassifier>>),
     Delivered(
         String,
@@ -56,14 +56,15 @@ enum ShardStep {
         Vec<DeliveryOutcome>,
         Option<RunningJob>,
     ),
-    /// With the windows whose failures the log may have ignored, as in `Moved`.
+    /// The committed outcomes, and the windows whose failures the log may have ignored, as in
+    /// `Moved`.
     Recorded(Vec<(String, GroupOutcomes)>, Vec<Arc<EventClassifier>>),
     Released,
-    /// `None`: the round has failed.
+    /// The result of a round of upkeep, or `None` if it has failed.
     UpkeepEnded(Option<UpkeepEnd>),
 }
 
-/// Where the outcomes are on their way to the log.
+/// The phase of committing outcomes to the log.
 #[derive(Clone, Copy)]
 enum RecordPhase {
     Idle,
@@ -71,6 +72,7 @@ enum RecordPhase {
     Committing,
 }
 
+/// The state of one shard's task.
 pub(super) struct ShardRunner {
     log: Arc<ShardLog>,
     head: ShardHead,
@@ -82,13 +84,13 @@ pub(super) struct ShardRunner {
     standby: BTreeSet<String>,
     steps: FuturesUnordered<BoxFuture<'static, ShardStep>>,
     recording: RecordPhase,
-    /// A release of delayed events is on its way to the log.
+    /// Whether a release of delayed events is being committed.
     is_releasing: bool,
-    /// Of the deliveries whose outcomes are gathered.
+    /// The jobs of the deliveries whose outcomes are buffered.
     jobs: Vec<RunningJob>,
     /// When the task began, or a group last lost its subscribers.
     watched_since: Instant,
-    /// When the last round of the upkeep has ended. `None`: one runs.
+    /// When the last round of upkeep ended, or `None` while one runs.
     last_upkeep_at: Option<Instant>,
     next_upkeep: NextUpkeep,
     /// The first change since the last round began.
@@ -119,16 +121,20 @@ impl ShardRunner {
         }
     }
 
+    /// Delivers events until the shard is empty or the windows are outdated.
+    ///
     /// `heads` has the head of the shard after each entry that changes it.
     pub async fn run(mut self, heads: &mut watch::Receiver<ShardHead>) -> RunnerEnd {
         let mut directory = self.log.context.directory.subscribe();
         let mut seeks = self.log.context.seeks.subscribe();
         self.on_directory(&mut directory);
+
         loop {
             let now = clock::monotonic();
             if self.has_ended(now) {
                 return RunnerEnd::Empty;
             }
+
             let timeout = self
                 .begin_steps(now)
                 .saturating_since(now)
@@ -168,6 +174,7 @@ impl ShardRunner {
         let offers = directory
             .borrow_and_update()
             .groups_for(&self.log.shard.topic);
+
         // If the wall clock jumps ahead, a group that has just left must not look as if it had been
         // away for days.
         if self.offers.keys().any(|group| !offers.contains_key(group)) {
@@ -176,6 +183,7 @@ impl ShardRunner {
         if self.offers != offers {
             self.changed_at.get_or_insert_with(clock::monotonic);
         }
+
         self.standby
             .retain(|group| offers.get(group) == self.offers.get(group));
         self.offers = offers;
@@ -196,6 +204,7 @@ impl ShardRunner {
         if head.next < before.next || head.first < before.first {
             return Some(RunnerEnd::Outdated);
         }
+
         if head.first > before.first {
             self.windows
                 .values_mut()
@@ -266,6 +275,7 @@ impl ShardRunner {
                 self.changed_at = self.last_upkeep_at;
             }
         }
+
         // Steps may be ready all the time, and must not hide a change of the shard.
         if heads.has_changed().unwrap_or(false) {
             self.on_head(heads)
@@ -274,7 +284,7 @@ impl ShardRunner {
         }
     }
 
-    /// Begins all that can begin. Returns when to look again, if nothing happens before.
+    /// Starts all steps that can start. Returns when to check again if nothing happens before.
     fn begin_steps(&mut self, now: Instant) -> Instant {
         let opened = self.windows.len();
         self.windows
@@ -282,6 +292,7 @@ impl ShardRunner {
         if self.windows.len() < opened {
             self.changed_at.get_or_insert(now);
         }
+
         self.begin_opening();
         let deliver_at = self.begin_deliveries(now);
         self.begin_reads();
@@ -301,6 +312,7 @@ impl ShardRunner {
         terms.actor_target().is_some() && targets.any(|target| target == terms.actor_target())
     }
 
+    /// Starts a step that finds the windows whose groups a seek has moved.
     fn check_for_seeks(&mut self) {
         let opened: Vec<_> = self
             .windows
@@ -326,6 +338,7 @@ impl ShardRunner {
         }
     }
 
+    /// Starts opening a window for each group that has a subscriber and needs one.
     fn begin_opening(&mut self) {
         for (group, offers) in &self.offers {
             if self.windows.contains_key(group) || self.reading.contains(group) {
@@ -337,6 +350,7 @@ impl ShardRunner {
             if self.standby.contains(group) && self.serves_target(&terms) {
                 continue;
             }
+
             self.reading.insert(group.clone());
             let (log, group) = (self.log.clone(), group.clone());
             self.steps.push(Box::pin(async move {
@@ -352,6 +366,7 @@ impl ShardRunner {
         }
     }
 
+    /// Starts all deliveries that the windows allow, and returns when to check again.
     fn begin_deliveries(&mut self, now: Instant) -> Instant {
         let mut wakes_at = Instant::MAX;
         for (group, window) in &mut self.windows {
@@ -368,6 +383,7 @@ impl ShardRunner {
                     .events
                     .first()
                     .and_then(|(position, _)| history.marks_at(*position));
+
                 self.steps.push(Box::pin(async move {
                     let outcomes = log.deliver(group.clone(), marks, &planned).await;
                     ShardStep::Delivered(group, planned, outcomes, job)
@@ -387,6 +403,7 @@ impl ShardRunner {
             else {
                 continue;
             };
+
             self.reading.insert(group.clone());
             let (log, group) = (self.log.clone(), group.clone());
             let classifier = window.classifier().clone();
@@ -403,6 +420,8 @@ impl ShardRunner {
         }
     }
 
+    /// Starts releasing the delayed events that are due, and returns when to check again.
+    ///
     /// The head names the delayed event that is due first, so the task keeps none of them in
     /// memory.
     fn begin_release(&mut self, now: Instant) -> Instant {
@@ -418,6 +437,7 @@ impl ShardRunner {
         let Ok(job) = self.log.epoch.begin_work() else {
             return now.saturating_add(RETRY_DELAY);
         };
+
         let log = self.log.clone();
         self.is_releasing = true;
         self.steps.push(Box::pin(async move {
@@ -432,6 +452,8 @@ impl ShardRunner {
         Instant::MAX
     }
 
+    /// Starts committing the buffered outcomes once they have lingered, and returns when to check
+    /// again.
     fn begin_record(&mut self, now: Instant) -> Instant {
         let buffered: usize = self.windows.values().map(GroupWindow::buffered_count).sum();
         let until = match self.recording {
@@ -443,6 +465,7 @@ impl ShardRunner {
             self.recording = RecordPhase::Gathering { until };
             return until;
         }
+
         let windows = self
             .windows
             .iter_mut()
@@ -450,6 +473,7 @@ impl ShardRunner {
         let outcomes: Vec<_> = windows
             .map(|(group, window)| (group.clone(), window.take_outcomes()))
             .collect();
+
         // After a seek the log ignores a failure. The next event must not raise the actor's mark
         // over the failed one.
         let failed = outcomes
@@ -458,6 +482,7 @@ impl ShardRunner {
         let failed: Vec<_> = failed
             .filter_map(|(group, _)| Some(self.windows.get(group)?.classifier().clone()))
             .collect();
+
         let (log, jobs) = (self.log.clone(), std::mem::take(&mut self.jobs));
         self.recording = RecordPhase::Committing;
         self.steps.push(Box::pin(async move {
@@ -485,10 +510,12 @@ impl ShardRunner {
         if now < self.upkeep_at() {
             return self.upkeep_at();
         }
+
         (self.last_upkeep_at, self.changed_at) = (None, None);
         // A seek may have come while a window was opened, or may have committed after its request
         // had failed.
         self.check_for_seeks();
+
         let opened: BTreeSet<String> = self.windows.keys().cloned().collect();
         let running = opened.iter().chain(self.offers.keys()).cloned().collect();
         let upkeep = ShardUpkeep {

@@ -2,7 +2,7 @@
 //!
 //! The log decides: it moves the cursor, and ignores the outcomes of the window that was open. The
 //! task of the shard then lets the deliveries of that window end, and opens a new one. So no two
-//! events of a key are at work together.
+//! events of a key are in flight together.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use super::shard_log::ShardLog;
 /// The operator's clock may be this many seconds ahead.
 const MAX_AHEAD_SECS: u64 = 60;
 
-/// What an operator asks for.
+/// An operator's request to move a consumer group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct GroupSeek {
     /// The name of the consumer group.
     pub group: String,
     /// Where it continues.
     pub to: SeekTime,
-    /// Actors apply the events from there on again.
+    /// Whether actors apply the events from there on again.
     pub applies_again: bool,
 }
 
@@ -42,8 +42,8 @@ pub enum SeekTime {
 }
 
 impl SeekTime {
-    /// Reads `oldest`, `now`, a time in RFC 3339, or a duration before `now` such as `90m`. `None`:
-    /// the text is none of these, or is in the future.
+    /// Parses `oldest`, `now`, a time in RFC 3339, or a duration before `now` such as `90m`.
+    /// `None`: the text is none of these, or is in the future.
     pub fn parse(text: &str, now: Timestamp) -> Option<Self> {
         match (text, parse_due_time(text)) {
             ("oldest", _) => Some(Self::Oldest),
@@ -74,6 +74,7 @@ impl GroupSeek {
         if head.events() == 0 {
             return Ok(SeekCounts::default());
         }
+
         let position = match to {
             SeekTime::Oldest => head.first,
             SeekTime::Now => head.next,
@@ -86,6 +87,7 @@ impl GroupSeek {
                     .await?
             }
         };
+
         if !progress.groups.contains_key(&group) {
             let registry = log.context.registry(&log.shard.topic).await;
             let registry = registry.map_err(|error| Error::Unknown(error.to_string().into()))?;
@@ -93,6 +95,7 @@ impl GroupSeek {
             log.commit(vec![join]).await?;
             progress = log.progress().await?;
         }
+
         let mut before = progress.groups.remove(&group).unwrap_or_default();
         log.commit(vec![TopicOp::Seek {
             group,
@@ -123,8 +126,8 @@ impl GroupSeek {
     }
 }
 
-/// Those of the open windows whose groups have moved, or have other names. After a failed read, the
-/// upkeep finds them.
+/// Returns the open windows whose groups have been moved or renamed. If the read fails, the upkeep
+/// finds them later.
 pub(super) async fn find_moved(
     log: &ShardLog,
     mut opened: Vec<Arc<EventClassifier>>,
@@ -132,6 +135,7 @@ pub(super) async fn find_moved(
     let Ok(progress) = log.progress().await else {
         return Vec::new();
     };
+
     opened.retain(|window| {
         progress
             .groups

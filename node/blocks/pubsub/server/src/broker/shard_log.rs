@@ -28,12 +28,13 @@ use futures_util::future::join_all;
 
 use super::context::BrokerContext;
 
-/// The pause after a read or a commit has failed.
+/// The delay after a read or a commit has failed.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// This many events at the end of a shard are looked up in the store's memory. That saves a change
 /// of thread.
 const FRESH_EVENTS: u64 = 8;
-/// The most operations in one command. With the largest acknowledgements they stay below its limit.
+/// The maximum number of operations in one command. With the largest acknowledgements they stay
+/// below its limit.
 pub(super) const MAX_OPS_PER_COMMAND: usize = 200;
 /// How many dead letters of one shard are committed at a time.
 const MAX_CONCURRENT_DEAD_LETTERS: usize = 16;
@@ -71,6 +72,7 @@ impl ShardLog {
         terms: SubscriberOffer,
     ) -> Result<Option<GroupWindow>, callboard_actors::Error> {
         let (topic, group) = (&self.shard.topic, terms.group.clone());
+
         let mut actor_id = None;
         if let Some(text) = terms.actor_id.clone() {
             let user = terms.compute_user();
@@ -83,6 +85,7 @@ impl ShardLog {
             };
             actor_id = compiled.ok();
         }
+
         let mut progress = self.progress().await?;
         if !progress.groups.contains_key(&group) {
             let registry = self.context.registry(topic).await?;
@@ -92,6 +95,7 @@ impl ShardLog {
             self.commit(vec![join]).await?;
             progress = self.progress().await?;
         }
+
         if progress
             .groups
             .get(&group)
@@ -104,6 +108,7 @@ impl ShardLog {
             .await?;
             progress = self.progress().await?;
         }
+
         let Some(stored) = progress.groups.remove(&group) else {
             return Ok(None);
         };
@@ -116,7 +121,7 @@ impl ShardLog {
         Ok(Some(GroupWindow::new(self.context.node, classifier)))
     }
 
-    /// The operation that gives a group its cursor, at the place where the group begins.
+    /// Returns the operation that gives a group its cursor, at the position where the group begins.
     pub async fn join_op(
         &self,
         registry: &[GroupRecord],
@@ -127,8 +132,8 @@ impl ShardLog {
         let Some(CursorStart { since, terms }) =
             CursorStart::for_group(registry, &shard.topic.name, &group, head)
         else {
-            // A restore or a long silence of its node has removed the record of a group that runs.
-            // It gets what waits.
+            // The group runs, but a restore or a long outage of its node has removed its record. It
+            // gets the events that are waiting.
             let offers = self
                 .context
                 .directory
@@ -149,6 +154,7 @@ impl ShardLog {
                 terms,
             });
         };
+
         let position = match since {
             Some(time) => {
                 self.epoch
@@ -164,8 +170,8 @@ impl ShardLog {
         })
     }
 
-    /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do
-    /// it at the moment.
+    /// Reads and classifies the first of [`Self::events`]. Returns `None` if the disk or the
+    /// compute pool is unavailable at the moment.
     pub async fn read_classified(
         self: &Arc<Self>,
         classifier: Arc<EventClassifier>,
@@ -176,11 +182,13 @@ impl ShardLog {
         if let Some(classes) = classifier.classify_inline(&events) {
             return Some(classes);
         }
+
         // Many groups may wait for the pool, so they keep no events meanwhile.
         let count = events.len();
         drop(events);
         let log = self.clone();
         let user = classifier.terms.compute_user();
+
         let classes = self
             .context
             .tasks
@@ -192,7 +200,8 @@ impl ShardLog {
         classes.await.ok()?
     }
 
-    /// The first kept events of `from..next`, and perhaps later ones. There is no gap between them.
+    /// Reads the first stored events of `from..next`, and perhaps later ones. There is no gap
+    /// between them.
     pub async fn events(&self, from: u64, next: u64) -> Result<Vec<StoredEvent>, Error> {
         if next.saturating_sub(from) <= FRESH_EVENTS {
             let mut batch = EventBatch::default();
@@ -203,6 +212,7 @@ impl ShardLog {
                 return Ok(cached);
             }
         }
+
         let shard = self.shard.clone();
         self.epoch
             .read(move |reader| reader.events(&shard, from, MAX_READ_EVENTS))
@@ -223,6 +233,7 @@ impl ShardLog {
             let Ok(record) = self.event(position, &mut batch).await else {
                 return Vec::new();
             };
+
             // A delivery to an actor has one event.
             let is_for_actor = planned.actor_id.is_some() && is_stored.is_empty();
             if is_for_actor
@@ -235,6 +246,7 @@ impl ShardLog {
                     dead_letter: None,
                 }];
             }
+
             is_stored.push(record.is_some());
             events.extend(record.map(
                 |StoredEvent {
@@ -258,6 +270,7 @@ impl ShardLog {
             ));
         }
         drop(batch);
+
         let mut responses = Vec::new();
         if !events.is_empty() {
             let (shard, actor_id) = (self.shard.clone(), planned.actor_id.clone());
@@ -275,6 +288,7 @@ impl ShardLog {
                 .send(planned.node, request, || self.epoch.check().is_ok())
                 .await;
         }
+
         let mut responses = responses.into_iter();
         let outcome = |is_stored: bool| {
             if is_stored {
@@ -286,7 +300,7 @@ impl ShardLog {
         is_stored.into_iter().map_while(outcome).collect()
     }
 
-    /// Returns when the log has all these outcomes. Until then it tries again.
+    /// Commits these outcomes, and retries until the log has all of them.
     pub async fn record(&self, outcomes: &[(String, GroupOutcomes)]) {
         let (mut ops, mut dead_letters) = (Vec::new(), Vec::new());
         for (group, outcomes) in outcomes {
@@ -304,6 +318,7 @@ impl ShardLog {
             }
         }
         self.commit_with_retry(ops).await;
+
         let mut refused: Vec<TopicOp> = Vec::new();
         while !dead_letters.is_empty() {
             let later = dead_letters.split_off(dead_letters.len().min(MAX_CONCURRENT_DEAD_LETTERS));
@@ -313,6 +328,7 @@ impl ShardLog {
         self.commit_with_retry(refused).await;
     }
 
+    /// Commits the operations in chunks, and retries each chunk until it succeeds.
     async fn commit_with_retry(&self, ops: Vec<TopicOp>) {
         let mut guard: Option<&TopicOp> = None;
         for chunk in ops.chunks(MAX_OPS_PER_COMMAND) {
@@ -322,11 +338,13 @@ impl ShardLog {
                 .iter()
                 .rfind(|op| matches!(op, TopicOp::Guard { .. }))
                 .or(guard);
+
             while let Err(error) = self.commit(command.clone()).await {
                 tracing::debug!(shard = %self.shard, %error, "cannot commit the outcomes of events yet; trying again");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
+
         let parked = ops
             .iter()
             .filter(|op| matches!(op, TopicOp::Park { .. }))
@@ -338,7 +356,7 @@ impl ShardLog {
     }
 
     /// Moves an event to the dead letter topic, in one command. If that topic refuses it, this
-    /// returns what parks it.
+    /// returns the operations that park it.
     async fn dead_letter(
         &self,
         group: &str,
@@ -358,6 +376,7 @@ impl ShardLog {
             ..self.shard.topic.clone()
         }
         .shard(self.shard.number);
+
         loop {
             let Err(error) = self
                 .move_event(group, &guard, failure, &target, limit)
@@ -385,6 +404,7 @@ impl ShardLog {
         let Some(record) = self.event(position, &mut EventBatch::default()).await? else {
             return Ok(());
         };
+
         let acknowledge = TopicOp::Acknowledge {
             group: group.to_owned(),
             positions: vec![position],
@@ -403,6 +423,7 @@ impl ShardLog {
             attempts: failure.attempts,
             reason: failure.reason.clone(),
         };
+
         let ops = vec![
             ActorOp::Topic {
                 shard: self.shard.clone(),
@@ -426,7 +447,7 @@ impl ShardLog {
         Ok(())
     }
 
-    /// `None`: the event is not kept any more.
+    /// Reads one event, or returns `None` if it has been deleted.
     async fn event(
         &self,
         position: u64,
@@ -435,6 +456,7 @@ impl ShardLog {
         if let Some(stored) = self.cached_event(position, batch) {
             return Ok(Some(stored));
         }
+
         let shard = self.shard.clone();
         let found = self
             .epoch
@@ -443,8 +465,9 @@ impl ShardLog {
         Ok(EventBatch(found).take(position))
     }
 
-    /// What a subscriber gets of an event never changes, so this needs no lease. `batch` keeps the
-    /// rest of its row.
+    /// Looks up an event in `batch` or in the store's cache. `batch` keeps the rest of its row.
+    ///
+    /// The content of an event never changes, so this needs no lease.
     fn cached_event(&self, position: u64, batch: &mut EventBatch) -> Option<StoredEvent> {
         batch.take(position).or_else(|| {
             let Ok(CacheLookup::Hit(found)) =

@@ -1,4 +1,4 @@
-//! Shards and events in the types of the cluster API.
+//! Statistics of shards and topics, in the types of the cluster API.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const ABSENT_AFTER_SECS: i64 = 3_600;
 /// are always expected.
 const ACTORS_ABSENT_AFTER_SECS: i64 = 15;
 
-/// What the owner of a shard last read of it.
+/// The statistics of a shard, as its owner last read them.
 #[derive(Clone)]
 pub(super) struct ShardStats {
     pub line: TopicLine,
@@ -37,7 +37,7 @@ impl ShardStats {
     }
 }
 
-/// A topic without events or groups.
+/// Returns the line of a topic without events or groups.
 pub(super) fn topic_line(topic: &TopicKey) -> TopicLine {
     let [namespace, pubsub, topic] =
         [&topic.namespace, &topic.pubsub, &topic.name].map(|text| text.to_string());
@@ -49,7 +49,7 @@ pub(super) fn topic_line(topic: &TopicKey) -> TopicLine {
     }
 }
 
-/// A registered group that may have no cursor yet.
+/// Returns the line of a registered group that may have no cursor yet.
 pub(super) fn registered_line(component: &TopicKey, record: GroupRecord) -> TopicLine {
     let groups = vec![ConsumerGroupLine {
         group: record.group,
@@ -62,7 +62,7 @@ pub(super) fn registered_line(component: &TopicKey, record: GroupRecord) -> Topi
     }
 }
 
-/// The figures of one shard. This reads the oldest waiting event of each group.
+/// Returns the statistics of one shard. This reads the oldest waiting event of each group.
 pub(super) fn shard_line(
     reader: &PartitionReader,
     shard: &ShardKey,
@@ -79,6 +79,7 @@ pub(super) fn shard_line(
     line.retained_bytes = head.retained.bytes;
     line.delayed = head.delayed.events;
     line.next_due_at = head.delayed.first.map(|first| rfc3339(first.due_at));
+
     for (group, progress) in groups {
         let lag = progress.lag(head.next);
         let oldest = if lag > 0 {
@@ -110,6 +111,7 @@ pub(super) fn sum_by_topic(
             .or_default()
             .push(line);
     }
+
     let topics = topics
         .into_iter()
         .map(|(topic, lines)| sum_lines(&topic, lines, directory))
@@ -120,9 +122,10 @@ pub(super) fn sum_by_topic(
     }
 }
 
-/// As [`sum_by_topic`], for metrics: publishers choose the names of topics. Only `limit` topics keep
-/// their name, and those with groups come first. The others are added up as the topic `_` of their
-/// component.
+/// Adds up the lines of each topic for metrics, with a bounded number of names.
+///
+/// Publishers choose the names of topics. So only `limit` topics keep their name, and those with
+/// groups come first. The others are added up as the topic `_` of their component.
 pub(super) fn sum_for_metrics(
     lines: Vec<TopicLine>,
     directory: &SubscriberDirectory,
@@ -136,7 +139,7 @@ pub(super) fn sum_for_metrics(
     sum_by_topic(topics, directory)
 }
 
-/// The groups that will lose events unless they come back.
+/// Returns a problem for each group that will lose events unless a subscriber comes back.
 pub(super) fn absent_groups(
     shards: &[ShardStats],
     directory: &SubscriberDirectory,
@@ -166,6 +169,7 @@ pub(super) fn absent_groups(
             {
                 continue;
             }
+
             let running = directory.groups_for(&TopicKey::new(&**namespace, &**pubsub, &**topic));
             if running.get(group).is_some_and(|offers| !offers.is_empty()) {
                 continue;
@@ -206,6 +210,7 @@ fn sum_lines(
         sum.retained += line.retained;
         sum.retained_bytes += line.retained_bytes;
         sum.dropped += line.dropped;
+
         for part in line.groups {
             let group = groups.entry(part.group.clone()).or_default();
             group.subscribers = running
@@ -223,6 +228,7 @@ fn sum_lines(
             group.parked += part.parked;
         }
     }
+
     TopicLine {
         groups: groups.into_values().collect(),
         ..sum

@@ -1,5 +1,5 @@
-//! One round of a shard's upkeep: refreshes its figures, and retains or deletes what no group needs
-//! any more.
+//! One round of a shard's upkeep: refreshes its statistics, and retains or deletes what no group
+//! needs any more.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,32 +17,33 @@ use super::shard_log::ShardLog;
 use super::stats;
 use crate::dropped::{self, DropCause};
 
-/// The most reads of expired events in one round. Their purge changes the shard, so the next round
-/// follows soon.
+/// The maximum number of reads of expired events in one round. Their purge changes the shard, so
+/// the next round follows soon.
 const MAX_EXPIRED_READS: usize = 64;
 /// A round follows a change after this time.
 pub(super) const UPKEEP_DELAY: Duration = Duration::from_secs(1);
 /// Without a change, rounds run this often. An empty shard loses its task instead.
 pub(super) const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// The same if all events are retained, and no trim is due earlier.
+/// The interval if all events are retained, and no trim is due earlier.
 const ALL_RETAINED_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The same while an ephemeral group has no subscriber, because it may end.
+/// The interval while an ephemeral group has no subscriber, because it may end.
 const ENDING_GROUP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What the task of the shard knows when the round begins.
+/// One round of upkeep, with the state of the shard's task at its start.
 pub(super) struct ShardUpkeep {
     /// The groups that have a window.
     pub opened: BTreeSet<String>,
-    /// Those, and the groups that have a subscriber.
+    /// The groups that have a window or a subscriber.
     pub running: BTreeSet<String>,
     pub watched_for: Duration,
 }
 
-/// What a shard needs if it does not change.
+/// The schedule of a shard's upkeep if the shard does not change.
 #[derive(Clone, Copy)]
 pub(super) struct NextUpkeep {
     pub after: Duration,
-    /// The shard keeps its task even if it is empty, to remove that cursor.
+    /// Whether the shard has an ephemeral group. It then keeps its task even if it is empty, to
+    /// remove that cursor.
     pub has_ephemeral_group: bool,
 }
 
@@ -54,10 +55,12 @@ pub(super) enum UpkeepEnd {
 }
 
 impl ShardUpkeep {
+    /// Refreshes the shard's statistics, then plans and commits its retention.
     pub async fn run(self, log: &ShardLog) -> Result<UpkeepEnd, Error> {
         // During a restore, cursors and groups may still be missing. A plan from such rows would
         // delete needed events.
         let may_delete = log.epoch.begin_work().map(drop);
+
         let shard = log.shard.clone();
         let read = log.epoch.read(move |reader| {
             let progress = reader.shard(&shard)?;
@@ -73,6 +76,7 @@ impl ShardUpkeep {
             (log.shard.clone(), log.epoch.epoch()),
             stats::ShardStats::new(line, &progress),
         );
+
         if !self
             .opened
             .iter()
@@ -81,6 +85,7 @@ impl ShardUpkeep {
             return Ok(UpkeepEnd::CursorGone);
         }
         may_delete?;
+
         let topic = &log.shard.topic;
         let registry = log.context.registry(topic).await?;
         let head = progress.head;
@@ -90,6 +95,7 @@ impl ShardUpkeep {
             .epoch
             .read(move |reader| find_aged(reader, &shard, head, time))
             .await?;
+
         let facts = RetentionFacts {
             topic: &topic.name,
             progress: &progress,
@@ -106,6 +112,7 @@ impl ShardUpkeep {
             ops.push(log.join_op(&registry, group, head).await?);
         }
         ops.extend(plan.ops);
+
         // A restore may have begun meanwhile.
         drop(log.epoch.begin_work()?);
         if !ops.is_empty() {
@@ -119,6 +126,7 @@ impl ShardUpkeep {
                 count,
             );
         }
+
         for GroupRecord {
             topic: name, group, ..
         } in plan.forgotten
@@ -131,6 +139,7 @@ impl ShardUpkeep {
                 .change_registry(topic, TopicOp::Unregister { topic: name, group })
                 .await?;
         }
+
         Ok(UpkeepEnd::Done(self.next_round(&progress, trim_due)))
     }
 
@@ -140,6 +149,7 @@ impl ShardUpkeep {
             after: UPKEEP_INTERVAL,
             has_ephemeral_group: false,
         };
+
         if head.retained.events > 0 {
             let max_delay = if head.backlog_bytes() == 0 {
                 ALL_RETAINED_INTERVAL
@@ -150,6 +160,7 @@ impl ShardUpkeep {
                 .saturating_since(clock::wall())
                 .clamp(UPKEEP_DELAY, max_delay);
         }
+
         for (group, _) in progress
             .groups
             .iter()
@@ -164,8 +175,8 @@ impl ShardUpkeep {
     }
 }
 
-/// The position before which events are older than the retention `time`, and when the oldest event
-/// needs its trim. Until then this reads only that event.
+/// Returns the position before which events are older than the retention `time`, and when the
+/// oldest event needs its trim. Until then this reads only that event.
 fn find_aged(
     reader: &PartitionReader,
     shard: &ShardKey,
@@ -176,11 +187,13 @@ fn find_aged(
     if time.is_zero() {
         return Ok((head.next, now));
     }
+
     let oldest = reader.events(shard, head.first, 1)?.pop();
     let due = oldest.map_or(Timestamp::MAX, |oldest| retention::trim_due(&oldest, time));
     if now < due {
         return Ok((head.first, due));
     }
+
     let kept_from = now
         .as_micros()
         .saturating_sub(i64::try_from(time.as_micros()).unwrap_or(i64::MAX));
@@ -190,7 +203,8 @@ fn find_aged(
     ))
 }
 
-/// The first position that has not expired, as far as one round reads. Mostly that takes one event.
+/// Returns the first position that has not expired, as far as one round reads. Usually this reads a
+/// single event.
 fn expired_before(
     reader: &PartitionReader,
     shard: &ShardKey,

@@ -1,4 +1,4 @@
-//! One call with events: to an app over HTTP or gRPC, to a stream, or to an actor.
+//! Makes the call that delivers events to an app over HTTP or gRPC, to a stream, or to an actor.
 //!
 //! Sources: Dapr's "Pub/sub API reference", and its file `appcallback.proto`.
 
@@ -46,37 +46,38 @@ const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnTopicEvent";
 const ON_BULK: &str = "/dapr.proto.runtime.v1.AppCallback/OnBulkTopicEvent";
 /// Older SDKs have only this method.
 const ON_BULK_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnBulkTopicEventAlpha1";
-/// The most characters of an app's error message in the reason of a failure.
+/// The maximum number of characters of an app's error message in the reason of a failure.
 const MAX_APP_MESSAGE: usize = 200;
 
 /// An event that waits for its next attempt.
 #[derive(Clone)]
 pub struct PendingEvent {
     pub shard: ShardKey,
-    /// A random number for `pubsub.in-memory`.
+    /// The position in the shard, or a random number for `pubsub.in-memory`.
     pub position: u64,
     pub revision: u64,
-    /// What stands for the group in the name of the actor's mark.
+    /// The name that identifies the group in the actor's mark.
     pub marks: Option<String>,
-    /// From 1.
+    /// The number of the next attempt, from 1.
     pub attempt: u32,
-    /// It was at work when an app crashed, and is tried alone.
+    /// Whether it was in flight when an app crashed, and is tried alone.
     pub is_isolated: bool,
     pub event: OutgoingEvent,
 }
 
-/// An event that has a place to go to.
+/// An event whose route or actor has been determined.
 pub struct RoutedEvent<'a> {
-    /// Its place among the events of the attempt.
+    /// Its index among the events of the attempt.
     pub index: usize,
     pub pending: &'a PendingEvent,
-    /// As the app names it.
+    /// The topic, as the app names it.
     pub topic: &'a str,
     pub envelope: ReceivedEvent,
     /// The path, or the id of the actor.
     pub target: String,
 }
 
+/// One call that delivers events of a subscription, under its resiliency policies.
 pub struct EventCall<'a> {
     pub app: &'a AppChannel,
     pub pool: &'a ComputePool,
@@ -86,18 +87,18 @@ pub struct EventCall<'a> {
     pub component: &'a PubsubComponent,
     pub group: &'a str,
     pub draining: &'a CancellationToken,
-    /// The line that says why events wait for an actor, or are interrupted.
+    /// Rate-limits the log line that says why events wait for an actor, or are interrupted.
     pub waiting_log: &'a RepeatedLine,
     pub executor: Option<&'a PolicyExecutor>,
-    /// They have the same topic and target. Only bulk delivery has more than one.
+    /// The events, which all have the same topic and target. Only bulk delivery has more than one.
     pub events: &'a [RoutedEvent<'a>],
 }
 
 impl RepeatableCall for EventCall<'_> {
-    /// One for each event.
+    /// One verdict for each event.
     type Response = Vec<AppVerdict>;
 
-    /// The broker repeats it, so that the attempts outlive this process.
+    /// Never repeats here: the broker retries, so that the attempts outlive this process.
     fn can_repeat(&self) -> bool {
         false
     }
@@ -107,10 +108,12 @@ impl RepeatableCall for EventCall<'_> {
         let Some(first) = events.first() else {
             return Vec::new();
         };
+
         let (mut traces, mut spans): (Vec<HeaderMap>, Vec<Span>) =
             events.iter().map(begin_span).unzip();
         let watches = self.begin_watches(&traces);
         let trace = traces.swap_remove(0);
+
         let policy_timeout = self.executor.and_then(|executor| executor.rule.timeout);
         let timeout = policy_timeout.or(self.component.settings.processing_timeout);
         let response = match (&self.subscription.actor, timeout) {
@@ -126,6 +129,7 @@ impl RepeatableCall for EventCall<'_> {
                 }),
         };
         let verdicts = response.unwrap_or_else(|verdict| vec![verdict; events.len()]);
+
         for (watch, verdict) in watches.into_iter().zip(&verdicts) {
             if *verdict == AppVerdict::Unavailable {
                 watch.discard()
@@ -158,11 +162,13 @@ impl RepeatableCall for EventCall<'_> {
 }
 
 impl EventCall<'_> {
-    /// One for each event. An event for an actor has none: it counts as a call of that actor.
+    /// Starts a statistics watch for each event. An event for an actor has none: it counts as a
+    /// call of that actor.
     fn begin_watches(&self, traces: &[HeaderMap]) -> Vec<DeliveryWatch> {
         if self.subscription.actor.is_some() {
             return Vec::new();
         }
+
         let stats = self.app.stats();
         // Not the topic of the event: behind a wildcard, publishers choose that.
         let topic = &self.subscription.topic;
@@ -177,7 +183,8 @@ impl EventCall<'_> {
         watches.collect()
     }
 
-    /// Empty if it is not known. The envelope of a raw subscription is the node's own.
+    /// Returns the event's `source`, or an empty string if it is unknown. The envelope of a raw
+    /// subscription is made by the node, so it is ignored.
     fn source(&self, event: &RoutedEvent<'_>) -> String {
         event
             .envelope
@@ -186,7 +193,7 @@ impl EventCall<'_> {
             .unwrap_or_default()
     }
 
-    /// An error is the verdict for all events.
+    /// Sends the events to the stream or the app. An error is the verdict for all of them.
     async fn send(
         &self,
         first: &RoutedEvent<'_>,
@@ -199,6 +206,7 @@ impl EventCall<'_> {
                     .await,
             ]);
         }
+
         match (self.app.speaks_grpc(), self.subscription.bulk.is_some()) {
             (false, false) => self
                 .post_event(first, trace)
@@ -229,6 +237,7 @@ impl EventCall<'_> {
             revision: event.pending.revision,
         });
         let body = event.envelope.json().clone();
+
         let actor = self.actors.key(
             target.actor_type.as_str().into(),
             event.target.as_str().into(),
@@ -242,6 +251,7 @@ impl EventCall<'_> {
             .app
             .stats()
             .actor_event(publisher, &actor, &target.method, &mut trace);
+
         // Boxed, because the future of a turn is large.
         let turn = Box::pin(actor_turns::deliver(
             self.actors,
@@ -263,6 +273,7 @@ impl EventCall<'_> {
             ActorTurnOutcome::Lost(reason) => self.verdict_for_lost_connection(reason),
             ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
         };
+
         if verdict == AppVerdict::Unavailable {
             watch.discard();
         } else {
@@ -293,11 +304,13 @@ impl EventCall<'_> {
         if let Ok(pubsub) = HeaderValue::from_str(&self.subscription.pubsub) {
             headers.insert("pubsubname", pubsub);
         }
+
         let response = self
             .app
             .post_event(&first.target, headers, self.batch_body(first, &ids))
             .await;
         let response = response.map_err(|error| self.verdict_for_error(&error))?;
+
         let read = move |status, body: &[u8]| {
             AppVerdict::from_http_batch(
                 status,
@@ -316,6 +329,7 @@ impl EventCall<'_> {
     ) -> Result<T, AppVerdict> {
         let status = response.status().as_u16();
         let body = response.into_body();
+
         if body.len() as u64 <= INLINE_STEPS {
             return Ok(read(status, &body));
         }
@@ -332,6 +346,7 @@ impl EventCall<'_> {
             "pubsubname": pubsub,
             "metadata": {"pubsubName": pubsub},
         });
+
         let entries = self.events.iter().zip(ids).map(|(routed, id)| {
             let event = &routed.pending.event;
             let payload = if self.subscription.is_raw {
@@ -359,6 +374,7 @@ impl EventCall<'_> {
     ) -> Result<AppVerdict, AppVerdict> {
         let (message, mut metadata) = (self.grpc_request(event)?, self.headers(event, trace));
         headers::write_trace(&mut metadata);
+
         let response = self
             .app
             .callback(TOPICS_USER, ON_EVENT, &message, metadata)
@@ -381,6 +397,7 @@ impl EventCall<'_> {
                 Err(verdict) => unusable.push((id.as_str(), verdict)),
             }
         }
+
         let pubsub = &self.subscription.pubsub;
         let message = TopicEventBulkRequest {
             id: batch_id(),
@@ -391,6 +408,7 @@ impl EventCall<'_> {
             r#type: BULK_TYPE.to_owned(),
             path: first.target.clone(),
         };
+
         let mut response = self
             .app
             .callback(TOPICS_USER, ON_BULK, &message, HeaderMap::new())
@@ -401,6 +419,7 @@ impl EventCall<'_> {
                 .callback(TOPICS_USER, ON_BULK_ALPHA, &message, HeaderMap::new())
                 .await;
         }
+
         let statuses = self
             .decode_grpc_response::<TopicEventBulkResponse>(response)?
             .statuses;
@@ -447,6 +466,7 @@ impl EventCall<'_> {
             };
             Event::CloudEvent(fields)
         };
+
         Ok(TopicEventBulkRequestEntry {
             entry_id: id.to_owned(),
             event: Some(event),
@@ -468,6 +488,7 @@ impl EventCall<'_> {
                 );
                 Bytes::new()
             });
+
         Ok(TopicEventRequest {
             id: text("id"),
             source: text("source"),
@@ -486,7 +507,7 @@ impl EventCall<'_> {
         })
     }
 
-    /// The metadata of the event, the name of its component, and its trace.
+    /// Builds the headers from the metadata of the event, the name of its component, and its trace.
     fn headers(&self, event: &RoutedEvent<'_>, trace: HeaderMap) -> HeaderMap {
         let mut headers = HeaderMap::new();
         let node_headers = [
@@ -507,6 +528,7 @@ impl EventCall<'_> {
                 headers.insert(name, value);
             }
         }
+
         headers.extend(trace);
         headers
     }
@@ -536,13 +558,15 @@ impl EventCall<'_> {
         }
     }
 
-    /// The rule "a crash counts only for an event that was tried alone".
+    /// Returns the verdict for a lost connection. A crash counts as an attempt only for an event
+    /// that was tried alone.
     fn verdict_for_lost_connection(&self, reason: String) -> AppVerdict {
         if self.events.iter().all(|event| event.pending.is_isolated) {
             return AppVerdict::failure(format!(
                 "the app has ended the connection at this event: {reason}"
             ));
         }
+
         if !self.draining.is_cancelled() && self.waiting_log.record().is_some() {
             tracing::warn!(
                 topic = self.subscription.topic,
@@ -567,7 +591,7 @@ impl EventCall<'_> {
     }
 }
 
-/// The verdict for the number of a `TopicEventResponseStatus`.
+/// Returns the verdict for the number of a `TopicEventResponseStatus`.
 pub fn verdict_for_status(status: i32) -> AppVerdict {
     AppVerdict::from_status(
         TopicEventResponseStatus::try_from(status).map_or("", |status| status.as_str_name()),
@@ -594,6 +618,7 @@ fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
         .envelope
         .text("tracestate")
         .or_else(|| from_metadata("tracestate"));
+
     for (name, text) in [(TRACEPARENT, parent), (TRACESTATE, state)] {
         if let Some(Ok(value)) = text
             .filter(|text| !text.is_empty() && text.is_ascii())
@@ -602,6 +627,7 @@ fn begin_span(event: &RoutedEvent<'_>) -> (HeaderMap, Span) {
             headers.insert(name, value);
         }
     }
+
     if SpanContext::from_headers(&headers).is_none() {
         return (HeaderMap::new(), Span::none());
     }

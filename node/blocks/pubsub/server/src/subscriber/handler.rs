@@ -43,16 +43,16 @@ use super::streams::TopicStream;
 use crate::dropped;
 use crate::dropped::DropCause;
 
-/// How many calls of one subscription are at work at once, as with Dapr's component for Redis.
+/// How many calls of one subscription are in flight by default, as with Dapr's component for Redis.
 const DEFAULT_CONCURRENCY: u32 = 10;
-/// The same for events that go to actors. Those may be spread over many apps.
+/// The default for events that go to actors. Those may be spread over many apps.
 const DEFAULT_ACTOR_CONCURRENCY: u32 = 64;
 const MAX_CONCURRENCY: u32 = 10_000;
 /// A process that crashes closes all its connections within this time. Until then it may still
 /// accept a request.
 const CRASH_SETTLE_TIME: Duration = Duration::from_millis(250);
 
-/// What all handlers of a node share.
+/// The state that all handlers of a node share.
 pub struct SubscriberParts {
     pub tasks: Tasks,
     pub app_id: String,
@@ -66,7 +66,7 @@ pub struct SubscriberParts {
     pub in_flight: Arc<OpenCounter>,
     pub draining: CancellationToken,
     pub isolation: Arc<IsolationGate>,
-    /// `None`: the node does not ask its app for subscriptions.
+    /// Requests to refresh the app's list, or `None` if the node does not fetch it.
     pub list_requests: Option<ListRequests>,
     /// The events of `pubsub.in-memory` that are gone although their subscription has not handled
     /// them.
@@ -84,24 +84,25 @@ impl SubscriberParts {
     }
 }
 
+/// Delivers the events of one subscription.
 pub struct TopicHandler {
     pub subscription: Arc<TopicSubscription>,
     pub component: Arc<PubsubComponent>,
     pub offer: SubscriberOffer,
-    /// Cancelled when the subscription has ended or the node stops. Events at work are still
+    /// Cancelled when the subscription has ended or the node stops. Events in flight are still
     /// finished.
     pub closed: CancellationToken,
     stream: Option<Arc<TopicStream>>,
     slots: Arc<Semaphore>,
     isolation: Arc<IsolationGate>,
-    /// When the app was last asked for its subscriptions because it had no handler for an event of
-    /// this one.
+    /// When the app was last queried for its subscriptions because it had no handler for an event
+    /// of this one.
     checked_at: Mutex<Option<Instant>>,
     waiting_log: RepeatedLine,
     parts: Arc<SubscriberParts>,
 }
 
-/// Held for one attempt.
+/// A unit of a subscription's concurrency, held for one attempt.
 pub struct DeliverySlot {
     _permit: OwnedSemaphorePermit,
     _count: Option<OpenCount>,
@@ -132,6 +133,7 @@ impl TopicHandler {
             && subscription.actor.is_none();
         let is_ordered = window == 1 || terms.is_ordered;
         let window = if is_serial { 1 } else { window };
+
         let subscription_group = terms.group.as_ref();
         let is_ephemeral = subscription_group.map_or(component.is_group_ephemeral, |group| {
             group.contains(UUID_PLACEHOLDER)
@@ -187,6 +189,7 @@ impl TopicHandler {
         } else {
             parts.isolation.clone()
         };
+
         Self {
             subscription,
             component,
@@ -238,6 +241,7 @@ impl TopicHandler {
             .run_until_cancelled(self.slots.clone().acquire_owned())
             .await?
             .ok()?;
+
         // The stop of the actors waits for their turns.
         let count = if self.subscription.actor.is_none() {
             self.parts.in_flight.try_acquire()
@@ -271,6 +275,7 @@ impl TopicHandler {
         }
     }
 
+    /// Tries each event in isolation, or among others once the isolation budget is spent.
     async fn attempt_each_alone(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         let mut outcomes = Vec::new();
         for event in events {
@@ -284,6 +289,7 @@ impl TopicHandler {
                 outcomes.extend(isolated_outcomes);
                 continue;
             }
+
             let event = [PendingEvent {
                 is_isolated: role == CrashRole::Cause,
                 ..event.clone()
@@ -293,16 +299,19 @@ impl TopicHandler {
                 self.isolation.lift_budget();
             }
         }
+
         debug_assert_eq!(outcomes.len(), events.len(), "each event has one outcome");
         outcomes
     }
 
-    /// The caller keeps all other events away from the app.
+    /// Tries one event, and records whether it has broken the connection. The caller keeps all
+    /// other events away from the app.
     async fn attempt_after_crash(&self, event: &PendingEvent) -> Vec<DeliveryOutcome> {
         let broken_at = *self.parts.app.broken_at().borrow();
         if let Some(broken_at) = broken_at {
             tokio::time::sleep_until(broken_at + CRASH_SETTLE_TIME).await;
         }
+
         let outcomes = self.attempt_now(std::slice::from_ref(event)).await;
         let has_broken = *self.parts.app.broken_at().borrow() != broken_at;
         if has_broken && matches!(outcomes.as_slice(), [DeliveryOutcome::Retry { .. }]) {
@@ -317,11 +326,13 @@ impl TopicHandler {
             .executors
             .as_ref()
             .and_then(|all| all.inbound.for_pubsub(&self.component.name));
+
         let mut verdicts = vec![AppVerdict::Unavailable; events.len()];
         for batch in self.route_into_batches(events, &mut verdicts).await {
             if self.closed.is_cancelled() {
                 break;
             }
+
             let mut call = EventCall {
                 app: &self.parts.app,
                 pool: self.parts.tasks.compute(),
@@ -335,6 +346,7 @@ impl TopicHandler {
                 executor,
                 events: &batch,
             };
+
             let began = clock::monotonic();
             let responses = match executor {
                 Some(executor) => executor.run(&self.component.name, &mut call).await,
@@ -345,12 +357,14 @@ impl TopicHandler {
                 verdicts[event.index] = verdict;
             }
         }
+
         if verdicts.iter().any(is_handler_missing) && self.is_outdated().await {
             verdicts
                 .iter_mut()
                 .filter(|verdict| is_handler_missing(verdict))
                 .for_each(|verdict| *verdict = AppVerdict::Unavailable);
         }
+
         let retry = executor.and_then(|executor| executor.rule.retry.as_ref());
         events
             .iter()
@@ -359,7 +373,8 @@ impl TopicHandler {
             .collect()
     }
 
-    /// Asks the app whether it still has this subscription, unless it has just said so.
+    /// Refreshes the app's list unless that was just done, and returns whether this subscription
+    /// has ended.
     async fn is_outdated(&self) -> bool {
         let is_checked = self
             .checked_at
@@ -372,8 +387,8 @@ impl TopicHandler {
         self.closed.is_cancelled()
     }
 
-    /// The events of each call: one, or with bulk delivery all of one route. An event that cannot
-    /// be sent gets its verdict here.
+    /// Routes the events, and groups them into calls: one event each, or all of one route with bulk
+    /// delivery. An event that cannot be sent gets its verdict here.
     async fn route_into_batches<'a>(
         &self,
         events: &'a [PendingEvent],
@@ -386,6 +401,7 @@ impl TopicHandler {
                 inline_steps = 0;
                 tokio::task::yield_now().await;
             }
+
             match self.route(index, pending, &mut inline_steps).await {
                 Ok(event) => {
                     let can_share_call = |first: &RoutedEvent<'_>| {
@@ -410,7 +426,7 @@ impl TopicHandler {
         batches
     }
 
-    /// Adds the steps that it takes on this thread to `inline_steps`.
+    /// Finds the target of an event. Adds the steps that it takes on this thread to `inline_steps`.
     async fn route<'a>(
         &self,
         index: usize,
@@ -428,6 +444,7 @@ impl TopicHandler {
         {
             return Err(AppVerdict::Drop(DropReason::Expired));
         }
+
         let inline = WorkBudget::try_inline(|budget| {
             let found = find_target(&self.subscription, pending, topic, budget);
             *inline_steps += INLINE_STEPS - budget.steps_left();
@@ -438,6 +455,7 @@ impl TopicHandler {
             // Boxed, because it is rare.
             None => Box::pin(self.find_target_in_pool(pending.clone(), topic.to_owned())).await?,
         };
+
         Ok(RoutedEvent {
             index,
             pending,
@@ -447,8 +465,8 @@ impl TopicHandler {
         })
     }
 
-    /// If the node has no thread or no memory at the moment, the event is given back, and that is
-    /// no attempt.
+    /// Finds the target in the compute pool. If the node has no thread or memory at the moment, the
+    /// event is given back, and no attempt is counted.
     async fn find_target_in_pool(
         &self,
         pending: PendingEvent,
@@ -468,6 +486,7 @@ impl TopicHandler {
                     found
                 }
             });
+
         self.closed
             .run_until_cancelled(found)
             .await
@@ -489,7 +508,7 @@ impl TopicHandler {
         }
     }
 
-    /// What follows from the verdict. The log names each event that is given up.
+    /// Decides what follows from the verdict, and logs each event that is given up.
     fn outcome(
         &self,
         pending: &PendingEvent,
@@ -513,6 +532,7 @@ impl TopicHandler {
                         dead_letter,
                     };
                 }
+
                 if cause.is_parked() {
                     tracing::warn!(%shard, position, "an event is given up: {cause}");
                     return DeliveryOutcome::Failed {
@@ -520,6 +540,7 @@ impl TopicHandler {
                         dead_letter,
                     };
                 }
+
                 if !has_dead_letter_topic && cause == DropReason::NoRoute {
                     dropped::record(
                         &self.parts.problems,
@@ -559,6 +580,7 @@ impl TopicHandler {
                 reason
             }
         };
+
         let dead_letter = self.dead_letter_topic(pending);
         tracing::warn!(%shard, position, attempt, ?dead_letter, "the last attempt for an event has failed: {reason}");
         DeliveryOutcome::Failed {
@@ -568,7 +590,7 @@ impl TopicHandler {
     }
 
     /// The stored name of the dead letter topic, if the app may publish there. An event of that
-    /// topic has none: it would come back without end.
+    /// topic has none: it would loop forever.
     fn dead_letter_topic(&self, pending: &PendingEvent) -> Option<String> {
         let topic = self
             .subscription
@@ -587,7 +609,7 @@ fn is_handler_missing(verdict: &AppVerdict) -> bool {
     )
 }
 
-/// The envelope of an event, and its path or the id of its actor.
+/// Returns the envelope of an event, and its path or the id of its actor.
 fn find_target(
     subscription: &TopicSubscription,
     pending: &PendingEvent,
@@ -598,6 +620,7 @@ fn find_target(
     budget
         .spend(ReceivedEvent::steps(&event.payload, event.metadata.iter()))
         .map_err(AppVerdict::unusable)?;
+
     let envelope = if subscription.is_raw {
         let id = format!("{}@{}", pending.shard, pending.position);
         ReceivedEvent::wrap_raw(
@@ -615,6 +638,7 @@ fn find_target(
     } else {
         ReceivedEvent::read(event.payload.clone()).map_err(AppVerdict::unusable)?
     };
+
     let target = match &subscription.actor {
         Some(actors) => actors.id(&envelope, budget).map_err(AppVerdict::unusable)?,
         None => {

@@ -1,5 +1,5 @@
-//! After a crash of the app, each event that was at work is tried alone. If the app crashes again,
-//! that event is the cause.
+//! After a crash of the app, each event that was in flight is tried alone. If the app crashes
+//! again, that event is the cause.
 //!
 //! The owners of the shards remember which events these are. Only the subscriber's node sees the
 //! events of all shards and topics, so it keeps them apart. Both waits have a limit, so that a
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
-/// How long an isolated event waits for the events at work.
+/// How long an isolated event waits for the events in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the other events wait for an isolated one.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ const BUDGET_LIFT_DURATION: Duration = Duration::from_secs(600);
 /// How many causes of crashes a gate remembers.
 const MAX_CAUSES: usize = 4_096;
 
-/// What the node knows about an event that was at work in a crash.
+/// The role of an event that was in flight during a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashRole {
     /// Another event may be the cause.
@@ -72,7 +72,7 @@ impl IsolationBudget {
     }
 }
 
-/// Lets attempts begin, first in, first out.
+/// Admits attempts in FIFO order, and keeps isolated ones apart from all others.
 pub struct IsolationGate {
     /// The attempts that have begun since the last isolated one.
     in_flight: RwLock<Arc<OpenCounter>>,
@@ -111,6 +111,7 @@ impl IsolationGate {
         if !self.budget.lock().allows(role, began) {
             return None;
         }
+
         let _ = closed
             .run_until_cancelled(tokio::time::timeout(
                 DRAIN_TIMEOUT,
@@ -119,17 +120,20 @@ impl IsolationGate {
             .await?;
         // The next isolated attempt does not wait for the same slow handlers again.
         *in_flight = OpenCounter::new(usize::MAX);
+
         let mut attempt = std::pin::pin!(attempt);
         let in_time = tokio::time::timeout(ISOLATION_TIMEOUT, &mut attempt).await;
         self.budget.lock().spend(began, clock::monotonic());
         drop(in_flight);
+
         if let Ok(outcome) = in_time {
             return Some(outcome);
         }
         Some(attempt.await)
     }
 
-    /// The app has crashed again while suspects went together.
+    /// Lifts the budget for a while, because the app has crashed again while suspects were
+    /// delivered together.
     pub fn lift_budget(&self) {
         self.budget.lock().lifted_until = clock::monotonic().saturating_add(BUDGET_LIFT_DURATION);
     }

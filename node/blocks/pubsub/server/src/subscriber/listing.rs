@@ -1,5 +1,5 @@
-//! Asks the app for its subscriptions: each of its processes as soon as that is healthy, and again
-//! later.
+//! Fetches the app's subscriptions: from each of its processes as soon as that is healthy, and
+//! again later.
 //!
 //! The response also says which routes are closed to the ingress. If the app keeps failing, the
 //! routes last known count.
@@ -30,15 +30,15 @@ use tokio::sync::watch;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// With more routes, only those of the first list and of the last one stay closed.
 const MAX_KEPT_ROUTES: usize = 10_000;
-/// The pause after a request without a response. It doubles with each further one.
+/// The delay after a request without a response. It doubles with each further one.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// An app keeps failing if it has given no list for this time. With quick errors, that is its third
 /// one.
 const FAILING_AFTER: Duration = Duration::from_millis(2_500);
-/// The shortest pause before a missing handler or a broken connection makes the node ask again.
+/// The shortest delay before a missing handler or a broken connection triggers another request.
 pub const MIN_REFRESH_DELAY: Duration = Duration::from_secs(1);
-/// The longest pause between two requests to an app that has given a list.
+/// The longest interval between two requests to an app that has given a list.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an event without a handler waits for the next list.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,30 +46,32 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The entries of an app's list.
 pub type ListedEntries = Vec<Result<TopicSubscription, RefusedSubscription>>;
 
-/// What an app answers when the node asks for its subscriptions.
+/// An app's response to the request for its subscriptions.
 enum SubscribeResponse {
     List(ListedEntries),
     /// The same list as last time.
     Unchanged,
-    /// It does not know the question, so it has no subscriptions. It may still have the handlers of
+    /// The app has no such endpoint, so it has no subscriptions. It may still have the handlers of
     /// earlier ones.
     Absent,
-    /// Something else, as many apps without subscriptions answer for each unknown path. The text is
-    /// for the log.
+    /// A response that is not a list, as many apps without subscriptions send for any unknown path.
+    /// The text is for the log.
     Unreadable(String),
 }
 
-/// Lets handlers have the app asked again. Many of their requests share one question to the app.
+/// Lets handlers request a refresh of the app's list. Many of their requests share one call to the
+/// app.
 #[derive(Default)]
 pub struct ListRequests {
     /// The number of the last request.
     requested: watch::Sender<u64>,
-    /// The number of the last request after which the app was asked.
+    /// The number of the last request after which the app was queried.
     served: watch::Sender<u64>,
 }
 
 impl ListRequests {
-    /// Returns when the subscriptions follow a later answer of the app, or the app has given none.
+    /// Requests a refresh, and waits until a newer list has been applied or the app has failed to
+    /// give one.
     pub async fn refresh(&self) {
         self.requested.send_modify(|requested| *requested += 1);
         let number = *self.requested.borrow();
@@ -118,7 +120,7 @@ fn is_up(view: &AppView) -> bool {
     view.healthy && view.config_read
 }
 
-/// Asks one process of the app until it answers.
+/// Fetches the list from one process of the app, and retries until it responds.
 async fn fetch_first_list(
     app: &AppChannel,
     process: u64,
@@ -129,11 +131,13 @@ async fn fetch_first_list(
     let routes = app.callback_routes();
     let started_at = clock::monotonic();
     let mut delay = INITIAL_RETRY_DELAY;
+
     let response = loop {
         let reason = match fetch_list(app, tasks, last_list).await {
             Ok(response) => break response,
             Err(reason) => reason,
         };
+
         if delay == INITIAL_RETRY_DELAY {
             tracing::info!(
                 why = reason,
@@ -144,11 +148,13 @@ async fn fetch_first_list(
             tasks.problems().raise(failing_app_problem());
             routes.settle(process);
         }
+
         on_list(None);
         tokio::time::sleep(delay).await;
         delay = (delay * 2).min(MAX_RETRY_DELAY);
         let _ = app.watch().wait_for(is_up).await;
     };
+
     let list = match response {
         SubscribeResponse::List(list) => {
             routes.set_listed(routes_in(&list).iter().map(String::as_str));
@@ -161,6 +167,7 @@ async fn fetch_first_list(
             None
         }
     };
+
     routes.settle(process);
     tasks
         .problems()
@@ -168,7 +175,7 @@ async fn fetch_first_list(
     on_list(list);
 }
 
-/// Asks again whenever the app may have loaded other code. It never ends.
+/// Fetches the list again whenever the app may have loaded other code. It never ends.
 async fn follow_reloads(
     app: &AppChannel,
     tasks: &Tasks,
@@ -179,6 +186,7 @@ async fn follow_reloads(
     let routes = app.callback_routes();
     let first = routes.listed().borrow().clone();
     let mut broken_at = app.broken_at();
+
     loop {
         let has_list = last_list.is_some();
         let reload_hint = async {
@@ -195,6 +203,7 @@ async fn follow_reloads(
             () = reload_hint => {}
             () = tokio::time::sleep(REFRESH_INTERVAL), if has_list => {}
         }
+
         let requested = *requests.requested.borrow();
         if let Ok(SubscribeResponse::List(list)) = fetch_list(app, tasks, &mut last_list).await {
             let known = Some(routes.listed().borrow().clone())
@@ -213,7 +222,8 @@ async fn follow_reloads(
     }
 }
 
-/// The app also has handlers for the entries that the node refuses.
+/// Returns the routes of all entries. The app also has handlers for the entries that the node
+/// refuses.
 fn routes_in(list: &ListedEntries) -> Vec<String> {
     list.iter()
         .flat_map(|entry| {
@@ -224,8 +234,10 @@ fn routes_in(list: &ListedEntries) -> Vec<String> {
         .collect()
 }
 
-/// `last_list` has the bytes of the last list, so that the same one is not compiled again. The error is
-/// a text for the log.
+/// Requests the app's list once.
+///
+/// `last_list` has the bytes of the last list, so that the same one is not compiled again. The
+/// error is a text for the log.
 async fn fetch_list(
     app: &AppChannel,
     tasks: &Tasks,
@@ -235,6 +247,7 @@ async fn fetch_list(
     let listed = listed
         .map_err(|_elapsed| "no answer in time")?
         .map_err(|error| error.to_string())?;
+
     let bytes = match &listed {
         ListedSubscriptions::Json(body) => Some(Bytes::copy_from_slice(body)),
         ListedSubscriptions::Grpc(list) => Some(Bytes::from(list.encode_to_vec())),
@@ -245,6 +258,7 @@ async fn fetch_list(
     if bytes.is_some() && bytes == *last_list {
         return Ok(SubscribeResponse::Unchanged);
     }
+
     let response = read_response(app, tasks, listed).await?;
     if matches!(response, SubscribeResponse::List(_)) {
         *last_list = bytes;
@@ -252,7 +266,7 @@ async fn fetch_list(
     Ok(response)
 }
 
-/// An unreadable answer is a failure only if the app has had routes before.
+/// Parses the app's response. An unreadable one is a failure only if the app has had routes before.
 async fn read_response(
     app: &AppChannel,
     tasks: &Tasks,
@@ -286,6 +300,7 @@ async fn read_response(
         ListedSubscriptions::Failed(reason) => return Err(reason),
         ListedSubscriptions::Refused(reason) => reason,
     };
+
     if !app.callback_routes().listed().borrow().is_empty() {
         return Err(reason);
     }
@@ -341,6 +356,7 @@ fn from_grpc(
             )
         }),
     };
+
     let (pubsub, topic) = (entry.pubsub_name, entry.topic);
     spec.compile(SubscriptionKind::Programmatic, budget)
         .map_err(|reason| RefusedSubscription {

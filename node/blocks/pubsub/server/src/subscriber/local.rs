@@ -18,21 +18,21 @@ use super::handler::TopicHandler;
 
 /// The size of a queue in bytes. A larger event fills it alone.
 const QUEUE_BYTES: u32 = 16 << 20;
-/// What an event counts besides its content. This limits the number of events.
+/// The bytes that an event counts besides its content. This limits the number of events.
 const EVENT_OVERHEAD_BYTES: u32 = 1 << 10;
-/// How long a publisher waits for room.
+/// How long a publisher waits for capacity.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause before the next try, if the app was away.
+/// The delay before the next try if the app was unavailable.
 const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The end of a queue that publishers have.
+/// The sending end of a subscription's queue.
 #[derive(Clone)]
 pub struct LocalQueue {
     events: mpsc::Sender<(PendingEvent, OwnedSemaphorePermit)>,
     free_bytes: Arc<Semaphore>,
 }
 
-/// The end of a queue that its subscription has.
+/// The receiving end of a subscription's queue.
 pub struct QueuedEvents {
     queued: mpsc::Receiver<(PendingEvent, OwnedSemaphorePermit)>,
     /// Taken from the queue, and not yet handled.
@@ -54,7 +54,8 @@ impl LocalQueue {
         )
     }
 
-    /// Returns false if there is no room: at once, or after ten seconds if the publisher `waits`.
+    /// Queues an event. Returns `false` if the queue is full: immediately, or after ten seconds if
+    /// the publisher `waits`.
     pub async fn push(&self, pending: PendingEvent, waits: bool) -> bool {
         let metadata: usize = pending
             .event
@@ -63,6 +64,7 @@ impl LocalQueue {
             .map(|(name, value)| name.len() + value.len())
             .sum();
         let content = u32::try_from(pending.event.payload.len() + metadata).unwrap_or(u32::MAX);
+
         let permit = self.free_bytes.clone().acquire_many_owned(
             content
                 .saturating_add(EVENT_OVERHEAD_BYTES)
@@ -76,8 +78,9 @@ impl LocalQueue {
         let Ok(Ok(permit)) = tokio::time::timeout(limit, permit).await else {
             return false;
         };
-        // The channel has a place for each event that has room. It fails only if the subscription
-        // has ended.
+
+        // The channel has a slot for each event that has a permit. It fails only if the
+        // subscription has ended.
         let _ = self.events.try_send((pending, permit));
         true
     }
@@ -103,13 +106,16 @@ impl QueuedEvents {
             };
             let _ = tokio::time::timeout(bulk.max_wait, fill).await;
         }
+
         let (open, _permits): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) =
             batch.into_iter().unzip();
         self.open.extend(open);
+
         let mut letters = Vec::new();
         while let Some(slot) = handler.acquire_slot().await {
             let outcomes = handler.attempt(&self.open).await;
             drop(slot);
+
             let mut delay = Duration::ZERO;
             for (pending, outcome) in std::mem::take(&mut self.open).into_iter().zip(outcomes) {
                 match outcome {
@@ -145,6 +151,7 @@ impl QueuedEvents {
                     }
                 }
             }
+
             if self.open.is_empty() {
                 break;
             }
@@ -163,6 +170,7 @@ impl QueuedEvents {
         while let Ok((pending, _permits)) = self.queued.try_recv() {
             self.open.push(pending);
         }
+
         let Some(next) = next else {
             return ended.count_dropped(self.open.len());
         };
@@ -182,6 +190,7 @@ fn to_dead_letter(pending: PendingEvent, group: &str, reason: String) -> Outgoin
         mut event,
         ..
     } = pending;
+
     let topic = shard.topic.name.to_string();
     label(
         &mut event.metadata,

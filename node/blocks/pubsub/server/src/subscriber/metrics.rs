@@ -1,4 +1,4 @@
-//! Deliveries of events to the app. Names and labels are those of Dapr.
+//! Metrics for the deliveries of events to the app. Names and labels are those of Dapr.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub struct DeliveryCounts {
 }
 
 impl DeliveryCounts {
-    /// Empty metrics for the components of `namespace`. The page shows them after
+    /// Creates empty metrics for the components of `namespace`. The page shows them after
     /// [`DeliveryCounts::register`].
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let labels = [
@@ -30,6 +30,7 @@ impl DeliveryCounts {
             "dapr_component_pubsub_ingress_bulk_event_count",
             "Events delivered in batches.",
         );
+
         Self {
             namespace: namespace.to_owned(),
             events: latency_histogram(spec, "dapr_component_pubsub_ingress_latencies", &labels),
@@ -43,7 +44,7 @@ impl DeliveryCounts {
         }
     }
 
-    /// Adds them to the page.
+    /// Adds the metrics to the node's metrics page.
     pub fn register(&self, metrics: &Metrics) {
         for (latency, count, help) in [
             (
@@ -60,6 +61,7 @@ impl DeliveryCounts {
             metrics.register(Ok(latency.clone()));
             register_counts(metrics, latency, &[(count, help)]);
         }
+
         metrics.register(Ok(self.batch_events.clone()));
     }
 
@@ -90,6 +92,7 @@ impl DeliveryCounts {
                 .with_label_values(&[component, &*self.namespace, topic, *status])
                 .inc();
         }
+
         if let Some(status) = ["retry", "success", "drop"]
             .into_iter()
             .find(|status| statuses.contains(status))

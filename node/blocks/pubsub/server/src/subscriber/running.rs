@@ -1,4 +1,4 @@
-//! The deliveries at work on this node.
+//! The deliveries in flight on this node.
 //!
 //! The next owner of a shard does not know what the former one has sent, so it sends those events
 //! again. Such a delivery waits for the outcome of the first one, and the app does not get the
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 /// Position, shard and group.
 type DeliveryKey = (u64, ShardKey, String);
 
-/// The events that wait for a slot or are at work. The windows of the owners limit their number.
+/// The events that wait for a slot or are in flight. The windows of the owners limit their number.
 #[derive(Default)]
 pub struct RunningDeliveries(Mutex<BTreeMap<DeliveryKey, AwaitedOutcome>>);
 
@@ -31,7 +31,8 @@ pub struct DeliveryClaim {
 pub struct AwaitedOutcome(watch::Receiver<Option<DeliveryOutcome>>);
 
 impl RunningDeliveries {
-    /// The claim is `None` if another delivery has it.
+    /// Claims the delivery of an event, and returns a handle to its outcome. The claim is `None` if
+    /// another delivery holds it.
     pub fn claim(
         self: &Arc<Self>,
         shard: &ShardKey,
@@ -43,6 +44,7 @@ impl RunningDeliveries {
         if let Some(first) = running.get(&key) {
             return (None, first.clone());
         }
+
         let (outcome, awaited) = watch::channel(None);
         running.insert(key.clone(), AwaitedOutcome(awaited.clone()));
         (

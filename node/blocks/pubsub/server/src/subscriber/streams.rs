@@ -1,7 +1,7 @@
 //! The node's end of a streaming subscription.
 //!
-//! An app answers with the id of the CloudEvent. Publishers may give two events the same id, so an
-//! answer belongs to the oldest open event with its id.
+//! An app responds with the id of the CloudEvent. Publishers may give two events the same id, so a
+//! response belongs to the oldest open event with its id.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -20,12 +20,12 @@ const TOLERATED_ENDS: usize = 3;
 /// How many ends of streams a node remembers.
 const MAX_RECORDED_ENDS: usize = 4_096;
 
-/// For each of the last events that were open when a stream of this node ended: a hash of its id.
+/// The hashed ids of the latest events that were open when a stream of this node ended.
 #[derive(Default)]
 pub struct StreamEnds(Mutex<VecDeque<u64>>);
 
 impl StreamEnds {
-    /// Notes one more end at this event, and returns how many are known.
+    /// Records one more end at this event, and returns how many are known.
     fn record(&self, id: &str) -> usize {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(id);
         let mut ends = self.0.lock();
@@ -37,9 +37,11 @@ impl StreamEnds {
     }
 }
 
+/// Sends events to one stream, and matches the app's responses with them.
 pub struct TopicStream {
     events: mpsc::Sender<TopicEventRequest>,
-    /// In the order in which they were sent. The slots of the handler limit their number.
+    /// The events that await a response, in the order in which they were sent. The slots of the
+    /// handler limit their number.
     open: Mutex<Vec<(String, oneshot::Sender<AppVerdict>)>>,
     ends: Arc<StreamEnds>,
     pub ended: CancellationToken,
@@ -78,6 +80,7 @@ impl TopicStream {
             }
             receiver.await.ok()
         };
+
         tokio::select! {
             biased;
             verdict = exchange => verdict.unwrap_or(AppVerdict::Unavailable),
@@ -85,6 +88,8 @@ impl TopicStream {
         }
     }
 
+    /// Returns the verdict for an event whose stream has ended.
+    ///
     /// An event at which streams end again and again probably crashes its handler, and must run out
     /// of attempts. Or it is larger than the SDK's limit for a message, which is 4 MiB by default.
     fn verdict_for_ended_stream(&self, id: &str, size: usize, is_isolated: bool) -> AppVerdict {
@@ -100,6 +105,7 @@ impl TopicStream {
         AppVerdict::Interrupted
     }
 
+    /// Completes the oldest open event with this id.
     pub fn complete(&self, id: &str, verdict: AppVerdict) {
         let mut open = self.open.lock();
         if let Some(index) = open.iter().position(|(sent, _)| sent == id) {

@@ -1,4 +1,4 @@
-//! Checks which account calls, and whether its domains and roles allow the call.
+//! Authenticates the calling account, and checks that its domains and roles allow the call.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ pub const ACCESS_TABLES: [RegistryTable; 4] = [
     RegistryTable::Engine,
 ];
 
-/// Runs before every handler. A call that the caller may not make is refused.
+/// Returns the caller's access rights, or refuses a call that they do not allow. Runs before every
+/// handler.
 pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Failure> {
     let settings = call
         .settings
@@ -34,6 +35,7 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
     let Some(settings) = settings else {
         return Ok(CallerAccess::default());
     };
+
     let (resource, verb, reach) = match AccessScope::for_request(call.request) {
         AccessScope::Open => return Ok(CallerAccess::default()),
         AccessScope::AnyAccount => {
@@ -50,6 +52,7 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
             reach,
         } => (resource, verb, reach),
     };
+
     let caller = authenticate(call.request, settings, draft)?;
     let permissions = permissions(&caller.roles, draft)?;
     let access = CallerAccess {
@@ -106,10 +109,12 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
             )?;
         }
     }
+
     Ok(access)
 }
 
-/// For a handler that creates or replaces: the caller needs `update` for the whole resource, too.
+/// Checks that the caller has `update` on the whole resource. Handlers that create or replace
+/// require this in addition.
 pub fn check_update(call: &Call<'_>, resource: &str, draft: &Draft<'_>) -> Result<(), Failure> {
     let Some(caller) = &call.access.caller else {
         return Ok(());
@@ -137,7 +142,7 @@ fn refusal(resource: &str, verb: &str, suffix: &str) -> Failure {
     .into()
 }
 
-/// On which resources of this type the permissions allow one of the verbs.
+/// Returns the resources of this type on which `permissions` allow at least one of `verbs`.
 fn grant_for(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> ServiceGrant {
     let with_verb = permissions.iter().filter(|allowed| {
         allowed
@@ -149,6 +154,7 @@ fn grant_for(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> 
         .flat_map(|allowed| &allowed.resources)
         .filter(|allowed| allowed.kind == resource);
     let labels: Vec<_> = resources.map(|allowed| allowed.labels.clone()).collect();
+
     if labels.is_empty() {
         ServiceGrant::Nothing
     } else if labels.iter().any(BTreeMap::is_empty) {
@@ -158,7 +164,7 @@ fn grant_for(permissions: &[RolePermission], resource: &str, verbs: &[&str]) -> 
     }
 }
 
-/// The account whose token or signature the request has.
+/// Identifies the calling account from the request's token or signature.
 fn authenticate(
     request: &RegistryRequest,
     settings: &AccountSettings,
@@ -172,6 +178,7 @@ fn authenticate(
         token_owner(request, settings, draft)?
     };
     check_active(&account)?;
+
     let domains = effective_domains(&account);
     Ok(CallerAccount {
         name: account.name,
@@ -180,6 +187,7 @@ fn authenticate(
     })
 }
 
+/// Verifies the request's token, and returns the account that it was issued to.
 fn token_owner(
     request: &RegistryRequest,
     settings: &AccountSettings,
@@ -195,6 +203,7 @@ fn token_owner(
         let detail = format!("account [{}] is deleted", claims.account);
         return Err(RegistryError::new(ErrorCode::OwnerDeleted, detail).into());
     };
+
     if account.token_stamp != claims.stamp {
         return Err(RegistryError::new(
             ErrorCode::TokenExpired,
@@ -205,8 +214,8 @@ fn token_owner(
     Ok(account)
 }
 
-/// Clients of the engine API and of the catalogue send the token without a scheme, perhaps beside a
-/// signature.
+/// Returns a token sent without a scheme. Clients of the engine API and of the catalogue send it
+/// this way, possibly along with a signature.
 fn bare_token(request: &RegistryRequest) -> Option<&str> {
     request
         .header("x-auth-token")
@@ -217,6 +226,7 @@ fn extract_token(request: &RegistryRequest) -> Result<&str, RegistryError> {
     if let Some(token) = bare_token(request) {
         return Ok(token);
     }
+
     let with_scheme = request
         .header("authorization")
         .or_else(|| request.header("x-authorization"));

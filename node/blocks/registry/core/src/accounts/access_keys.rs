@@ -17,7 +17,8 @@ use crate::response::{Failure, Handled, HandlerResponse};
 /// The maximum number of keys of one account.
 const MAX_KEYS: usize = 5;
 
-/// `POST /v4/accounts/{name}/access-keys`. Only this response has the secret.
+/// Creates an access key: `POST /v4/accounts/{name}/access-keys`. Only this response contains the
+/// secret.
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let Some(settings) = &call.settings.accounts else {
         return Err(RegistryError::new(ErrorCode::Forbidden, "accounts are off").into());
@@ -27,8 +28,9 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let detail = format!("an account has at most {MAX_KEYS} access keys: delete one");
         return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
     }
+
     let id = format!("{}.{}", account.name, draft.new_id());
-    // The id is public, and shows the seed of this request. So the secret must not come from the
+    // The id is public, and reveals the seed of this request. So the secret must not come from the
     // seed alone.
     let secret = settings.tokens.derive_secret(&id);
     let key = AccountAccessKey {
@@ -37,6 +39,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         create_time: call.request.now.to_string(),
     };
     let response = json!({"accessKeyId": key.id, "accessKeySecret": key.secret, "createTime": key.create_time});
+
     account.access_keys.push(key);
     draft.put(&account_key(&account.name), &account);
     Ok(HandlerResponse::json(&response))
@@ -68,7 +71,8 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// The account of the path, if it is the caller's own or the caller is an administrator.
+/// Loads the account named in the path, if it is the caller's own or the caller is an
+/// administrator.
 fn managed_account(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let name = call.parameter(1);
     let caller = call.access.caller.as_ref();
@@ -81,7 +85,7 @@ fn managed_account(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<AccountReco
     required_account(name, draft)
 }
 
-/// The account whose key has made this signature.
+/// Verifies a signature, and returns the account whose key made it.
 pub fn signer(
     signature: &RequestSignature<'_>,
     draft: &Draft<'_>,
@@ -94,6 +98,7 @@ pub fn signer(
         .iter()
         .find(|key| key.id == signature.key_id)
         .ok_or_else(unknown)?;
+
     signature.verify(&key.secret)?;
     Ok(account)
 }

@@ -15,7 +15,7 @@ pub const ADMIN: &str = "admin";
 /// The role that has every permission but those on accounts and roles.
 pub const DEVELOPER: &str = "developer";
 
-/// Writes the built-in roles and the root account, unless they are there. The leader runs it before
+/// Writes the built-in roles and the root account, unless they exist. The leader runs it before
 /// it takes requests.
 ///
 /// # Errors
@@ -24,10 +24,12 @@ pub const DEVELOPER: &str = "developer";
 pub fn create_root(password: &str, now: i64, draft: &mut Draft<'_>) -> Result<(), Failure> {
     const DEVELOPER_RESOURCES: [&str; 5] =
         ["config", "service", "governance", "ops", "service/schema"];
+
     for (name, resources) in [(ADMIN, &["account", "role"][..]), (DEVELOPER, &[])] {
         if draft.get(&role_key(name))?.is_some() {
             continue;
         }
+
         let kinds = resources.iter().chain(&DEVELOPER_RESOURCES);
         let resources = kinds.map(|kind| PermittedResource {
             kind: (*kind).to_owned(),
@@ -47,6 +49,7 @@ pub fn create_root(password: &str, now: i64, draft: &mut Draft<'_>) -> Result<()
         };
         draft.put(&role_key(&role.name), &role);
     }
+
     if draft.get(&account_key(ROOT))?.is_none() {
         password::check_new(ROOT, password)?;
         let mut root = AccountRecord {

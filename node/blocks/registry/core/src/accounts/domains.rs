@@ -13,7 +13,7 @@ use crate::v4::validate;
 /// The maximum number of domains of one account.
 const MAX_DOMAINS: usize = 100;
 
-/// The domains that the account may use.
+/// Returns the domains that the account may use.
 pub(super) fn effective_domains(account: &AccountRecord) -> Vec<String> {
     if is_admin(account) {
         vec![ALL_DOMAINS.to_owned()]
@@ -22,12 +22,12 @@ pub(super) fn effective_domains(account: &AccountRecord) -> Vec<String> {
     }
 }
 
-/// Gives the account the domains that a request names. If the request names none, the account keeps
-/// its domains.
+/// Validates `domains` and assigns them to the account. An empty list leaves its domains unchanged.
 pub(super) fn bind(account: &mut AccountRecord, domains: Vec<String>) -> Result<(), RegistryError> {
     if domains.is_empty() {
         return Ok(());
     }
+
     if domains.len() > MAX_DOMAINS {
         return Err(RegistryError::invalid(format!(
             "an account has at most {MAX_DOMAINS} domains"
@@ -41,6 +41,7 @@ pub(super) fn bind(account: &mut AccountRecord, domains: Vec<String>) -> Result<
             "an account with the role admin has every domain",
         ));
     }
+
     account.domains = domains;
     Ok(())
 }

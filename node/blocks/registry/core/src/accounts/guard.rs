@@ -15,9 +15,9 @@ use super::password::hashes_passwords;
 use crate::login::{LoginLock, LoginResult, login_key};
 use crate::request::RegistryRequest;
 
-/// After this many wrong passwords in a row, a client cannot use the name.
+/// The number of consecutive wrong passwords that locks a client out of an account name.
 const MAX_FAILURES: u32 = 3;
-/// Seconds.
+/// The duration of a lockout, in seconds.
 const LOCKOUT_SECONDS: i64 = 15 * 60;
 /// A wrong password is forgotten after this many seconds.
 const FAILURE_TTL_SECONDS: i64 = 20 * 60;
@@ -52,11 +52,12 @@ impl FailedLogin {
 }
 
 impl LoginGuard {
-    /// Tells the request which names are locked, if its handler asks.
+    /// Attaches the active lockouts to the request, if its handler reads them.
     pub fn add_locks(&self, request: &mut RegistryRequest) {
         if !reads_locks(request) {
             return;
         }
+
         let locked = self
             .failed
             .iter()
@@ -69,7 +70,7 @@ impl LoginGuard {
             .collect();
     }
 
-    /// `now`: in seconds since the Unix epoch.
+    /// Records the result of a login. `now` is in seconds since the Unix epoch.
     pub fn record(&mut self, result: LoginResult, now: i64) {
         match result {
             LoginResult::Right(key) => drop(self.failed.remove(&key)),
@@ -89,6 +90,7 @@ impl LoginGuard {
         if self.failed.len() >= MAX_LOGINS {
             self.evict(now);
         }
+
         let failures = previous
             .map_or(0, |failed| failed.failures)
             .saturating_add(1);
@@ -101,8 +103,8 @@ impl LoginGuard {
         );
     }
 
-    /// Forgets what has expired. If this is not enough, it forgets the oldest login, and locked
-    /// ones last.
+    /// Removes expired entries. If the table is still full, evicts the oldest entry, preferring
+    /// unlocked ones.
     fn evict(&mut self, now: i64) {
         self.failed.retain(|_, failed| now < failed.expires_at());
         if self.failed.len() >= MAX_LOGINS {
@@ -116,10 +118,10 @@ impl LoginGuard {
     }
 }
 
-/// The address by which [`RegistryRequest::client`] names a client.
+/// Returns the address by which [`RegistryRequest::client`] names a client.
 ///
-/// `proxies`: how many trusted proxies are in front of the node. Each adds the address of its
-/// client to `X-Forwarded-For`. Addresses before these come from the client, and may be false. For
+/// `proxies` is the number of trusted proxies in front of the node. Each adds the address of its
+/// client to `X-Forwarded-For`. Addresses before these come from the client, and may be forged. For
 /// IPv6 the result is the network, because a client can choose any address in it.
 pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> String {
     let forwarded = headers
@@ -132,6 +134,7 @@ pub fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: usize) -> Stri
         .checked_sub(proxies)
         .and_then(|index| hops.get(index)?.trim().parse().ok())
         .unwrap_or(peer);
+
     match client.to_canonical() {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (!0 << 64)).to_string(),

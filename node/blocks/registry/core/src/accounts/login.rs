@@ -1,4 +1,4 @@
-//! Names and passwords: `POST /v4/token`, and changes of passwords.
+//! Password login (`POST /v4/token`) and password changes.
 
 use chrono::Duration;
 use serde::Serialize;
@@ -26,7 +26,7 @@ pub fn create_token(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&TokenResponse { token }))
 }
 
-/// A token for the account, if this is its password. Only the leader can do it: it knows the locks.
+/// Checks the password and issues a token. It must run on the leader, which tracks the lockouts.
 pub fn sign_in(
     call: &Call<'_>,
     name: &str,
@@ -39,6 +39,7 @@ pub fn sign_in(
     };
     let account = check_password(call, name, password, ErrorCode::WrongCredentials, draft)?;
     check_active(&account)?;
+
     let AccountRecord {
         name,
         roles,
@@ -58,7 +59,8 @@ pub fn sign_in(
     ))
 }
 
-/// The account, if this is its password.
+/// Returns the account if the password is correct and the client is not locked out. Reports the
+/// attempt for the login guard.
 fn check_password(
     call: &Call<'_>,
     name: &str,
@@ -78,6 +80,7 @@ fn check_password(
     if name.len() > model::MAX_NAME {
         return Err(RegistryError::new(error_code, "").into());
     }
+
     let account = draft.get(&account_key(name))?;
     let is_correct = password::matches(
         account.as_ref().map(|account| &*account.password_hash),
@@ -88,13 +91,15 @@ fn check_password(
     } else {
         LoginResult::Wrong(key)
     });
+
     Ok(account
         .filter(|_| is_correct)
         .ok_or_else(|| RegistryError::new(error_code, ""))?)
 }
 
-/// `POST /v4/accounts/{name}/password`: for the caller's own account. An administrator may change
-/// every password. The tokens of the account end.
+/// Changes a password and revokes the account's tokens: `POST /v4/accounts/{name}/password`.
+///
+/// Only an administrator may change the password of another account.
 pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let name = call.parameter(1);
     let AccountBody {
@@ -103,6 +108,7 @@ pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ..
     } = model::parse_body(call)?;
     password::check_new(name, &password)?;
+
     let caller = call.access.caller.as_ref();
     let mut account = if caller.is_some_and(|caller| caller.name == name) {
         if current_password.is_empty() {
@@ -125,6 +131,7 @@ pub fn change_password(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let detail = "only an administrator can change the password of another account";
         return Err(RegistryError::new(ErrorCode::Forbidden, detail).into());
     };
+
     account.set_password(&password, call.request.now, draft);
     draft.put(&account_key(name), &account);
     Ok(HandlerResponse::empty())

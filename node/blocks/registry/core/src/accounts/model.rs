@@ -1,4 +1,4 @@
-//! Accounts and roles, as rows hold them and as the API shows them, and the bodies of requests.
+//! The stored and API representations of accounts and roles, and their request bodies.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use crate::json;
 use crate::keys::{RegistryTable, RowKey};
 use crate::response::Failure;
 
-/// Larger bodies are refused.
+/// The maximum size of a request body, in bytes.
 const MAX_BODY: usize = 64 * 1024;
-/// The longest name of an account or a role, in characters.
+/// The maximum length of the name of an account or a role, in characters.
 pub const MAX_NAME: usize = 64;
 
 /// The names of all fields in the bodies of requests.
@@ -36,7 +36,7 @@ const FIELD_NAMES: [&str; 14] = [
     "labels",
 ];
 
-/// Reads the body of a request.
+/// Parses the JSON body of a request.
 pub fn parse_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, RegistryError> {
     let body = &call.request.body;
     if body.len() > MAX_BODY {
@@ -54,18 +54,19 @@ pub fn parse_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, RegistryErr
 pub struct AccountRecord {
     pub id: String,
     pub name: String,
-    /// Empty: the account cannot log in. Answers leave it out.
+    /// The password hash, or empty if the account cannot log in. Omitted from responses.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub password_hash: String,
-    /// Random, and drawn with each password. A token is valid only if it has the same stamp.
-    /// Answers leave it out.
+    /// A random value that changes with the password. A token is valid only if it carries the same
+    /// stamp. Omitted from responses.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token_stamp: String,
-    /// Answers leave them out.
+    /// The keys with which the account signs requests. Omitted from responses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub access_keys: Vec<AccountAccessKey>,
     pub roles: Vec<String>,
-    /// An administrator has all domains, so read them with `domains::effective_domains`.
+    /// The assigned domains. An administrator has all domains, so read them with
+    /// `domains::effective_domains`.
     pub domains: Vec<String>,
     /// `active` or `inactive`.
     pub status: String,
@@ -79,7 +80,7 @@ impl AccountRecord {
         self.status != "inactive"
     }
 
-    /// Sets the password, and ends all tokens that the account has.
+    /// Sets the password, and revokes all of the account's tokens.
     pub fn set_password(&mut self, password: &str, now: i64, draft: &mut Draft<'_>) {
         self.password_hash = password::hash(password, &draft.new_id());
         self.token_stamp = draft.new_id();
@@ -96,7 +97,7 @@ pub struct AccountAccessKey {
     pub create_time: String,
 }
 
-/// What requests say of an account. Each endpoint reads some of the fields.
+/// The account fields of a request body. Each endpoint reads some of the fields.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AccountBody {
@@ -135,7 +136,7 @@ pub struct RolePermission {
 pub struct PermittedResource {
     #[serde(rename = "type")]
     pub kind: String,
-    /// Only services that have all of these. Empty: every resource of the type.
+    /// The labels that a service must all have. If empty, every resource of the type matches.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 }
@@ -156,7 +157,7 @@ pub fn role_key(name: &str) -> RowKey<RoleRecord> {
     RowKey::new(RegistryTable::Role, &[name])
 }
 
-/// The account, or error 400200.
+/// Loads an account, or fails with error 400200.
 pub fn required_account(name: &str, draft: &mut Draft<'_>) -> Result<AccountRecord, Failure> {
     let account = draft.get(&account_key(name))?;
     let truncated_name = || name.chars().take(MAX_NAME).collect::<String>();
@@ -169,7 +170,7 @@ pub fn required_account(name: &str, draft: &mut Draft<'_>) -> Result<AccountReco
     Ok(account.ok_or_else(unknown)?)
 }
 
-/// The permissions of all these roles.
+/// Returns the combined permissions of `roles`.
 pub fn permissions(roles: &[String], draft: &Draft<'_>) -> Result<Vec<RolePermission>, Failure> {
     let mut permissions = Vec::new();
     for role in roles {

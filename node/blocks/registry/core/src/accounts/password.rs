@@ -10,7 +10,7 @@ use argon2::{Argon2, Params};
 use crate::error::RegistryError;
 use crate::request::{RegistryRequest, Verb};
 
-/// Longer passwords are neither set nor hashed.
+/// The maximum length of a password. Longer ones are neither set nor hashed.
 const MAX_LENGTH: usize = 32;
 
 /// A hash that matches no password. It costs as much as the others.
@@ -19,7 +19,7 @@ const _: () = assert!(
     Params::DEFAULT_M_COST == 19_456 && Params::DEFAULT_T_COST == 2 && Params::DEFAULT_P_COST == 1
 );
 
-/// Whether the account may have the password.
+/// Checks a new password for the account `name` against the password rules.
 ///
 /// # Errors
 ///
@@ -37,6 +37,7 @@ pub fn check_new(name: &str, password: &str) -> Result<(), RegistryError> {
                     case letter, a digit and a special character";
         return Err(RegistryError::invalid(rule));
     }
+
     if password == name || password.chars().eq(name.chars().rev()) {
         return Err(RegistryError::invalid(
             "the password is the name of the account, or its reverse",
@@ -45,7 +46,7 @@ pub fn check_new(name: &str, password: &str) -> Result<(), RegistryError> {
     Ok(())
 }
 
-/// `salt`: 32 hexadecimal digits that no other hash has.
+/// Hashes a password. `salt` must be 32 hexadecimal digits, unique to this hash.
 pub(crate) fn hash(password: &str, salt: &str) -> String {
     let salt = SaltString::from_b64(salt).expect("hexadecimal digits are Base64");
     let hash = Argon2::default().hash_password(password.as_bytes(), &salt);
@@ -58,6 +59,7 @@ pub(crate) fn matches(hash: Option<&str>, password: &str) -> bool {
     if password.len() > MAX_LENGTH {
         return false;
     }
+
     let hash = hash.filter(|hash| !hash.is_empty()).unwrap_or(NO_PASSWORD);
     let verify = |hash| {
         Argon2::default()

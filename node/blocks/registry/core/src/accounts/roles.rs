@@ -1,4 +1,4 @@
-//! Roles: create, read, change, delete.
+//! The endpoints that create, read, update and delete roles.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let RoleBody { name, perms } = model::parse_body(call)?;
     validate::non_empty("name", &name, MAX_NAME)?;
     validate::name("name", &name, MAX_NAME)?;
+
     if draft.get(&role_key(&name))?.is_some() {
         return Err(
             RegistryError::new(ErrorCode::RoleExists, format!("role [{name}] exists")).into(),
@@ -37,6 +38,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         )
         .into());
     }
+
     let now = call.request.now.to_string();
     let role = RoleRecord {
         id: draft.new_id(),
@@ -69,7 +71,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&required_role(call, draft)?))
 }
 
-/// The role of the path, if it can be changed or deleted.
+/// Loads the role named in the path, and refuses built-in roles.
 fn required_custom_role(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RoleRecord, Failure> {
     if [ADMIN, DEVELOPER].contains(&call.parameter(1)) {
         let detail = "admin and developer cannot be changed or deleted";
@@ -99,6 +101,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let detail = format!("account [{}] has the role", account.name);
         return Err(RegistryError::new(ErrorCode::RoleBound, detail).into());
     }
+
     draft.delete(&role_key(&role.name));
     Ok(HandlerResponse::empty())
 }
@@ -108,7 +111,7 @@ struct PermissionList {
     perms: Vec<RolePermission>,
 }
 
-/// `GET /v4/self-perms`: what the caller may do.
+/// `GET /v4/self-perms`: lists the caller's permissions.
 pub fn own_permissions(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let roles = call
         .access

@@ -1,4 +1,4 @@
-//! An operator replaces a lost password of the account `root`. Only a node can send this request.
+//! Lets an operator reset a lost password of the account `root`. Only a node can send this request.
 
 use http::StatusCode;
 
@@ -14,7 +14,7 @@ use crate::response::{Handled, HandlerResponse};
 /// The methods of `/internal/root-password`, which only nodes call.
 pub(crate) const ROUTES: &[Route] = &[(Verb::Put, RunsAt::Leader, put)];
 
-/// Why the password of `root` is not reset.
+/// The reason why resetting the password of `root` failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RootPasswordError {
     /// The password breaks this rule. Nothing has changed.
@@ -42,7 +42,7 @@ impl std::fmt::Display for RootPasswordError {
 
 impl std::error::Error for RootPasswordError {}
 
-/// The request that gives `root` this password. `now`: in seconds since the Unix epoch.
+/// Builds the request that sets the password of `root`. `now` is in seconds since the Unix epoch.
 ///
 /// # Errors
 ///
@@ -74,7 +74,7 @@ pub fn reset_result(response: &HandlerResponse) -> Result<(), RootPasswordError>
     }
 }
 
-/// The body is the password, which [`reset_request`] has checked.
+/// Sets the password of `root` to the request body, which [`reset_request`] has validated.
 fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut root = required_account(ROOT, draft)?;
     root.set_password(

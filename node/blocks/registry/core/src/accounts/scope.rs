@@ -1,11 +1,11 @@
-//! Which permission a request needs, by its path. So permissions are checked in one place, before
-//! any handler.
+//! Maps a request's path to the permission that it needs, so that permissions are checked in one
+//! place, before any handler runs.
 //!
-//! Endpoints that are not listed here need a permission for the whole resource type. So an account
-//! that may use only some services cannot use a new endpoint until it is listed here.
+//! An endpoint that is not listed here needs a permission for the whole resource type. An account
+//! that is limited to some services therefore cannot use a new endpoint until it is listed.
 //!
-//! A request that stores a name is read by the function that its handler uses. So the check sees
-//! what will be stored, with all defaults.
+//! A request that stores a name is parsed by the same function that its handler uses, so the check
+//! sees exactly what will be stored, including defaults.
 
 use serde::Deserialize;
 
@@ -25,9 +25,9 @@ use crate::v4::{dependencies, services};
 /// Which permission a request needs.
 #[derive(Debug)]
 pub enum AccessScope {
-    /// None, and no token.
+    /// Requires neither a permission nor a token.
     Open,
-    /// None, but a token.
+    /// Requires a valid token, but no permission.
     AnyAccount,
     Permission {
         resource: &'static str,
@@ -46,8 +46,8 @@ pub enum ScopeReach {
     /// The handler leaves out the services that the caller does not see.
     Listed,
     Services(FindServices),
-    /// The caller needs `update`, too: the request replaces instances, and stands for their
-    /// heartbeats.
+    /// A registration, for which the caller also needs `update`: it replaces instances and serves
+    /// as their heartbeat.
     Registration(FindServices),
     /// The caller needs the verb for the consumers, and `get` for the providers.
     Dependencies {
@@ -60,6 +60,7 @@ impl AccessScope {
     pub fn for_request(request: &RegistryRequest) -> Self {
         let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
         let verb = request.verb.unwrap_or(Verb::Delete);
+
         if let ["v4", rest @ ..] = &*path
             && routes(rest).is_some()
         {
@@ -72,6 +73,7 @@ impl AccessScope {
                 _ => whole_resource("account", verb),
             };
         }
+
         match &*path {
             ["v4", _, "registry", rest @ ..] | ["registry", "v3", rest @ ..] => {
                 registry_scope(verb, rest)
@@ -101,8 +103,8 @@ impl AccessScope {
     }
 }
 
-/// The domain that the account must have. `None`: the handler finds the domain in the rows, and
-/// checks it.
+/// Returns the domain that the account must have, or `None` if the handler looks up the domain and
+/// checks it itself.
 pub fn required_domain<'c>(call: &'c Call<'_>) -> Option<&'c str> {
     let path: Vec<&str> = call.request.path.iter().map(String::as_str).collect();
     match &*path {
@@ -139,6 +141,7 @@ fn verb_name(verb: Verb) -> &'static str {
     }
 }
 
+/// Returns the scope of a ServiceComb registry endpoint. `path` is relative to the API's root.
 fn registry_scope(verb: Verb, path: &[&str]) -> AccessScope {
     let name = verb_name(verb);
     let (resource, verb, reach) = match (verb, path) {
@@ -176,6 +179,7 @@ fn registry_scope(verb: Verb, path: &[&str]) -> AccessScope {
         ),
         _ => ("service", name, ScopeReach::Whole),
     };
+
     AccessScope::Permission {
         resource,
         verb,
@@ -202,8 +206,8 @@ fn path_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>
     Ok(vec![labels_by_id(call, call.parameter(1), draft)?])
 }
 
-/// The services that a search for this name finds: those with the name or, if there are none, with
-/// this alias.
+/// Returns the services that a lookup of this name finds: those with the name or, failing that,
+/// those with it as their alias.
 fn labels_by_name(
     call: &Call<'_>,
     key: ServiceKey,
@@ -229,7 +233,7 @@ fn labels_by_name(
     labels_by_alias(call, [&environment, &app_id, &service_name], draft)
 }
 
-/// The services of all versions with this alias. If there are none, returns the service that
+/// Returns all service versions with this alias. If there are none, returns the service that
 /// clients mean by the alias: `shop:stock` is the service `stock` of the application `shop`.
 fn labels_by_alias(
     call: &Call<'_>,
@@ -243,6 +247,7 @@ fn labels_by_alias(
             .map(|service_id| labels_by_id(call, service_id, draft))
             .collect();
     }
+
     let (app_id, name) = alias.split_once(':').unwrap_or((app_id, alias));
     Ok(vec![labels([environment, app_id, name].map(str::to_owned))])
 }
@@ -255,11 +260,13 @@ fn labels([environment, app_id, service_name]: [String; 3]) -> ServiceLabels {
     }
 }
 
+/// Returns the services that `GET /existence` refers to.
 fn existence_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let query = |name| call.request.query(name).unwrap_or_default();
     if query("type") == "schema" {
         return Ok(vec![labels_by_id(call, query("serviceId"), draft)?]);
     }
+
     let [environment, app_id, service_name] =
         [query("env"), query("appId"), query("serviceName")].map(str::to_owned);
     labels_by_name(
@@ -274,7 +281,8 @@ fn existence_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLa
     )
 }
 
-/// A search always uses the environment of the consumer, even if the request names another one.
+/// Returns the services that `GET /instances` looks up. A lookup always uses the consumer's
+/// environment, even if the request names another one.
 fn discovery_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let query = |name| call.request.query(name).unwrap_or_default().to_owned();
     let key = ServiceKey {
@@ -305,7 +313,7 @@ fn creation_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLab
     touched_by_creation(call, services::parse_create_body(call)?.0, draft)
 }
 
-/// A registration also creates the service.
+/// Returns the services that a Nacos call affects. A registration also creates the service.
 fn nacos_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels>, Failure> {
     let [app_id, service_name] = [1, 2].map(|index| call.parameter(index).to_owned());
     let service = MicroService {
@@ -313,13 +321,14 @@ fn nacos_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLabels
         service_name,
         ..MicroService::default()
     };
+
     match call.request.verb == Some(Verb::Post) {
         true => touched_by_creation(call, service, draft),
         false => Ok(vec![ServiceLabels::from_service(&service)]),
     }
 }
 
-/// The service, and every service whose calls it would get.
+/// Returns the service to be created, and every service whose calls it would receive.
 fn touched_by_creation(
     call: &Call<'_>,
     service: MicroService,
@@ -337,6 +346,7 @@ fn touched_by_creation(
         let detail = "the registry may give this serviceId to another service: leave it out";
         return Err(RegistryError::new(ErrorCode::NoPermission, detail).into());
     }
+
     let is_shared = is_shared(call.settings, &call.tenant, &service);
     let MicroService {
         environment,
@@ -352,7 +362,7 @@ fn touched_by_creation(
             draft,
         )?);
     }
-    // A name hides the same alias of another service.
+    // A name shadows the same alias of another service.
     touched.extend(labels_by_name(
         call,
         ServiceKey {
@@ -366,6 +376,7 @@ fn touched_by_creation(
     if !is_shared {
         return Ok(touched);
     }
+
     // Consumers of every environment find a shared service.
     let in_every_environment = |service: ServiceLabels| {
         ENVIRONMENTS.map(|environment| ServiceLabels {
@@ -426,6 +437,7 @@ fn batch_discovery_targets(
         services,
         instances,
     } = input::parse_body(call, MAX_BODY)?;
+
     let mut targets = Vec::new();
     for FoundItem { service, .. } in services {
         targets.extend(labels_by_name(

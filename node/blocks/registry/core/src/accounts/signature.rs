@@ -1,7 +1,7 @@
-//! The signatures of Alibaba Cloud's SDKs: "Request syntax and signature method V3", and V2 for ROA
-//! APIs.
+//! Verifies the request signatures of Alibaba Cloud's SDKs: "Request syntax and signature method
+//! V3", and V2 for ROA APIs.
 //!
-//! Nonces are not remembered, so a request can be repeated until its date is too old. Signed
+//! Nonces are not remembered, so a request can be replayed until its date is too old. Signed
 //! requests only read, and have no body.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -34,12 +34,12 @@ pub struct RequestSignature<'r> {
 
 enum SignatureVersion<'r> {
     V2,
-    /// With the names of the signed headers.
+    /// Version 3, with the names of the signed headers.
     V3(Vec<&'r str>),
 }
 
 impl<'r> RequestSignature<'r> {
-    /// `None`: the request has no signature.
+    /// Parses the request's signature. Returns `None` if it has none.
     pub fn from_request(request: &'r RegistryRequest) -> Result<Option<Self>, RegistryError> {
         let signature = match request
             .header("authorization")
@@ -50,6 +50,7 @@ impl<'r> RequestSignature<'r> {
             Some((algorithm, _)) if algorithm.starts_with("ACS") => None,
             Some(_) | None => return Ok(None),
         };
+
         signature
             .map(Some)
             .ok_or_else(|| RegistryError::new(ErrorCode::WrongSignature, ""))
@@ -79,6 +80,7 @@ impl<'r> RequestSignature<'r> {
         if !is_canonical || !signed.contains(&V3_DATE) {
             return None;
         }
+
         let tag = hex::decode(field("Signature=")?).ok()?;
         Some(Self {
             key_id: field("Credential=")?,
@@ -100,6 +102,7 @@ impl<'r> RequestSignature<'r> {
                 (hmac::HMAC_SHA256, vec![self.v3_string_to_sign(signed)])
             }
         };
+
         let key = hmac::Key::new(algorithm, secret.as_bytes());
         let is_signed = texts
             .iter()
@@ -107,6 +110,7 @@ impl<'r> RequestSignature<'r> {
         if !is_signed || !self.request.body.is_empty() {
             return Err(RegistryError::new(ErrorCode::WrongSignature, ""));
         }
+
         let date = match self.version {
             SignatureVersion::V2 => DateTime::parse_from_rfc2822(self.header("date")),
             SignatureVersion::V3(_) => DateTime::parse_from_rfc3339(self.header(V3_DATE)),
@@ -120,7 +124,8 @@ impl<'r> RequestSignature<'r> {
         }
     }
 
-    /// `empty_suffix`: what follows the name of a parameter without a value.
+    /// Builds the V2 string to sign. `empty_suffix` follows the name of a parameter that has no
+    /// value.
     fn v2_string_to_sign(&self, empty_suffix: &str) -> String {
         let standard = ["accept", "content-md5", "content-type", "date"]
             .map(|name| self.header(name))
@@ -128,6 +133,7 @@ impl<'r> RequestSignature<'r> {
         let names = self.request.headers.keys().map(|name| name.as_str());
         let mut signed: Vec<&str> = names.filter(|name| name.starts_with("x-acs-")).collect();
         signed.sort_unstable();
+
         let query = self.canonical_query(|name, value| {
             [
                 name,
@@ -137,6 +143,7 @@ impl<'r> RequestSignature<'r> {
             .concat()
         });
         let mark = if query.is_empty() { "" } else { "?" };
+
         format!(
             "{}\n{standard}\n{}{}{mark}{query}",
             self.verb(),
@@ -150,6 +157,7 @@ impl<'r> RequestSignature<'r> {
         let digest = |text: &str| hex::encode(Sha256::digest(text));
         let query =
             self.canonical_query(|name, value| format!("{}={}", escaped(name), escaped(value)));
+
         let canonical = [
             self.verb(),
             &self.path(),
@@ -169,7 +177,8 @@ impl<'r> RequestSignature<'r> {
         format!("/{}", self.request.path.join("/"))
     }
 
-    /// Sorted by name. Values of one name keep their order, because handlers read the first.
+    /// Formats the query with its parameters sorted by name. Values of one name keep their order,
+    /// because handlers read the first.
     fn canonical_query(&self, format_pair: impl Fn(&str, &str) -> String) -> String {
         let mut pairs: Vec<&(String, String)> = self.request.query.iter().collect();
         pairs.sort_by(|(left, _), (right, _)| left.cmp(right));

@@ -27,19 +27,20 @@ struct SwitchBody {
     secret: String,
 }
 
-/// The request that switches accounts on, unless they are on. `secret`: at least 32 random
-/// characters.
+/// Builds the request that enables accounts, unless they are already enabled. `secret` must have at
+/// least 32 random characters.
 pub fn enable_request(password: &str, secret: &str, now: i64) -> RegistryRequest {
     let body = SwitchBody {
         password: password.to_owned(),
         secret: secret.to_owned(),
     };
-    // Two texts, which JSON can always hold.
+    // Serializing two strings cannot fail.
     let body = serde_json::to_vec(&body).expect("a switch is JSON");
     RegistryRequest::internal(Verb::Put, &PATH, "", body, now)
 }
 
-/// The request that switches accounts off. Accounts and roles stay, but tokens become invalid.
+/// Builds the request that disables accounts. Accounts and roles are kept, but tokens become
+/// invalid.
 pub fn disable_request(now: i64) -> RegistryRequest {
     RegistryRequest::internal(Verb::Delete, &PATH, "", "", now)
 }
@@ -47,6 +48,7 @@ pub fn disable_request(now: i64) -> RegistryRequest {
 fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: SwitchBody = serde_json::from_slice(&call.request.body)
         .map_err(|error| RegistryError::invalid(error.to_string()))?;
+
     if draft.get(&secret_key())?.is_none() {
         draft.put(&secret_key(), &body.secret);
     }
@@ -70,7 +72,7 @@ pub fn is_switch(key: &[u8]) -> bool {
     key == &**secret_key().bytes()
 }
 
-/// `None`: accounts are off.
+/// Loads the account settings, or returns `None` if accounts are off.
 pub fn load_settings(rows: &RowStore) -> Option<AccountSettings> {
     let secret: Result<Option<String>, Failure> =
         Draft::new(rows, &|_| None, 0).peek(&secret_key());

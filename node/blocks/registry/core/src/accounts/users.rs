@@ -1,4 +1,4 @@
-//! Accounts: create, read, change, delete.
+//! The endpoints that create, read, update and delete accounts.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,8 +68,8 @@ struct CreatedItem<'a> {
     error: Option<ErrorBody<'a>>,
 }
 
-/// `POST /v4/accounts/batch-create`: several at once. The response has the result of each. An account
-/// without a password cannot log in until an administrator gives it one.
+/// `POST /v4/accounts/batch-create`: creates several accounts. The response has the result of each.
+/// An account without a password cannot log in until an administrator gives it one.
 pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let CreateManyBody { accounts } = model::parse_body(call)?;
     if !(1..=MAX_BATCH_SIZE).contains(&accounts.len()) {
@@ -78,6 +78,7 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ))
         .into());
     }
+
     let mut existing = draft.count(&all_accounts());
     let mut results = Vec::new();
     for body in accounts {
@@ -99,6 +100,7 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             Err(CreateAccountError::Failed(failure)) => return Err(failure),
         }
     }
+
     let accounts = results.iter().map(|(name, error)| CreatedItem {
         name,
         error: error.as_ref().map(RegistryError::body),
@@ -108,7 +110,7 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
-/// `existing`: how many accounts there are.
+/// Validates and stores a new account. `existing` is the current number of accounts.
 fn insert_account(
     call: &Call<'_>,
     body: AccountBody,
@@ -129,6 +131,7 @@ fn insert_account(
     validate::no_whitespace("id", &id, 64)?;
     check_status(&status)?;
     check_roles(&roles, draft)?;
+
     if draft.get(&account_key(&name))?.is_some() {
         return Err(RegistryError::new(
             ErrorCode::AccountExists,
@@ -144,6 +147,7 @@ fn insert_account(
         )
         .into());
     }
+
     let now = call.request.now.to_string();
     let mut account = AccountRecord {
         id: if id.is_empty() { draft.new_id() } else { id },
@@ -168,6 +172,7 @@ fn insert_account(
     if !password.is_empty() {
         account.set_password(&password, call.request.now, draft);
     }
+
     draft.put(&account_key(&account.name), &account);
     Ok(())
 }
@@ -183,6 +188,7 @@ fn check_roles(roles: &[String], draft: &mut Draft<'_>) -> Result<(), Failure> {
             RegistryError::invalid(format!("an account has 1 to {MAX_ROLES} roles")).into(),
         );
     }
+
     for name in roles {
         let Some(role) = draft.get(&role_key(name))? else {
             let name: String = name.chars().take(MAX_NAME).collect();
@@ -205,7 +211,7 @@ struct AccountList {
     data: Vec<AccountRecord>,
 }
 
-/// The account as answers have it.
+/// Prepares an account for a response: removes its secrets, and fills in its effective domains.
 fn redact(account: AccountRecord) -> AccountRecord {
     let domains = domains::effective_domains(&account);
     AccountRecord {
@@ -235,7 +241,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )?)))
 }
 
-/// The account of the path, if the caller may change or delete it.
+/// Loads the account named in the path, if the caller may change or delete it.
 fn required_mutable_account(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
@@ -256,10 +262,11 @@ fn required_mutable_account(
     {
         return Err(RegistryError::new(ErrorCode::OwnAccount, "").into());
     }
+
     required_account(name, draft)
 }
 
-/// `PUT /v4/accounts/{name}`: other roles, other domains, or another status.
+/// `PUT /v4/accounts/{name}`: changes the roles, the domains or the status.
 pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let AccountBody {
         roles,
@@ -273,6 +280,7 @@ pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             RegistryError::invalid("the body has no roles, no domains and no status").into(),
         );
     }
+
     if !roles.is_empty() {
         check_roles(&roles, draft)?;
         account.roles = roles;
@@ -282,6 +290,7 @@ pub fn update(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         check_status(&status)?;
         account.status = status;
     }
+
     account.update_time = call.request.now.to_string();
     draft.put(&account_key(&account.name), &account);
     Ok(HandlerResponse::empty())

@@ -20,7 +20,7 @@ struct ServiceDetail {
     group: String,
     service_name: String,
     version: String,
-    /// Not in the original.
+    /// The service's environment. An extension of the SAE API.
     #[serde(skip_serializing_if = "String::is_empty")]
     environment: String,
     service_type: String,
@@ -35,7 +35,7 @@ struct ServiceDetail {
     #[serde(skip_serializing_if = "Option::is_none")]
     dubbo_application_name: Option<String>,
     methods: Vec<MethodDetail>,
-    /// Not in the original: what is missing in the methods, and why.
+    /// Notes on what is missing from the methods, and why. An extension of the SAE API.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -71,6 +71,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )
 }
 
+/// Describes the highest-ranked entry that matches the query.
 fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, CatalogueFailure> {
     let app_id = query::required(call, "AppId")?;
     let service_type = query::optional(call, "ServiceType")
@@ -79,6 +80,7 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Cat
     let application = query::application(call, app_id, draft)?;
     let [name, group, version] =
         ["ServiceName", "ServiceGroup", "ServiceVersion"].map(|name| query::optional(call, name));
+
     let mut candidates = Vec::new();
     for entry in entries::for_application(&application, call, draft)? {
         let entry = entry?;
@@ -94,6 +96,7 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Cat
             }
         }
     }
+
     // The name of a Dubbo provider finds its interface, if it has only one.
     let is_named = |entry: &CatalogueEntry| name == Some(entry.name());
     if candidates.iter().any(|(entry, _)| is_named(entry)) {
@@ -103,6 +106,7 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Cat
     if names.len() > 1 {
         return Err(CatalogueError::EmptyParameter("ServiceName").into());
     }
+
     let best = candidates
         .into_iter()
         .max_by_key(|(entry, deployment)| (entry.rank(deployment), recency_key(entry)));
@@ -112,7 +116,7 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Cat
     Ok(build_detail(call, &entry, &deployment, methods, draft)?)
 }
 
-/// Orders services by version, then by registration.
+/// Returns a key that orders services by version, then by registration time.
 fn recency_key(entry: &CatalogueEntry) -> (Vec<u64>, i64, String) {
     let version = entry
         .version()
@@ -134,6 +138,7 @@ fn build_detail(
     draft: &Draft<'_>,
 ) -> Result<ServiceDetail, Failure> {
     methods.sort_by(|left, right| sort_key(left).cmp(&sort_key(right)));
+
     let tags = draft
         .peek(&entry.application.tenant().tags(&entry.service.service_id))?
         .unwrap_or_default();
@@ -146,6 +151,7 @@ fn build_detail(
         // The SDKs drop `Warnings`, which they do not know.
         properties.insert("callboard.hint".to_owned(), hint.clone());
     }
+
     Ok(ServiceDetail {
         group: entry.group(deployment).to_owned(),
         service_name: service_name.to_owned(),
@@ -170,7 +176,7 @@ fn build_detail(
     })
 }
 
-/// Methods are listed by controller, path and verb.
+/// Returns a key that orders methods by controller, path and verb.
 fn sort_key(method: &ServiceMethod) -> (&str, &[String], Option<usize>) {
     let verb = VERBS
         .iter()
@@ -178,8 +184,10 @@ fn sort_key(method: &ServiceMethod) -> (&str, &[String], Option<usize>) {
     (&method.controller, &method.paths, verb)
 }
 
-/// `double_encoded`: types and paths are lists with one text, which is a JSON list, as in the
-/// original's manual.
+/// Converts a method to its API form.
+///
+/// With `double_encoded`, types and paths are each a list of one string that holds a JSON list, as
+/// in the SAE manual.
 fn to_method_detail(method: ServiceMethod, double_encoded: bool) -> MethodDetail {
     let encoded = |texts: Vec<String>| {
         if double_encoded {
@@ -207,6 +215,7 @@ fn to_method_detail(method: ServiceMethod, double_encoded: bool) -> MethodDetail
             name,
         }
     };
+
     MethodDetail {
         method_controller: method.controller,
         return_type: method.return_type,

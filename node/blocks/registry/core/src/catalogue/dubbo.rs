@@ -18,10 +18,10 @@ use crate::response::Failure;
 use crate::tenant::Tenant;
 use crate::v4::rows::VersionKey;
 
-/// Begins the name under which a consumer registers itself. It provides nothing.
+/// The prefix of the name under which a consumer registers. Such a service provides nothing.
 pub const CONSUMER_PREFIX: &str = "consumers:";
 const PROVIDER_PREFIX: &str = "providers:";
-/// Dubbo adds interfaces of these packages to an application.
+/// The packages of the interfaces that Dubbo itself adds to an application.
 const BUILT_IN_PACKAGES: [&str; 2] = ["org.apache.dubbo.metadata.", "org.apache.dubbo.metrics."];
 const MISSING_DEFINITION_HINT: &str = "the provider has published no types in this namespace: it needs \
      the line dubbo.metadata-report.address=nacos://HOST:PORT, and report-definition must not be \
@@ -35,7 +35,7 @@ pub struct PublishedInterface {
 }
 
 impl PublishedInterface {
-    /// `key`: `interface:version:group`. Version and group may be empty.
+    /// Parses a `key` of the form `interface:version:group`. Version and group may be empty.
     fn new(key: &str, application: Option<&String>, definition: Option<String>) -> Self {
         let mut parts = key.splitn(3, ':').map(str::to_owned);
         let interface = parts.next();
@@ -56,10 +56,10 @@ impl PublishedInterface {
 /// The definitions of a tenant, without their texts.
 #[derive(Default)]
 struct DefinitionIndex {
-    /// By application, and then by the key of the interface: a value for each group of Nacos that
-    /// has one.
+    /// The definitions by application and interface key, with one row for each Nacos group that has
+    /// one.
     values: BTreeMap<String, BTreeMap<String, Vec<ConfigRow>>>,
-    /// By the key of an interface: the application that has published it last.
+    /// The application that last published each interface, by interface key.
     publishers: BTreeMap<String, String>,
 }
 
@@ -68,6 +68,7 @@ impl DefinitionIndex {
         let mut index = Self::default();
         let mut rows = draft.scan(&tenant.key_values())?;
         rows.sort_by_key(|row| row.shown.update_revision);
+
         for mut row in rows {
             row.shown.value = String::new();
             if let Some((key, application)) = row.shown.key.rsplit_once(":provider:")
@@ -85,8 +86,10 @@ impl DefinitionIndex {
         Ok(index)
     }
 
+    /// Returns an interface with its best definition.
+    ///
     /// A provider publishes in the group of its service, in `dubbo`, or in a group that only its
-    /// settings name.
+    /// settings name. They are preferred in that order, and then by recency.
     fn interface(
         &self,
         key: &str,
@@ -105,6 +108,7 @@ impl DefinitionIndex {
                 row.shown.update_revision,
             )
         };
+
         let rows = application.and_then(|application| self.values.get(application)?.get(key));
         let definition = rows
             .into_iter()
@@ -133,8 +137,10 @@ impl<'f> InterfaceFinder<'f> {
         }
     }
 
-    /// The interfaces that are shown with the instances of this service. `None`: it is no Dubbo
-    /// provider. `instances`: those of Dubbo, the newest one first.
+    /// Returns the interfaces to list with this service's instances, or `None` if it is not a Dubbo
+    /// provider.
+    ///
+    /// `instances` are its Dubbo instances, newest first.
     pub fn find(
         &self,
         service: &MicroService,
@@ -144,6 +150,7 @@ impl<'f> InterfaceFinder<'f> {
             .index
             .get_or_init(|| DefinitionIndex::read(&self.tenant, self.draft));
         let index = index.as_ref().map_err(Failure::clone)?;
+
         let name = &service.service_name;
         let mut interfaces = Vec::new();
         if let Some(key) = name.strip_prefix(PROVIDER_PREFIX) {
@@ -180,10 +187,11 @@ impl<'f> InterfaceFinder<'f> {
                 definition: None,
             });
         }
+
         Ok(Some(interfaces))
     }
 
-    /// The service with this name in the same group, if the caller sees it.
+    /// Finds the service with this name in the same group, if the caller sees it.
     fn sibling(&self, service: &MicroService, name: &str) -> Result<Option<MicroService>, Failure> {
         let key = self.tenant.service_name(VersionKey {
             name,
@@ -192,6 +200,7 @@ impl<'f> InterfaceFinder<'f> {
         let Some(service_id) = self.draft.peek(&key)? else {
             return Ok(None);
         };
+
         let sibling = self.draft.peek(&self.tenant.service(&service_id))?;
         Ok(sibling.filter(|sibling| sibling.is_from_nacos() && self.access.may_see(sibling)))
     }
@@ -206,8 +215,8 @@ pub fn is_dubbo_instance(service: &MicroService, instance: &MicroServiceInstance
             .contains_key("dubbo.metadata.storage-type")
 }
 
-/// The methods in the definition with this id. Without one, the metadata of the instance may have
-/// their names.
+/// Returns the methods of the definition with this id. Without a definition, falls back to the
+/// method names in the instance's metadata.
 pub fn methods(
     definition: Option<&str>,
     instance: Option<&MicroServiceInstance>,
@@ -219,7 +228,9 @@ pub fn methods(
         .transpose()?
         .flatten();
     let value = configs::contents(stored, tenant, draft)?.pop();
-    // The caller may lack the right to read configurations, so nothing of another text is shown.
+
+    // The caller may not be allowed to read configurations, so anything but a Dubbo definition is
+    // discarded.
     let derived = value.map(|value| contract::derive(&value.value, draft.budget()));
     Ok(derived
         .filter(|derived| derived.dubbo.is_some())

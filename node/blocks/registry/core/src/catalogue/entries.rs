@@ -19,7 +19,7 @@ use crate::v4::center::is_center;
 pub const DUBBO: &str = "dubbo";
 pub const SPRING_CLOUD: &str = "springCloud";
 
-/// One version of a service. Of a Dubbo provider: one interface with one group and version.
+/// One version of a service or, for a Dubbo provider, one interface with one group and version.
 pub struct CatalogueEntry {
     pub application: Application,
     /// Shared, because a provider may have thousands of interfaces.
@@ -31,8 +31,8 @@ pub struct CatalogueEntry {
     dubbo: Option<DubboService>,
 }
 
-/// The services of an application that the caller sees, in the order of environment, name and
-/// version.
+/// Returns the services of an application that the caller sees, in the order of environment, name
+/// and version.
 pub fn for_application<'d>(
     application: &Application,
     call: &'d Call<'_>,
@@ -45,8 +45,8 @@ pub fn for_application<'d>(
     read_all(application.tenant(), ids, call, draft)
 }
 
-/// The services of a tenant that the caller sees, in the order of environment, application, name
-/// and version.
+/// Returns the services of a tenant that the caller sees, in the order of environment, application,
+/// name and version.
 pub fn for_tenant<'d>(
     tenant: Tenant,
     call: &'d Call<'_>,
@@ -56,9 +56,11 @@ pub fn for_tenant<'d>(
     read_all(tenant, ids, call, draft)
 }
 
-/// Refuses a domain that the caller lacks. Leaves out the registry's own service, which belongs to
-/// no application of a user. `Environment` in the query is not in the original: it leaves out the
-/// services of other environments.
+/// Reads the entries of the services with these ids, or refuses a domain that the caller may not
+/// use.
+///
+/// The registry's own service is skipped, since it belongs to no user application. The query
+/// parameter `Environment`, an extension of the SAE API, filters by environment.
 fn read_all<'d>(
     tenant: Tenant,
     ids: Vec<String>,
@@ -67,6 +69,7 @@ fn read_all<'d>(
 ) -> Result<impl Iterator<Item = Result<CatalogueEntry, Failure>> + use<'d>, Failure> {
     let (access, environment) = (&call.access, query::optional(call, "Environment"));
     access.check_domain(&tenant.domain)?;
+
     let finder = InterfaceFinder::new(tenant.clone(), access, draft);
     let read = move |service_id: String| -> Result<Vec<CatalogueEntry>, Failure> {
         let is_visible = |service: &MicroService| {
@@ -81,6 +84,7 @@ fn read_all<'d>(
             CatalogueEntry::read(&tenant, &Rc::new(service), &finder, draft)
         })
     };
+
     Ok(ids.into_iter().map(read).flat_map(|entries| match entries {
         Ok(entries) => entries.into_iter().map(Ok).collect::<Vec<_>>(),
         Err(failure) => vec![Err(failure)],
@@ -88,7 +92,7 @@ fn read_all<'d>(
 }
 
 impl CatalogueEntry {
-    /// One entry for each Dubbo interface, and one for all other contracts.
+    /// Returns a service's entries: one for each Dubbo interface, and one for all other contracts.
     fn read(
         tenant: &Tenant,
         service: &Rc<MicroService>,
@@ -122,6 +126,7 @@ impl CatalogueEntry {
                 (Some(_), Some(_)) => {}
             }
         }
+
         let mut has_plain_entry = entries.is_empty();
         if service.is_from_nacos() && entries.is_empty() {
             let instances =
@@ -142,6 +147,7 @@ impl CatalogueEntry {
                 });
             }
         }
+
         if has_plain_entry || !others.is_empty() {
             entries.push(entry(others, None));
         }
@@ -181,6 +187,7 @@ impl CatalogueEntry {
         } else {
             SPRING_CLOUD
         };
+
         self.service
             .properties
             .get("serviceType")
@@ -216,8 +223,10 @@ impl CatalogueEntry {
         defined.unwrap_or(&self.application.name)
     }
 
-    /// Of several entries with the same name, the catalogue shows the one with the highest rank:
-    /// one that runs, and then the one nearest to production.
+    /// Ranks an entry among those with the same name. The catalogue shows the highest.
+    ///
+    /// An entry with a running instance ranks first, then one with any instance, then the one
+    /// nearest to production.
     pub fn rank(&self, deployment: &Deployment) -> (bool, bool, Option<usize>) {
         let environment = ENVIRONMENTS
             .iter()
@@ -244,12 +253,13 @@ impl CatalogueEntry {
         Ok(Deployment::new(instances))
     }
 
-    /// The properties of the service and of its newest instance. Where instances differ, the newest
-    /// one counts.
+    /// Returns the properties of the service and of its newest instance. Where instances differ,
+    /// the newest one counts.
     pub fn properties(&self, deployment: &Deployment) -> BTreeMap<String, String> {
         let newest = deployment.instances.first();
         let mut properties = self.properties_with(newest);
-        // The original shows these two for every instance.
+
+        // SAE shows these two for every instance.
         if newest.is_some() {
             properties
                 .entry("side".to_owned())
@@ -263,7 +273,7 @@ impl CatalogueEntry {
         properties
     }
 
-    /// The properties of the service, and over them those of the instance.
+    /// Returns the properties of the service, overridden by those of `instance`.
     pub fn properties_with(
         &self,
         instance: Option<&MicroServiceInstance>,
@@ -277,6 +287,7 @@ impl CatalogueEntry {
         let instance_properties = instance
             .into_iter()
             .flat_map(|instance| &instance.properties);
+
         let all = service_properties.chain(
             instance_properties.filter(|(name, _)| !name.starts_with(RESERVED_PROPERTY_PREFIX)),
         );
@@ -288,9 +299,9 @@ impl CatalogueEntry {
 /// The instances of an entry.
 #[derive(Debug, Default)]
 pub struct Deployment {
-    /// The newest one comes first.
+    /// The instances, newest first.
     pub instances: Vec<MicroServiceInstance>,
-    /// Port and protocol.
+    /// The port and protocol of each endpoint.
     pub ports: BTreeSet<(u16, String)>,
 }
 
@@ -302,6 +313,7 @@ impl Deployment {
                 instance.instance_id.clone(),
             ))
         });
+
         let endpoints = instances.iter().flat_map(|instance| &instance.endpoints);
         let ports = endpoints
             .filter_map(|text| Endpoint::parse(text))
@@ -312,7 +324,7 @@ impl Deployment {
         }
     }
 
-    /// Of the newest instance.
+    /// Returns the first valid endpoint of the newest instance.
     fn endpoint(&self) -> Option<Endpoint<'_>> {
         self.instances
             .first()?
@@ -321,12 +333,12 @@ impl Deployment {
             .find_map(|text| Endpoint::parse(text))
     }
 
-    /// Of the newest instance.
+    /// Returns the protocol of the newest instance.
     pub fn protocol(&self) -> Option<String> {
         self.endpoint().map(Endpoint::protocol)
     }
 
-    /// Each once, ascending.
+    /// Returns the distinct ports in ascending order.
     pub fn port_numbers(&self) -> Vec<u16> {
         let mut ports: Vec<u16> = self.ports.iter().map(|(port, _)| *port).collect();
         ports.dedup();
@@ -366,12 +378,12 @@ impl<'e> Endpoint<'e> {
     }
 }
 
-/// Seconds since the Unix epoch, of a text in a row.
+/// Parses a stored timestamp as seconds since the Unix epoch. Returns 0 if it is invalid.
 pub fn parse_seconds(timestamp: &str) -> i64 {
     timestamp.parse().unwrap_or(0)
 }
 
-/// The ids of all services of a tenant.
+/// Returns the key prefix for the ids of all services of a tenant.
 fn tenant_services_prefix(tenant: &Tenant) -> RowKey<String> {
     RowKey::new(
         RegistryTable::ServiceName,

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 
-/// Longer values are cut in messages.
+/// The number of characters to which a value is truncated in a message.
 const MAX_VALUE_CHARS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,11 +10,11 @@ pub enum CatalogueError {
     /// The application has no such service, or the service has no contract and no instance.
     MetadataNotFound(String),
     ApplicationNotFound,
-    /// The value is none of those that the parameter may have.
+    /// The parameter does not allow this value.
     InvalidValue(String),
     EmptyParameter(&'static str),
     MissingParameter(&'static str),
-    /// The value is no number or no boolean.
+    /// The value is not a valid number or boolean.
     InvalidFormat,
     InvalidParameter {
         name: &'static str,
@@ -22,7 +22,7 @@ pub enum CatalogueError {
     },
     ApiNotFound,
     UnsupportedMethod,
-    /// For the node: the registry cannot answer now.
+    /// The registry is temporarily unavailable. Only the node raises this.
     Upgrading,
     /// Accounts are on, and the request has no valid token and no known access key.
     UnknownAccessKey,

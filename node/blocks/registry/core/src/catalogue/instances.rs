@@ -13,7 +13,7 @@ use crate::draft::Draft;
 use crate::model::MicroServiceInstance;
 use crate::response::Handled;
 
-/// In the order in which instances are listed.
+/// The status of an instance. Instances are listed in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 enum ContainerStatus {
     Error,
@@ -47,7 +47,7 @@ struct CatalogueInstance {
     instance_container_ip: String,
     instance_container_status: ContainerStatus,
     instance_health_status: InstanceHealth,
-    /// In milliseconds since the Unix epoch.
+    /// The registration time, in milliseconds since the Unix epoch.
     create_time_stamp: i64,
     package_version: String,
 }
@@ -60,8 +60,10 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )
 }
 
-/// A group of instances is a version of a service, or all versions in one environment: `GroupId` is
-/// the service's id or name.
+/// Returns one page of a group's instances.
+///
+/// `GroupId` is either a service's id, which selects one version, or its name, which selects all
+/// versions in one environment.
 fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, CatalogueFailure> {
     let (app_id, group) = (
         query::required(call, "AppId")?,
@@ -71,6 +73,7 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Cat
     let reverse = query::boolean(call, "Reverse")?;
     let id_filter = query::optional(call, "InstanceId");
     let application = query::application(call, app_id, draft)?;
+
     let mut services = BTreeMap::new();
     for entry in entries::for_application(&application, call, draft)? {
         let entry = entry?;
@@ -104,6 +107,7 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Cat
                 .map(describe_instance),
         );
     }
+
     matches.retain(|instance| id_filter.is_none_or(|id_filter| id_filter == instance.instance_id));
     matches.sort_by(|left, right| {
         let key = |instance: &CatalogueInstance| {
@@ -117,6 +121,7 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Cat
     if reverse {
         matches.reverse();
     }
+
     let total_size = matches.len();
     let instances = page.slice(matches.into_iter()).collect();
     Ok(InstancePage {
@@ -143,6 +148,7 @@ fn describe_instance(instance: MicroServiceInstance) -> CatalogueInstance {
         .iter()
         .find_map(|text| Endpoint::parse(text))
         .map(|endpoint| endpoint.host);
+
     CatalogueInstance {
         instance_container_ip: host.unwrap_or(&instance.host_name).to_owned(),
         instance_id: instance.instance_id,

@@ -15,7 +15,7 @@ use crate::response::{Failure, Handled};
 use crate::tenant::Tenant;
 
 const SERVICE_TYPES: [&str; 4] = [DUBBO, SPRING_CLOUD, "hsf", "k8sService"];
-/// Kinds of registries: this one, one of the user, Nacos, Kubernetes.
+/// The registry types: this registry, a self-managed one, Nacos and Kubernetes.
 const REGISTRY_TYPES: [&str; 4] = [THIS_REGISTRY, "1", NACOS, "9"];
 const THIS_REGISTRY: &str = "0";
 const NACOS: &str = "2";
@@ -25,10 +25,10 @@ const NACOS: &str = "2";
 struct ListedService {
     app_id: String,
     app_name: String,
-    /// Not in the original.
+    /// The service's environment. An extension of the SAE API.
     #[serde(skip_serializing_if = "String::is_empty")]
     environment: String,
-    /// A text, although it is a number.
+    /// The number of instances, which this API sends as a string.
     instance_count: String,
     namespace_id: String,
     namespace_name: String,
@@ -68,6 +68,7 @@ fn listed_services(
         query::required(call, "NacosNamespaceId")?;
     }
     let page = Page::read(call, "PageNumber", 1..=9999)?;
+
     let is_match = |entry: &CatalogueEntry| {
         let is_in_registry = registry_type == THIS_REGISTRY
             || (registry_type == NACOS && entry.service.is_from_nacos());
@@ -98,12 +99,14 @@ fn listed_services(
             .into());
         }
     };
+
     Ok(entries
         .iter()
         .map(|entry| to_listed_service(entry, registry_type, draft))
         .collect::<Result<_, _>>()?)
 }
 
+/// Filters `entries`, and collects one page of them.
 fn select_page(
     entries: impl Iterator<Item = Result<CatalogueEntry, Failure>>,
     is_match: impl Fn(&CatalogueEntry) -> bool,
@@ -113,7 +116,7 @@ fn select_page(
         .collect()
 }
 
-/// A namespace is a tenant: `domain:project`, or `domain` for its project `default`.
+/// Parses a namespace as a tenant: `domain:project`, or `domain` for the project `default`.
 fn parse_tenant(namespace: &str, call: &Call<'_>) -> Tenant {
     let (domain, project) = namespace.split_once(':').unwrap_or((namespace, "default"));
     Tenant {
@@ -133,6 +136,7 @@ fn to_listed_service(
         project,
         name,
     } = &entry.application;
+
     Ok(ListedService {
         app_id: entry.application.app_id(),
         app_name: name.clone(),
@@ -151,7 +155,7 @@ fn to_listed_service(
     })
 }
 
-/// Its numbers are texts.
+/// A page of services. This API sends its numbers as strings.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ServicePage {
@@ -167,7 +171,7 @@ struct ServicePage {
 struct PagedService {
     edas_app_id: String,
     edas_app_name: String,
-    /// Not in the original.
+    /// The service's environment. An extension of the SAE API.
     #[serde(skip_serializing_if = "String::is_empty")]
     environment: String,
     group: String,
@@ -177,7 +181,7 @@ struct PagedService {
 }
 
 pub fn page(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    // The original has a list here, of one page.
+    // SAE wraps the page in a list.
     respond(
         call.request,
         "ListAppServicesPage",
@@ -190,6 +194,7 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Catal
     let service_type = query::one_of(query::required(call, "ServiceType")?, &SERVICE_TYPES)?;
     let page = Page::read(call, "PageNumber", 0..=9999)?;
     let application = query::application(call, app_id, draft)?;
+
     let all = Page {
         number: 1,
         size: u32::MAX,
@@ -199,6 +204,7 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Catal
         |entry| entry.service_type() == service_type,
         all,
     )?;
+
     let to_paged_service = |entry: &CatalogueEntry| {
         let deployment = entry.deployment(draft)?;
         Ok(PagedService {
@@ -211,6 +217,7 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Catal
             version: entry.version().to_owned(),
         })
     };
+
     Ok(ServicePage {
         current_page: page.number.to_string(),
         page_number: page.number.to_string(),

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// Names with more parts are not nested.
+/// The maximum number of parts in a name that is nested.
 const MAX_PARTS: usize = 16;
 
-/// If the beginning of a name is a property itself, the name is not nested.
+/// Nests properties by their dotted names. A name stays flat if one of its prefixes is a property
+/// itself.
 pub fn nest(properties: &BTreeMap<String, String>) -> Value {
     let mut nested = Map::new();
     // A name comes before the longer ones that begin with it.
@@ -20,12 +21,14 @@ pub fn nest(properties: &BTreeMap<String, String>) -> Value {
             None => drop(nested.insert(name.clone(), value.clone().into())),
         }
     }
+
     let mut nested = Value::Object(nested);
     nested.sort_all_objects();
     nested
 }
 
-/// Where the value of a name belongs. `None`: one of its parents is a plain value.
+/// Returns the slot for a name's value, creating its parents. Returns `None` if a parent is a plain
+/// value.
 fn nested_slot<'m>(nested: &'m mut Map<String, Value>, parts: &[&str]) -> Option<&'m mut Value> {
     let (last, parents) = parts.split_last()?;
     let mut objects = nested;

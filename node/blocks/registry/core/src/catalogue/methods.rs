@@ -11,9 +11,9 @@ use crate::model::MicroServiceInstance;
 use crate::response::Failure;
 use crate::v4::probes::base_url;
 
-/// In bytes, of the methods of all contracts together. Those of further contracts are left out.
+/// The maximum total size of the methods of all contracts. Further contracts are left out.
 const MAX_METHODS_BYTES: usize = 16 << 20;
-/// How many instances are asked.
+/// The maximum number of instances that are queried for their methods.
 const MAX_SOURCES: usize = 2;
 const MISSING_NAMES_HINT: &str = "some names are empty: the contracts do not have them, and no instance \
                            tells them at /actuator/mappings";
@@ -21,13 +21,14 @@ const MISSING_METHODS_HINT: &str = "no running instance has told its methods. A 
                              spring-boot-starter-actuator and the line \
                              management.endpoints.web.exposure.include=health,mappings";
 
-/// Methods, and what is missing in them.
+/// A list of methods, with warnings about what is missing.
 type WithWarnings<T> = (Vec<T>, Vec<String>);
 
-/// `None`: the service has no contract and no instance.
+/// Returns the methods of an entry, or `None` if the service has neither a contract nor an
+/// instance.
 ///
-/// The mappings of Spring win over uploaded contracts, which add descriptions and further methods.
-/// Other documents of an instance only add the names that uploaded contracts lack.
+/// Spring's mappings take precedence over uploaded contracts, which add descriptions and further
+/// methods. An instance's other documents only supply the names that uploaded contracts lack.
 pub fn for_entry(
     entry: &CatalogueEntry,
     deployment: &Deployment,
@@ -36,6 +37,7 @@ pub fn for_entry(
     if entry.contracts.is_empty() && entry.definition.is_none() && deployment.instances.is_empty() {
         return Ok(None);
     }
+
     if entry.is_published() {
         let tenant = entry.application.tenant();
         let published = dubbo::methods(
@@ -46,6 +48,7 @@ pub fn for_entry(
         )?;
         return Ok(Some((published.methods, published.warnings)));
     }
+
     let (uploaded, mut warnings) = uploaded_methods(entry, draft)?;
     let learned = learned_methods(entry, deployment, draft)?;
     let described = if uploaded.is_empty() {
@@ -56,6 +59,7 @@ pub fn for_entry(
     if entry.contracts.is_empty() || !learned.handlers.is_empty() {
         warnings.extend(learned.warnings);
     }
+
     let merged = contract::pair_methods(described, learned.handlers);
     let mut methods = merged.paired;
     methods.extend(merged.only_named);
@@ -66,6 +70,7 @@ pub fn for_entry(
             .for_each(|path| path.insert_str(0, &context_path));
     }
     methods.extend(merged.only_described);
+
     let is_unnamed =
         |method: &ServiceMethod| method.name.is_empty() || method.controller.is_empty();
     if methods.is_empty() && entry.service_type() != DUBBO {
@@ -76,7 +81,7 @@ pub fn for_entry(
     Ok(Some((methods, warnings)))
 }
 
-/// What the user must add so that the catalogue has methods.
+/// Explains what the user must configure for the catalogue to find methods.
 fn missing_methods_hint(entry: &CatalogueEntry) -> String {
     let setting = if entry.service.is_provided_by_nodes() {
         "With a context path or a management port, its node needs --app-metadata \
@@ -89,7 +94,7 @@ fn missing_methods_hint(entry: &CatalogueEntry) -> String {
     format!("{MISSING_METHODS_HINT}. {setting}. Other apps can serve /openapi.json")
 }
 
-/// The uploaded methods. Those with false names get the names that an instance has told.
+/// Replaces false names in the uploaded methods with the names that an instance reported.
 fn correct_names(
     uploaded: Vec<(&str, ServiceMethod)>,
     reported: Vec<ServiceMethod>,
@@ -106,18 +111,20 @@ fn correct_names(
         }
         methods.push(method);
     }
+
     let merged = contract::pair_methods(unnamed, reported);
     methods.extend(merged.paired.into_iter().chain(merged.only_described));
     methods
 }
 
-/// The methods of all contracts, each with the id of its contract, and what is missing.
+/// Loads the methods of all uploaded contracts, each with the id of its contract.
 fn uploaded_methods<'e>(
     entry: &'e CatalogueEntry,
     draft: &mut Draft<'_>,
 ) -> Result<WithWarnings<(&'e str, ServiceMethod)>, Failure> {
     let (mut methods, mut warnings, mut size, mut missing_rows) =
         (Vec::new(), Vec::new(), 0, Vec::new());
+
     for (schema_id, digest) in &entry.contracts {
         let key = contract::methods_key(digest);
         let derived = match draft.get_large(&key) {
@@ -139,6 +146,7 @@ fn uploaded_methods<'e>(
             size: contract_size,
             ..
         } = derived;
+
         size += contract_size;
         if size > MAX_METHODS_BYTES {
             warnings.push(format!(
@@ -146,6 +154,7 @@ fn uploaded_methods<'e>(
             ));
             break;
         }
+
         warnings.extend(
             contract_warnings
                 .into_iter()
@@ -157,6 +166,7 @@ fn uploaded_methods<'e>(
                 .map(|method| (schema_id.as_str(), method)),
         );
     }
+
     if missing_rows.is_empty() {
         Ok((methods, warnings))
     } else {
@@ -164,7 +174,8 @@ fn uploaded_methods<'e>(
     }
 }
 
-/// What the newest instances tell. Fails with [`Failure::NeedsRows`] until the node has asked them.
+/// Returns the methods that the newest instances report. Fails with [`Failure::NeedsRows`] until
+/// the node has queried them.
 fn learned_methods(
     entry: &CatalogueEntry,
     deployment: &Deployment,
@@ -188,6 +199,7 @@ fn learned_methods(
         }
         _ => None,
     };
+
     let sources: Vec<ContractSource> = deployment
         .instances
         .iter()
@@ -197,6 +209,7 @@ fn learned_methods(
     if sources.is_empty() || entry.service_type() == DUBBO {
         return Ok(LearnedMethods::default());
     }
+
     let names = [
         &tenant.domain,
         &tenant.project,

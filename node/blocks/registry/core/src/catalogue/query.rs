@@ -10,7 +10,7 @@ use crate::call::Call;
 use crate::draft::Draft;
 use crate::nacos::{group_to_application, namespace_to_domain};
 
-/// An empty value counts as absent.
+/// Returns a query parameter. An empty value counts as absent.
 pub fn optional<'c>(call: &'c Call<'_>, name: &str) -> Option<&'c str> {
     call.request.query(name).filter(|value| !value.is_empty())
 }
@@ -23,7 +23,7 @@ pub fn required<'c>(call: &'c Call<'_>, name: &'static str) -> Result<&'c str, C
     }
 }
 
-/// The application that this `AppId` names: by its id, by its name, or as a group of Nacos.
+/// Finds the application that `AppId` refers to: by its id, by its name, or as a Nacos group.
 pub fn application(
     call: &Call<'_>,
     app_id: &str,
@@ -31,6 +31,7 @@ pub fn application(
 ) -> Result<Application, CatalogueFailure> {
     let namespace = optional(call, "NacosNamespaceId").unwrap_or_default();
     let domain = call.access.resolve_domain(namespace_to_domain(namespace));
+
     // An application of ServiceComb may have the name `DEFAULT_GROUP` itself.
     for name in [app_id, group_to_application(app_id)] {
         if let Some(application) = Application::find(name, domain, draft)? {
@@ -40,7 +41,7 @@ pub fn application(
     Err(CatalogueError::ApplicationNotFound.into())
 }
 
-/// Refuses a value that is none of these.
+/// Returns `value` if it is one of `values`, and refuses it otherwise.
 pub fn one_of<'c>(value: &'c str, values: &[&str]) -> Result<&'c str, CatalogueError> {
     if values.contains(&value) {
         Ok(value)
@@ -66,6 +67,7 @@ fn number(
     let Some(text) = optional(call, name) else {
         return Ok(default);
     };
+
     let number: i64 = text.parse().map_err(|_| CatalogueError::InvalidFormat)?;
     let number = u32::try_from(number)
         .ok()
@@ -76,13 +78,13 @@ fn number(
 /// Which part of a list a client wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Page {
-    /// From 1 on.
+    /// The page number, starting at 1.
     pub number: u32,
     pub size: u32,
 }
 
 impl Page {
-    /// `number`: the name of the parameter for it.
+    /// Reads the page from the query. `number_name` is the parameter that holds the page number.
     pub fn read(
         call: &Call<'_>,
         number_name: &str,

@@ -1,4 +1,4 @@
-//! The envelope of all answers, as JSON or XML.
+//! The envelope of all catalogue responses, as JSON or XML.
 
 use http::StatusCode;
 use http::header::{ALLOW, HeaderValue};
@@ -38,13 +38,13 @@ struct Success<D> {
     message: &'static str,
     trace_id: String,
     data: D,
-    /// A text, although it is a number.
+    /// The status code, which this API sends as a string.
     code: &'static str,
     success: bool,
 }
 
-/// It has the error fields of the original service and those of its gateway, because clients read
-/// either.
+/// The body of an error. It has the fields of both the original service and its gateway, because
+/// clients read either.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ErrorResponse<'a> {
@@ -57,7 +57,7 @@ struct ErrorResponse<'a> {
     success: bool,
 }
 
-/// `operation`: names the root element of XML.
+/// Wraps the result of an operation in the envelope. `operation` names the XML root element.
 pub fn respond<D: Serialize>(
     request: &RegistryRequest,
     operation: &str,
@@ -88,7 +88,7 @@ pub fn respond<D: Serialize>(
     }
 }
 
-/// The response to a request that is refused.
+/// Builds the response to a refused request.
 pub fn refuse(request: &RegistryRequest, error: &CatalogueError) -> HandlerResponse {
     let (request_id, trace_id) = ids(request);
     let code = error.code();
@@ -104,12 +104,13 @@ pub fn refuse(request: &RegistryRequest, error: &CatalogueError) -> HandlerRespo
     render(request, error.status(), "Error", &body)
 }
 
-/// Converts errors from before the handler to this API: unknown path or method, no token, no
-/// permission.
+/// Converts an error raised before the handler to this API's format: an unknown path or method, or
+/// a missing token or permission.
 pub fn convert_failure(request: &RegistryRequest, failure: Failure) -> Failure {
     let Failure::Response(response) = failure else {
         return failure;
     };
+
     let error = match response.status {
         StatusCode::UNAUTHORIZED if ErrorCode::WrongSignature.is_in(&response) => {
             CatalogueError::WrongSignature
@@ -124,6 +125,7 @@ pub fn convert_failure(request: &RegistryRequest, failure: Failure) -> Failure {
         // The errors of the handlers have other codes.
         _ => return Failure::Response(response),
     };
+
     let mut converted = refuse(request, &error);
     converted.headers.extend(
         response
@@ -143,12 +145,13 @@ fn render(
     if !wants_xml(request) {
         return HandlerResponse::json_with(status, body);
     }
-    // Answers are structs and maps with text keys, which JSON can always hold.
+
+    // Responses are structs and maps with string keys, so serialization cannot fail.
     let body = serde_json::to_value(body).expect("an answer is JSON");
     HandlerResponse::new(status, XML, xml::document(root, &body))
 }
 
-/// The first type that the client names decides.
+/// Returns whether the first media type in the `Accept` header is XML.
 fn wants_xml(request: &RegistryRequest) -> bool {
     let accepted = request.header("accept").unwrap_or_default();
     let first = accepted.split([',', ';']).next().unwrap_or_default().trim();
@@ -157,7 +160,7 @@ fn wants_xml(request: &RegistryRequest) -> bool {
         .any(|xml| first.eq_ignore_ascii_case(xml))
 }
 
-/// The ids of a request and its trace: unique, because the seed of each request is random.
+/// Derives the request id and the trace id. They are unique because each request has a random seed.
 fn ids(request: &RegistryRequest) -> (String, String) {
     let id = |purpose: &str| {
         Uuid::new_v5(
@@ -171,7 +174,7 @@ fn ids(request: &RegistryRequest) -> (String, String) {
     )
 }
 
-/// The response while no node can run the request.
+/// Builds the response for when no node can run the request.
 pub fn unavailable(request: &RegistryRequest) -> HandlerResponse {
     refuse(request, &CatalogueError::Upgrading)
 }

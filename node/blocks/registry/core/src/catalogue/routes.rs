@@ -4,7 +4,8 @@ use super::{detail, instances, lists};
 use crate::call::{Route, RunsAt};
 use crate::request::{RegistryRequest, Verb};
 
-/// The methods of an endpoint. The path is the one below `/pop`. `None`: there is no such endpoint.
+/// Returns the routes of the endpoint at `path`, relative to `/pop`, or `None` if there is no such
+/// endpoint.
 pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::AnyNode;
     use Verb::Get;

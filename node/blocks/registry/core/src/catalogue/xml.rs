@@ -1,9 +1,9 @@
-//! Writes answers as XML: a field is an element, and a list repeats the element of its field.
+//! Writes responses as XML: a field is an element, and a list repeats the element of its field.
 
 use serde_json::Value;
 use uppsala::XmlWriter;
 
-/// The document with this root element.
+/// Renders `value` as an XML document with this root element.
 pub fn document(root: &str, value: &Value) -> Vec<u8> {
     let mut writer = XmlWriter::new();
     writer.write_declaration();
@@ -11,7 +11,8 @@ pub fn document(root: &str, value: &Value) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// The nesting of answers is bounded, so the recursion is, too.
+/// Writes `value` as elements called `name`. Responses have bounded nesting, which bounds the
+/// recursion.
 fn write(writer: &mut XmlWriter, name: &str, value: &Value) {
     match value {
         Value::Array(values) => values.iter().for_each(|value| write(writer, name, value)),
@@ -36,7 +37,7 @@ fn element(writer: &mut XmlWriter, name: &str, content: impl FnOnce(&mut XmlWrit
     writer.end_element(&name);
 }
 
-/// Properties can have any name, but elements cannot: `_` replaces invalid characters.
+/// Turns a property name into a valid element name by replacing invalid characters with `_`.
 fn element_name(name: &str) -> String {
     let sanitize = |letter: char| {
         if letter.is_ascii_alphanumeric() || "_.-".contains(letter) {
@@ -51,8 +52,8 @@ fn element_name(name: &str) -> String {
     prefix.chars().chain(name.chars().map(sanitize)).collect()
 }
 
-/// The text with all five predefined entities (XML 1.0, section 4.6), as this API has always sent
-/// it. [`XmlWriter::text`] would leave quotes as they are. U+FFFD replaces characters that XML
+/// Escapes text with all five predefined entities (XML 1.0, section 4.6), as this API has always
+/// sent it. [`XmlWriter::text`] would leave quotes as they are. U+FFFD replaces characters that XML
 /// cannot hold (section 2.2).
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());

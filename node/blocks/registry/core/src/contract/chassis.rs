@@ -16,14 +16,15 @@ use super::reader::{ContractReader, MAX_NAME, text};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
-/// Lists that are nested more deeply become objects.
+/// The maximum nesting of lists. Deeper lists become objects.
 const MAX_LIST_DEPTH: usize = 3;
 
 impl<'a> ContractReader<'a> {
-    /// The contract, which is Swagger 2 or OpenAPI 3, for the chassis.
+    /// Rewrites a Swagger 2 or OpenAPI 3 contract for the chassis.
     pub fn chassis_contract(&mut self, title: &str) -> Value {
         let root = self.root;
         let (mut paths, mut ids) = (Map::new(), BTreeSet::new());
+
         let path_items = root["paths"].as_object().into_iter().flatten();
         'paths: for (path, item) in path_items.filter(|(path, _)| path.starts_with('/')) {
             let item = self.resolve(item).unwrap_or(item);
@@ -32,6 +33,7 @@ impl<'a> ContractReader<'a> {
                 else {
                     continue;
                 };
+
                 let name = method_name(operation, path);
                 let mut id = if name.is_empty() || name.starts_with('/') {
                     verb
@@ -42,6 +44,7 @@ impl<'a> ContractReader<'a> {
                 while !ids.insert(id.clone()) {
                     id = format!("{id}_{}", ids.len());
                 }
+
                 let mut converted = self.chassis_operation(item, operation);
                 converted["operationId"] = id.into();
                 if self.spend(&converted).is_err() {
@@ -52,6 +55,7 @@ impl<'a> ContractReader<'a> {
                     .or_insert_with(|| json!({}))[verb] = converted;
             }
         }
+
         let base = base_path(root);
         let base = if base.is_empty() { "/" } else { base.as_str() };
         json!({
@@ -62,6 +66,7 @@ impl<'a> ContractReader<'a> {
 
     fn chassis_operation(&mut self, item: &'a Value, operation: &'a Value) -> Value {
         let (mut converted, mut parameters, mut form) = (json!({}), Vec::new(), Map::new());
+
         for parameter in self.declared_parameters(item, operation) {
             let Some(name) = short_text(parameter, "name") else {
                 continue;
@@ -87,6 +92,7 @@ impl<'a> ContractReader<'a> {
                 _ => {}
             }
         }
+
         if !form.is_empty() {
             let [with_files, plain] = FORM_MEDIA_TYPES;
             let media = if form.values().any(|field| field["format"] == "binary") {
@@ -97,6 +103,7 @@ impl<'a> ContractReader<'a> {
             converted["requestBody"] =
                 json!({"content": {media: {"schema": {"type": "object", "properties": form}}}});
         }
+
         if let Some(body) = operation
             .get("requestBody")
             .and_then(|body| self.resolve(body))
@@ -113,12 +120,14 @@ impl<'a> ContractReader<'a> {
             let name = short_text(body, "x-name").unwrap_or(UNNAMED_BODY);
             converted["requestBody"] = self.chassis_body(name, media, schema);
         }
+
         converted["parameters"] = parameters.into();
         converted["responses"] = json!({"200": self.chassis_response(operation)});
         converted
     }
 
-    /// The chassis finds the arguments of a call among the fields of a form or a body.
+    /// Builds a request body. It lists the fields of a form or an object, where the chassis looks
+    /// for the arguments of a call.
     fn chassis_body(&mut self, name: &str, media: &str, schema: &'a Value) -> Value {
         let mut plain = self.plain_schema(schema, MAX_LIST_DEPTH);
         if plain["type"] == "object" || FORM_MEDIA_TYPES.contains(&media) {
@@ -134,7 +143,7 @@ impl<'a> ContractReader<'a> {
         json!({"x-name": name, "content": {media: {"schema": plain}}})
     }
 
-    /// The chassis uses the response 200 for every success.
+    /// Builds the 200 response, which the chassis uses for every success.
     fn chassis_response(&mut self, operation: &'a Value) -> Value {
         let mut response = json!({"description": "success"});
         if let Some((media, schema)) = self.success_response(operation).and_then(response_content) {
@@ -150,7 +159,7 @@ impl<'a> ContractReader<'a> {
         response
     }
 
-    /// A schema for which the chassis has a Java type.
+    /// Reduces a schema to one for which the chassis has a Java type.
     fn plain_schema(&mut self, schema: &'a Value, max_depth: usize) -> Value {
         let schema = self.resolve(without_null(schema)).unwrap_or(&Value::Null);
         match (
@@ -176,7 +185,8 @@ impl<'a> ContractReader<'a> {
     }
 }
 
-/// Many operations can refer to the same text, so a long one counts as absent.
+/// Returns a string field unless it is too long. The limit matters because many operations can
+/// refer to the same text.
 fn short_text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
     text(value, field).filter(|text| text.len() <= MAX_NAME)
 }

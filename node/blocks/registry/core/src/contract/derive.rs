@@ -7,13 +7,16 @@ use super::methods::ContractMethods;
 use super::reader::ContractReader;
 use crate::document;
 
-/// The methods of a contract. The same text always gives the same methods. A text that cannot be
+/// Derives the methods of a contract.
+///
+///  The same text always gives the same methods. A text that cannot be
 /// read has none, and a warning says why. The result is complete only if [`WorkBudget::check`]
 /// passes afterwards.
 pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
     if let Some(provided) = dubbo::parse_url(text) {
         return provided;
     }
+
     let tree = match document::read(text, budget) {
         Ok(tree) => tree,
         Err(reason) => {
@@ -24,6 +27,7 @@ pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
             };
         }
     };
+
     let mut reader = ContractReader::new(&tree.root, text.len());
     let dubbo = dubbo::parse_service(&tree.root);
     let methods = if dubbo.is_some() {
@@ -31,6 +35,7 @@ pub fn derive(text: &str, budget: &WorkBudget) -> ContractMethods {
     } else {
         reader.operation_methods()
     };
+
     reader.charge_references(budget);
     reader.finish(methods, dubbo)
 }

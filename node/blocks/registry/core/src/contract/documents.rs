@@ -1,7 +1,7 @@
 //! The documents in which frameworks describe their apps, and where an instance serves them.
 //!
 //! The properties of an instance can move the documents, with the names that Spring Cloud Alibaba
-//! and Spring Boot Admin use. A client chooses these properties. So they change neither the host
+//! and Spring Boot Admin use. Clients control these properties, so they can change neither the host
 //! nor the end of a path.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The properties that may have the context path. No client library sends one by itself.
 const CONTEXT_PATH_PROPERTIES: [&str; 3] =
     ["context-path", "contextPath", "server.servlet.context-path"];
-/// Longer paths in properties are ignored.
+/// The maximum length of a path in a property. Longer ones are ignored.
 const MAX_PATH: usize = 128;
 
 /// A document in which a framework describes its app.
@@ -29,7 +29,7 @@ pub enum ContractDocument {
 }
 
 impl ContractDocument {
-    /// In the order in which a node asks, until one describes the methods.
+    /// All documents, in the order in which a node fetches them until one describes the methods.
     pub const ALL: [Self; 4] = [
         Self::SpringMappings,
         Self::SpringDoc,
@@ -37,7 +37,8 @@ impl ContractDocument {
         Self::ChassisSchemas,
     ];
 
-    /// Verb and usual path of the request for it, which has no body.
+    /// Returns the method and default path of the request for this document. The request has no
+    /// body.
     pub const fn request(self) -> (Method, &'static str) {
         match self {
             Self::SpringMappings => (Method::GET, "/actuator/mappings"),
@@ -60,20 +61,22 @@ pub struct DocumentLocations {
 }
 
 impl DocumentLocations {
-    /// The places of the instance at this URL, whose path is the default context path. `None`: it
-    /// is no URL.
+    /// Derives the locations for the instance at `url`, whose path is the default context path.
+    /// Returns `None` if the URL is invalid.
     pub fn from_url(url: &str, properties: &BTreeMap<String, String>) -> Option<Self> {
         let url: Uri = url.parse().ok()?;
         let scheme = url.scheme_str()?;
         let host = url.host()?;
         let context_path =
             context_path(properties).unwrap_or_else(|| url.path().trim_end_matches('/').to_owned());
+
         let port = properties
             .get("management.port")
             .and_then(|port| port.parse::<u16>().ok());
         let management = port
             .filter(|port| Some(*port) != url.port_u16())
             .map(|port| format!("{scheme}://{host}:{port}"));
+
         let default_root = if management.is_some() {
             ""
         } else {
@@ -88,6 +91,7 @@ impl DocumentLocations {
             "{}{base}/mappings",
             root.strip_suffix(&base).unwrap_or(&root)
         );
+
         Some(Self {
             origin: format!("{scheme}://{}", url.authority()?),
             context_path,
@@ -120,15 +124,17 @@ impl DocumentLocations {
     }
 }
 
-/// The path below which an instance with these properties serves everything.
+/// Returns the path under which an instance with these properties serves everything.
 pub fn context_path(properties: &BTreeMap<String, String>) -> Option<String> {
     CONTEXT_PATH_PROPERTIES
         .iter()
         .find_map(|name| path_property(properties, name))
 }
 
-/// The path in a property, with one slash before each segment. `None`: it could cut off what is
-/// appended to it.
+/// Returns the path in a property, normalized to one slash before each segment.
+///
+/// Returns `None` if it is missing, too long, or has characters that could cut off what is appended
+/// to it.
 fn path_property(properties: &BTreeMap<String, String>, name: &str) -> Option<String> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/-_.~".contains(letter);
     let path = properties

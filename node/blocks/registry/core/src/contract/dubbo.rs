@@ -9,10 +9,11 @@ use super::methods::{ContractMethods, DubboService, MethodParameter, ServiceMeth
 use super::parameters::MAX_PARAMETERS;
 use super::reader::{ContractReader, MethodsTooLarge, text, text_or_empty};
 
-/// In bytes. Every node keeps the labels of a service in memory, so longer ones are left out.
+/// The maximum length of a label, in bytes. Every node keeps the labels of a service in memory, so
+/// longer ones are left out.
 const MAX_LABEL: usize = 256;
 
-/// `None`: this is no Dubbo definition.
+/// Reads the service of a Dubbo definition. Returns `None` for any other document.
 pub fn parse_service(root: &Value) -> Option<DubboService> {
     let interface = text(root, "canonicalName")?;
     let parameters = root.get("parameters").unwrap_or(&Value::Null);
@@ -21,6 +22,7 @@ pub fn parse_service(root: &Value) -> Option<DubboService> {
             .filter(|value| value.len() <= MAX_LABEL)
             .map(str::to_owned)
     };
+
     Some(DubboService {
         interface: (interface.len() <= MAX_LABEL).then(|| interface.to_owned()),
         application: parameter("application"),
@@ -31,12 +33,13 @@ pub fn parse_service(root: &Value) -> Option<DubboService> {
 
 /// Reads the URL of a provider, such as
 /// `dubbo://host:8082/demo.Price?group=g&version=1.0&methods=price,items`. The scheme is its
-/// protocol. `None`: the text is no such URL.
+/// protocol. Returns `None` if the text is not such a URL.
 pub fn parse_url(url: &str) -> Option<ContractMethods> {
     let (scheme, rest) = url.trim().split_once("://")?;
     if !scheme.bytes().all(|letter| letter.is_ascii_alphanumeric()) || rest.contains('\n') {
         return None;
     }
+
     let (address, query) = rest.split_once('?')?;
     let parameter = |name: &str| {
         let (_, value) = query
@@ -57,7 +60,7 @@ pub fn parse_dubbo_metadata(metadata: &BTreeMap<String, String>) -> Option<Contr
     )
 }
 
-/// `length`: of the URL, in bytes.
+/// Derives methods from the parameters of a provider's URL, which is `length` bytes long.
 fn from_parameters(
     parameter: impl Fn(&str) -> Option<String>,
     address: &str,
@@ -73,6 +76,7 @@ fn from_parameters(
     };
     let interface = label("interface").or_else(from_path)?;
     let names = parameter("methods").or_else(|| parameter("interface").map(|_| String::new()))?;
+
     let no_document = Value::Null;
     let mut reader = ContractReader::new(&no_document, length);
     reader.warn("the URL of a Dubbo provider names no parameters and no types".to_owned());
@@ -90,6 +94,7 @@ fn from_parameters(
         .take_while(|method| reader.spend(method).is_ok())
         .collect();
     methods.sort_by(|left, right| left.name.cmp(&right.name));
+
     let [application, group, version] = ["application", "group", "version"].map(label);
     Some(reader.finish(
         methods,
@@ -110,6 +115,7 @@ impl ContractReader<'_> {
             .and_then(Value::as_array)
             .into_iter()
             .flatten();
+
         let mut methods = Vec::new();
         for definition in definitions.filter(|definition| definition.is_object()) {
             let Ok(method) = self.dubbo_method(definition) else {
@@ -136,6 +142,7 @@ impl ContractReader<'_> {
                     java_type: without_spaces(name),
                     detail: String::new(),
                 });
+
         let method = ServiceMethod {
             controller: text_or_empty(self.root, "canonicalName"),
             name: text_or_empty(definition, "name"),
@@ -143,12 +150,14 @@ impl ContractReader<'_> {
             parameters: parameters.collect(),
             ..ServiceMethod::default()
         };
+
         self.spend(&method)?;
         Ok(method)
     }
 }
 
-/// Some versions write `Map<String, Long>`, others `Map<String,Long>`.
+/// Normalizes a generic type name. Some versions write `Map<String, Long>`, others
+/// `Map<String,Long>`.
 pub fn without_spaces(java_type: &str) -> String {
     java_type.replace(", ", ",")
 }

@@ -1,4 +1,4 @@
-//! Which Java type a schema stands for.
+//! Maps schemas to Java types.
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -9,12 +9,14 @@ use super::reader::{ContractReader, MAX_NAME, text};
 const OBJECT: &str = "java.lang.Object";
 
 impl<'a> ContractReader<'a> {
-    /// The type of a schema, or of a Swagger 2 parameter, which has the same fields. References are
-    /// not followed recursively, so the recursion is only as deep as the document is nested.
+    /// Returns the Java type of a schema, or of a Swagger 2 parameter, which has the same fields.
+    /// References are not followed recursively, so the recursion is only as deep as the document is
+    /// nested.
     pub fn java_type(&mut self, schema: &'a Value) -> String {
         if let Some(class) = text(schema, "x-java-class") {
             return without_spaces(class);
         }
+
         let schema = without_null(schema);
         if text(schema, "$ref").is_some() {
             return self.referred_class(schema);
@@ -26,6 +28,7 @@ impl<'a> ContractReader<'a> {
                 OBJECT.to_owned()
             };
         }
+
         let format = text(schema, "format").unwrap_or_default();
         match (type_name(schema), format) {
             ("array", _) => {
@@ -46,7 +49,7 @@ impl<'a> ContractReader<'a> {
         }
     }
 
-    /// The class that the definition names, or the name of the definition.
+    /// Returns the class that the referenced definition names, or else the name of the definition.
     fn referred_class(&mut self, reference: &'a Value) -> String {
         let Some(definition) = self.resolve(reference) else {
             return OBJECT.to_owned();
@@ -54,6 +57,7 @@ impl<'a> ContractReader<'a> {
         if let Some(class) = text(definition, "x-java-class") {
             return without_spaces(class);
         }
+
         // Titles are free texts; only some are names of classes.
         let is_class = |title: &&str| {
             title.len() <= MAX_NAME
@@ -64,6 +68,7 @@ impl<'a> ContractReader<'a> {
         if let Some(title) = text(definition, "title").filter(is_class) {
             return title.to_owned();
         }
+
         let last = text(reference, "$ref")
             .and_then(|path| path.rsplit(['/', '#']).next())
             .unwrap_or_default();
@@ -91,7 +96,8 @@ pub fn primitive(class: &str) -> Option<&'static str> {
     })
 }
 
-/// OpenAPI 3.1 writes an optional value as `anyOf` its schema and `null`. This returns that schema.
+/// Unwraps the schema of an optional value, which OpenAPI 3.1 writes as `anyOf` that schema and
+/// `null`.
 pub fn without_null(schema: &Value) -> &Value {
     match schema
         .get("anyOf")

@@ -1,8 +1,8 @@
-//! The contract that a running instance tells when a node asks for it.
+//! Contracts that a node fetches from running instances.
 //!
-//! It is never stored in the registry. The catalogue reads it like a large row, whose key says
-//! which instances to ask ([`ContractQuery`]). The node then asks them for the documents of
-//! usual frameworks ([`ContractDocument`]), and reads the responses ([`LearnedContract`]).
+//! They are never stored in the registry. The catalogue reads one like a large row, whose key names
+//! the instances to query ([`ContractQuery`]). The node then fetches the documents of common
+//! frameworks from them ([`ContractDocument`]), and parses the responses ([`LearnedContract`]).
 
 use std::collections::BTreeMap;
 
@@ -20,25 +20,25 @@ use crate::document::{self, MAX_DOCUMENT};
 use crate::draft::encode;
 use crate::keys::{self, RegistryTable, RowKey};
 
-/// The longest answer of an instance that is read, in bytes.
+/// The maximum size of a response from an instance, in bytes.
 pub const MAX_LEARNED_BYTES: usize = 4 * MAX_DOCUMENT;
-/// Further contracts of one instance are left out.
+/// The maximum number of contracts read from one instance.
 const MAX_CONTRACTS: usize = 200;
 
-/// Which instances of a service a node asks for their contract. The first one that has methods
-/// counts.
+/// A request for a service's contract, with the instances to fetch it from. The first instance that
+/// reports methods is used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContractQuery {
     /// Domain, project, environment, application and name.
     pub service: [String; 5],
-    /// The newest instance comes first.
+    /// The instances to query, newest first.
     pub sources: Vec<ContractSource>,
 }
 
-/// An instance that can be asked.
+/// An instance from which a contract can be fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContractSource {
-    /// The app of the node with this id. That node asks it.
+    /// The app of the node with this id. That node fetches the contract.
     Node(String),
     /// A program that has registered itself.
     Instance {
@@ -57,7 +57,8 @@ impl ContractQuery {
         )
     }
 
-    /// The question in the key of a large row. `None`: replicas store the row with this key.
+    /// Decodes the query from the key of a large row. Returns `None` for the key of an ordinary
+    /// stored row.
     pub fn from_key(key: &[u8]) -> Option<Self> {
         if key.first() != Some(&(RegistryTable::LearnedMethods as u8)) {
             return None;
@@ -66,17 +67,17 @@ impl ContractQuery {
     }
 }
 
-/// The row that answers a [`ContractQuery`].
+/// The row that holds the result of a [`ContractQuery`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct LearnedMethods {
-    /// From the mappings of Spring. Their paths lack the context path.
+    /// The methods from Spring's mappings. Their paths omit the context path.
     pub handlers: Vec<ServiceMethod>,
-    /// What only other documents have.
+    /// The methods that only other documents describe.
     pub described: Vec<ServiceMethod>,
     pub warnings: Vec<String>,
 }
 
-/// What one instance has told so far. Reading takes long, as for a contract that is uploaded.
+/// The methods collected from one instance so far. Parsing is as slow as for an uploaded contract.
 #[derive(Debug, Default)]
 pub struct LearnedContract {
     handlers: Vec<ServiceMethod>,
@@ -87,12 +88,13 @@ pub struct LearnedContract {
 }
 
 impl LearnedContract {
-    /// Reads the body of a successful answer. One that is no such document is ignored: some apps
-    /// answer every path.
+    /// Parses the body of a successful response. A body that is not the expected document is
+    /// ignored, because some apps respond to every path.
     pub fn read(&mut self, kind: ContractDocument, body: Bytes, budget: &WorkBudget) {
         let Ok(text) = std::str::from_utf8(&body) else {
             return;
         };
+
         match kind {
             ContractDocument::SpringMappings => return self.read_mappings(text, budget),
             ContractDocument::SpringDoc | ContractDocument::OpenApi => {
@@ -114,6 +116,7 @@ impl LearnedContract {
                 }
             }
         }
+
         if !self.described.is_empty() {
             self.description = Some((kind, body));
         }
@@ -135,15 +138,17 @@ impl LearnedContract {
         if methods.is_empty() {
             return;
         }
+
         self.warnings.extend(warnings);
         if kind == ContractDocument::SpringDoc && self.handlers.is_empty() {
             self.warnings.push(
                 "the classes are unknown: the app does not expose /actuator/mappings".to_owned(),
             );
         }
+
         for mut method in methods {
             clear_generated_names(&mut method);
-            // A tag is no class.
+            // A name without a package is a tag, not a class.
             if !method.controller.contains('.') {
                 method.controller.clear();
             }
@@ -159,21 +164,23 @@ impl LearnedContract {
         self.description.is_some()
     }
 
-    /// The response to [`ContractDocument::ChassisSchemas`] for the app with this name. `None`: the
-    /// app has no OpenAPI document. Spring's mappings do not say where a request has its
-    /// parameters.
+    /// Builds the [`ContractDocument::ChassisSchemas`] response for the app with this name.
+    ///
+    /// Returns `None` if the app has no OpenAPI document. Spring's mappings are not enough: they do
+    /// not say where a request carries its parameters.
     pub fn for_chassis(&self, name: &str, budget: &WorkBudget) -> Option<Bytes> {
         let (kind, body) = self.description.as_ref()?;
         if *kind == ContractDocument::ChassisSchemas {
             return Some(body.clone());
         }
+
         let tree = document::read(std::str::from_utf8(body).ok()?, budget).ok()?;
         let contract = ContractReader::new(&tree.root, body.len()).chassis_contract(name);
         Some(encode(&BTreeMap::from([(name, contract.to_string())])))
     }
 
-    /// The value of the row that answers a [`ContractQuery`]. `None`: the instance has told no
-    /// method.
+    /// Encodes the result row of a [`ContractQuery`]. Returns `None` if the instance reported no
+    /// methods.
     pub fn into_row(self) -> Option<Bytes> {
         let PairedMethods {
             paired: mut handlers,
@@ -184,6 +191,7 @@ impl LearnedContract {
         // Spring lists all its handlers. So a further method without a class is one of them under
         // another path.
         described.retain(|method| handlers.is_empty() || !method.controller.is_empty());
+
         let has_methods = !handlers.is_empty() || !described.is_empty();
         has_methods.then(|| {
             encode(&LearnedMethods {

@@ -1,23 +1,23 @@
-//! What is derived from a contract, as its row holds it.
+//! The stored form of the methods derived from a contract.
 
 use serde::{Deserialize, Serialize};
 
-/// What is derived from one contract.
+/// The methods and metadata derived from one contract.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContractMethods {
     pub methods: Vec<ServiceMethod>,
-    /// If the contract is a Dubbo definition.
+    /// The Dubbo service, if the contract is a Dubbo definition.
     pub dubbo: Option<DubboService>,
     /// What is missing in the methods, and why.
     pub warnings: Vec<String>,
-    /// Bytes that the methods take as JSON.
+    /// The size of the methods as JSON, in bytes.
     pub size: usize,
 }
 
-/// What a Dubbo definition says of its service.
+/// The identity of a service in a Dubbo definition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DubboService {
-    /// The name of the Java interface. `None`: it is too long.
+    /// The name of the Java interface, or `None` if it is too long.
     pub interface: Option<String>,
     pub application: Option<String>,
     pub group: Option<String>,
@@ -26,9 +26,9 @@ pub struct DubboService {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceMethod {
-    /// The class or interface. Empty: the contract names none, and the schema id is used.
+    /// The class or interface. If the contract names none, this is empty and the schema id is used.
     pub controller: String,
-    /// Empty: the contract names none.
+    /// The method's name, or empty if the contract has none.
     pub name: String,
     pub detail: String,
     pub parameters: Vec<MethodParameter>,

@@ -1,5 +1,5 @@
-//! Tells true names of classes and methods from those that a generator of contracts has made up,
-//! and replaces the latter. A name that is not known stays empty.
+//! Detects class and method names that a contract generator invented, and replaces them with the
+//! true ones. An unknown name stays empty.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ const MAX_METHODS_PER_PATH: usize = 16;
 /// How many segments a context path may have.
 const MAX_CONTEXT_DEPTH: usize = 4;
 
-/// Removes names that are not those of the program. Returns whether the method lacks a name because
+/// Removes names that a generator invented. Returns whether the method lacks a name because
 /// of its contract.
 ///
 /// Spring Cloud Huawei writes the path in place of the method's name. springdoc writes the tag
@@ -28,6 +28,7 @@ pub fn clear_generated_names(method: &mut ServiceMethod) -> bool {
         }
         return true;
     }
+
     let is_label = method.controller.contains(['-', ' ']);
     if method.controller.ends_with("-controller") {
         method.name = name_stem(&method.name).to_owned();
@@ -41,16 +42,17 @@ pub fn clear_generated_names(method: &mut ServiceMethod) -> bool {
 /// Two lists of the same methods, paired by path and verb.
 #[derive(Debug, Default)]
 pub struct PairedMethods {
-    /// With true names, and with the descriptions of their counterparts.
+    /// The methods in both lists, with their true names and their descriptions.
     pub paired: Vec<ServiceMethod>,
-    /// With true names, and without a counterpart.
+    /// The methods that have true names, but no described counterpart.
     pub only_named: Vec<ServiceMethod>,
-    /// Described, and without a counterpart.
+    /// The described methods that have no named counterpart.
     pub only_described: Vec<ServiceMethod>,
 }
 
-/// Finds the true names for methods of a contract. Texts are moved, so the result is not larger
-/// than the two lists.
+/// Pairs the `described` methods of a contract with the `named` ones, which have the true names.
+///
+/// Strings are moved rather than copied, so the result is no larger than the two lists.
 pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) -> PairedMethods {
     let mut by_path: BTreeMap<String, Vec<(ServiceMethod, bool)>> = BTreeMap::new();
     let context = infer_context_path(&described, &named).to_owned();
@@ -61,6 +63,7 @@ pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) ->
             .or_default()
             .push((method, false));
     }
+
     let mut result = PairedMethods::default();
     for mut method in named {
         let mut is_paired = false;
@@ -84,6 +87,7 @@ pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) ->
                 }
             }
         }
+
         let list = if is_paired {
             &mut result.paired
         } else {
@@ -91,6 +95,7 @@ pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) ->
         };
         list.push(method);
     }
+
     result.only_described = by_path
         .into_values()
         .flatten()
@@ -100,8 +105,10 @@ pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) ->
     result
 }
 
-/// The context path, which contracts have and the mappings of Spring lack: the common beginning of
-/// all described paths without which most of them have a counterpart.
+/// Infers the context path, which contracts include and Spring's mappings omit.
+///
+/// It is the common prefix of all described paths whose removal gives the most of them a
+/// counterpart.
 fn infer_context_path<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod]) -> &'d str {
     let named_paths: BTreeSet<&str> = named
         .iter()
@@ -116,6 +123,7 @@ fn infer_context_path<'d>(described: &'d [ServiceMethod], named: &[ServiceMethod
             .map(|suffix| Some(usize::from(named_paths.contains(suffix?))))
             .sum()
     };
+
     let first = described.first().map_or("", first_path);
     let prefixes = first
         .match_indices('/')
@@ -137,8 +145,10 @@ fn accepts(method: &ServiceMethod, verb: &str) -> bool {
         .any(|accepted| accepted == verb || accepted == ANY_VERB)
 }
 
+/// Moves descriptions, type arguments and parameter names from `described` into `method`.
+///
 /// A contract leaves out some parameters, and lists the body last. So a parameter gets a name only
-/// if both lists have equally many of its type, and the body is none of them.
+/// if both lists have equally many of its type, and the body is not among them.
 fn take_descriptions(method: &mut ServiceMethod, described: &mut ServiceMethod) {
     if method.detail.is_empty() {
         method.detail = take(&mut described.detail);
@@ -146,6 +156,7 @@ fn take_descriptions(method: &mut ServiceMethod, described: &mut ServiceMethod) 
     if method.return_detail.is_empty() {
         method.return_detail = take(&mut described.return_detail);
     }
+
     // A contract that knows the class also knows the true type arguments.
     let has_true_types = described.controller == method.controller;
     let add_type_arguments = |target: &mut String, other: &mut String| {
@@ -158,6 +169,7 @@ fn take_descriptions(method: &mut ServiceMethod, described: &mut ServiceMethod) 
         }
     };
     add_type_arguments(&mut method.return_type, &mut described.return_type);
+
     let mut others = group_by_type(&mut described.parameters);
     for (java_type, target) in group_by_type(&mut method.parameters) {
         let others = others.remove(&java_type).unwrap_or_default();

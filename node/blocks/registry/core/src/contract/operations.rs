@@ -19,7 +19,7 @@ pub const VERBS: [(&str, &str); 8] = [
 ];
 /// The verb of a method that accepts all verbs.
 pub const ANY_VERB: &str = "ALL";
-/// Further responses of an operation are ignored.
+/// The maximum number of responses read for one operation.
 const MAX_RESPONSES: usize = 100;
 
 impl<'a> ContractReader<'a> {
@@ -31,6 +31,7 @@ impl<'a> ContractReader<'a> {
             );
             return Vec::new();
         };
+
         let base = base_path(self.root);
         let mut methods = Vec::new();
         for (path, item) in paths.iter().filter(|(path, _)| !path.starts_with("x-")) {
@@ -73,10 +74,11 @@ impl<'a> ContractReader<'a> {
             method.parameters = self.parameters(item, operation)?;
             methods.push(method);
         }
+
         Ok(merge_unrestricted(methods))
     }
 
-    /// Type and description of the response to a successful call.
+    /// Returns the Java type and the description of an operation's success response.
     fn return_value(&mut self, operation: &'a Value) -> (String, String) {
         let response = self.success_response(operation);
         let schema = response
@@ -90,7 +92,7 @@ impl<'a> ContractReader<'a> {
         )
     }
 
-    /// The response to a successful call.
+    /// Finds an operation's success response: the lowest 2xx code, then `2XX`, then `default`.
     pub fn success_response(&mut self, operation: &'a Value) -> Option<&'a Value> {
         let responses = operation
             .get("responses")
@@ -104,6 +106,7 @@ impl<'a> ContractReader<'a> {
             b"default" => Some(301),
             _ => None,
         };
+
         let best = responses
             .filter_map(|(code, response)| Some((rank(code)?, response)))
             .min_by_key(|(rank, _)| *rank);
@@ -111,7 +114,7 @@ impl<'a> ContractReader<'a> {
     }
 }
 
-/// The media type and the schema of a response. In Swagger 2, the media type is empty.
+/// Returns the media type and the schema of a response. In Swagger 2, the media type is empty.
 pub fn response_content(response: &Value) -> Option<(&str, &Value)> {
     let content = match response.get("content") {
         Some(content) => main_content(content),
@@ -120,7 +123,7 @@ pub fn response_content(response: &Value) -> Option<(&str, &Value)> {
     content.filter(|(_, schema)| schema.is_object())
 }
 
-/// The prefix of every path, without a slash at its end.
+/// Returns the prefix of every path, without a trailing slash.
 pub fn base_path(root: &Value) -> String {
     let server = || text(root.get("servers")?.get(0)?, "url");
     let base = match text(root, "basePath").or_else(server).unwrap_or_default() {
@@ -131,6 +134,7 @@ pub fn base_path(root: &Value) -> String {
             .map_or("", |(_, path)| path),
         path => path,
     };
+
     let base = base.trim_matches('/');
     if base.is_empty() {
         String::new()
@@ -139,7 +143,7 @@ pub fn base_path(root: &Value) -> String {
     }
 }
 
-/// The class that declares the method. Empty: the contract does not say.
+/// Returns the class that declares the method, or an empty string if the contract does not say.
 fn controller<'v>(root: &'v Value, item: &'v Value, operation: &'v Value) -> &'v str {
     let declared = [operation, item]
         .into_iter()
@@ -151,6 +155,7 @@ fn controller<'v>(root: &'v Value, item: &'v Value, operation: &'v Value) -> &'v
             .filter(|class| !class.is_empty())
     };
     let tag = || operation.get("tags")?.get(0)?.as_str();
+
     let class_name = declared
         .or_else(title)
         .or_else(|| text(info, "x-java-interface").map(plain_class))
@@ -158,6 +163,8 @@ fn controller<'v>(root: &'v Value, item: &'v Value, operation: &'v Value) -> &'v
     class_name.unwrap_or_default()
 }
 
+/// Extracts the class name from a generated interface name.
+///
 /// The registry client of ServiceComb generates interfaces
 /// `cse.gen.<app>.<service>.<schema>.<Class>Intf`, which exist nowhere else.
 fn plain_class(interface: &str) -> &str {
@@ -169,7 +176,7 @@ fn plain_class(interface: &str) -> &str {
         .unwrap_or(interface)
 }
 
-/// The name of the method. Empty: the operation has none.
+/// Returns the method name, which is empty if the operation has none.
 ///
 /// FastAPI appends path and verb to the name of the function: `read_items__id__get` is `read` at
 /// `GET /items/{id}`.
@@ -184,10 +191,11 @@ pub fn method_name<'v>(operation: &'v Value, path: &str) -> &'v str {
     function().filter(|name| !name.is_empty()).unwrap_or(id)
 }
 
-/// `/a/{id}` for `/a/{id:[0-9]{3}}`.
+/// Strips the patterns from path variables: `/a/{id:[0-9]{3}}` becomes `/a/{id}`.
 pub fn without_patterns(path: &str) -> String {
     let (mut plain, mut depth, mut in_pattern) =
         (String::with_capacity(path.len()), 0_usize, false);
+
     for letter in path.chars() {
         match letter {
             '{' => depth += 1,
@@ -203,8 +211,8 @@ pub fn without_patterns(path: &str) -> String {
     plain
 }
 
-/// Frameworks describe a mapping without a verb as one operation for each verb. This merges them
-/// into one method.
+/// Merges the operations of a mapping without a verb into one method. Frameworks describe such a
+/// mapping as one operation per verb.
 fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     // The mappings of the frameworks do not include TRACE.
     let verb_count = VERBS.len() - 1;
@@ -215,6 +223,7 @@ fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     else {
         return methods;
     };
+
     let stem = name_stem(&first.name);
     let types = |method: &ServiceMethod| {
         method
@@ -248,8 +257,8 @@ fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
     methods
 }
 
-/// Names of such operations differ at their ends: `echo`, `echo_1`, or `echoUsingGET`,
-/// `echoUsingPOST_1`.
+/// Strips the suffix that generators add to keep operation names unique: `echo_1`, `echoUsingGET`
+/// and `echoUsingPOST_1` all become `echo`.
 pub fn name_stem(name: &str) -> &str {
     let plain = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     let name = plain

@@ -8,7 +8,7 @@ use super::java_types::primitive;
 use super::methods::MethodParameter;
 use super::reader::{ContractReader, MethodsTooLarge, text, text_or_empty};
 
-/// No Java method has more.
+/// The maximum number of parameters of a Java method.
 pub const MAX_PARAMETERS: usize = 255;
 /// The name of a body for which the contract has none.
 pub const UNNAMED_BODY: &str = "body";
@@ -16,7 +16,7 @@ pub const FORM_MEDIA_TYPES: [&str; 2] =
     ["multipart/form-data", "application/x-www-form-urlencoded"];
 
 impl<'a> ContractReader<'a> {
-    /// The parameters of a method. The body of OpenAPI 3 comes last.
+    /// Derives the parameters of a method. The body of OpenAPI 3 comes last.
     pub fn parameters(
         &mut self,
         path: &'a Value,
@@ -36,14 +36,15 @@ impl<'a> ContractReader<'a> {
             let java_type = self.parameter_type(parameter);
             self.add_parameter(name, java_type, parameter, &mut parameters)?;
         }
+
         if let Some(body) = operation.get("requestBody").filter(|body| body.is_object()) {
             self.add_body(operation, body, &mut parameters)?;
         }
         Ok(parameters)
     }
 
-    /// The parameters of the path and then those of the operation, which replace the former if they
-    /// have the same name and place.
+    /// Returns the parameters of the path, then those of the operation. The latter override any
+    /// with the same name and location.
     pub fn declared_parameters(&mut self, path: &'a Value, operation: &'a Value) -> Vec<&'a Value> {
         let declared_in = |owner: &'a Value| {
             owner
@@ -52,6 +53,7 @@ impl<'a> ContractReader<'a> {
                 .into_iter()
                 .flatten()
         };
+
         let mut merged: Vec<&'a Value> = Vec::new();
         let mut positions = BTreeMap::new();
         for parameter in declared_in(path)
@@ -63,6 +65,7 @@ impl<'a> ContractReader<'a> {
             if !parameter.is_object() {
                 continue;
             }
+
             let next = merged.len();
             let key = text(parameter, "name").map(|name| (name, text(parameter, "in")));
             let index = key.map_or(next, |key| *positions.entry(key).or_insert(next));
@@ -92,8 +95,8 @@ impl<'a> ContractReader<'a> {
         Ok(())
     }
 
-    /// The type of a field of a wrapper. The chassis describes `int` and `Integer` alike, and the
-    /// former is usual.
+    /// Returns the type of a wrapper's field. The chassis describes `int` and `Integer` alike, so
+    /// this prefers the more common primitive.
     fn argument_type(&mut self, field: &'a Value) -> String {
         let class = self.java_type(field);
         let is_class = field["nullable"] == true
@@ -117,6 +120,7 @@ impl<'a> ContractReader<'a> {
             ));
             return Ok(());
         }
+
         let name = if name.is_empty() {
             format!("arg{}", parameters.len())
         } else {
@@ -127,12 +131,14 @@ impl<'a> ContractReader<'a> {
             java_type,
             detail: text_or_empty(definition, "description"),
         };
+
         self.spend(&parameter)?;
         parameters.push(parameter);
         Ok(())
     }
 
-    /// In Swagger 2 the type is in the parameter itself, except for the body.
+    /// Returns the Java type of a parameter. In Swagger 2 the type is in the parameter itself,
+    /// except for the body.
     fn parameter_type(&mut self, parameter: &'a Value) -> String {
         let content = parameter
             .get("content")
@@ -146,7 +152,7 @@ impl<'a> ContractReader<'a> {
         self.java_type(schema.unwrap_or(parameter))
     }
 
-    /// A form or a wrapper has a parameter for each of its fields.
+    /// Adds the request body as a parameter. A form or a wrapper adds one for each of its fields.
     fn add_body(
         &mut self,
         operation: &'a Value,
@@ -162,6 +168,7 @@ impl<'a> ContractReader<'a> {
         let name = text(body, "x-name")
             .or_else(|| text(body, codegen_key))
             .or_else(|| text(operation, codegen_key));
+
         if (FORM_MEDIA_TYPES.contains(&media)
             || is_wrapper(operation, name.unwrap_or_default(), schema))
             && let Some(fields) = self.fields(schema)
@@ -171,6 +178,7 @@ impl<'a> ContractReader<'a> {
                 false => self.add_fields(fields, Self::argument_type, parameters),
             };
         }
+
         let java_type = if text(body, "x-java-class").is_some() {
             self.java_type(body)
         } else {
@@ -180,8 +188,8 @@ impl<'a> ContractReader<'a> {
     }
 }
 
-/// Java Chassis sends the arguments of `add(a, b)` as one body. This body and its schema have the
-/// name `addBody`.
+/// Returns whether a body only wraps the method's arguments. Java Chassis sends those of
+/// `add(a, b)` as one body, and names both it and its schema `addBody`.
 fn is_wrapper(operation: &Value, name: &str, schema: &Value) -> bool {
     let definition = || text(schema, "$ref").and_then(|reference| reference.rsplit('/').next());
     name.strip_suffix("Body")
@@ -189,8 +197,8 @@ fn is_wrapper(operation: &Value, name: &str, schema: &Value) -> bool {
         && definition() == Some(name)
 }
 
-/// The media type and the schema that count in a `content` of OpenAPI 3: those of JSON, or else the
-/// first ones.
+/// Picks the media type and the schema from an OpenAPI 3 `content`: JSON if present, otherwise the
+/// first.
 pub fn main_content(content: &Value) -> Option<(&str, &Value)> {
     let content = content.as_object()?;
     let (media, described) = content

@@ -1,4 +1,4 @@
-//! What all formats of contracts share: the limit of memory, warnings, and references within the
+//! Logic shared by all contract formats: the memory limit, warnings, and references within the
 //! document (JSON Pointer, RFC 6901, section 6).
 
 use std::collections::BTreeSet;
@@ -10,35 +10,36 @@ use serde_json::Value;
 
 use super::methods::{ContractMethods, DubboService, ServiceMethod};
 
-/// More warnings of one contract are left out.
+/// The maximum number of warnings for one contract.
 const MAX_WARNINGS: usize = 10;
-/// Longer references count as broken, and longer titles do not count as names of classes.
+/// The maximum length of a name. A longer reference counts as broken, and a longer title is not
+/// used as a class name.
 pub const MAX_NAME: usize = 1024;
 /// How many references are followed in a row. A longer chain counts as a cycle.
 const MAX_REFERENCE_CHAIN: usize = 8;
-/// The limit for one contract. Further references count as broken, because many methods can share a
-/// long list.
+/// The maximum number of references followed in one contract. Further references count as broken,
+/// because many methods can share a long list.
 const MAX_REFERENCES: usize = 100_000;
-/// The steps to follow a reference of any length.
+/// The budget cost of following one reference of any length.
 const REFERENCE_STEPS: u64 = 4 * MAX_NAME as u64;
 
 /// The methods would take more memory than a contract of this length may.
 pub struct MethodsTooLarge;
 
-/// A contract while its methods are derived.
+/// The state for deriving methods from one contract.
 pub struct ContractReader<'a> {
     pub root: &'a Value,
-    /// Bytes that the methods may take as JSON.
+    /// The maximum size of the methods as JSON, in bytes.
     limit: usize,
     spent: usize,
-    /// References that were followed.
+    /// The number of references followed so far.
     followed: usize,
     /// What is left out so far, and why.
     pub warnings: BTreeSet<String>,
 }
 
 impl<'a> ContractReader<'a> {
-    /// `length`: of the contract's text, in bytes.
+    /// Creates a reader for a contract whose text is `length` bytes long.
     pub fn new(root: &'a Value, length: usize) -> Self {
         Self {
             root,
@@ -49,13 +50,13 @@ impl<'a> ContractReader<'a> {
         }
     }
 
-    /// Pays for the references that were followed. The budget keeps its error, so no further
-    /// contract is read.
+    /// Charges `budget` for the references that were followed. The budget keeps its error, so no
+    /// further contract is read.
     pub fn charge_references(&self, budget: &WorkBudget) {
         let _ = budget.spend(self.followed.min(MAX_REFERENCES) as u64 * REFERENCE_STEPS);
     }
 
-    /// The result, with the warnings that were collected.
+    /// Builds the result, with the warnings that were collected.
     pub fn finish(
         self,
         methods: Vec<ServiceMethod>,
@@ -70,9 +71,9 @@ impl<'a> ContractReader<'a> {
         }
     }
 
-    /// Adds a part to the size of the methods.
+    /// Counts `part` towards the size of the methods, and fails if that would exceed the limit.
     pub fn spend(&mut self, part: &impl Serialize) -> Result<(), MethodsTooLarge> {
-        // The parts are structs of texts, which JSON can always hold.
+        // The parts are structs of strings, so serialization cannot fail.
         let size = serde_json::to_vec(part).expect("methods are JSON").len();
         if size > self.limit - self.spent {
             self.warn(format!(
@@ -81,6 +82,7 @@ impl<'a> ContractReader<'a> {
             ));
             return Err(MethodsTooLarge);
         }
+
         self.spent += size;
         Ok(())
     }
@@ -91,8 +93,8 @@ impl<'a> ContractReader<'a> {
         }
     }
 
-    /// The value itself or, if it is a reference, what it refers to. `None`: the reference is
-    /// broken.
+    /// Follows `value` if it is a reference, and otherwise returns it. Returns `None` for a broken
+    /// reference.
     pub fn resolve(&mut self, value: &'a Value) -> Option<&'a Value> {
         let mut current = value;
         for _ in 0..MAX_REFERENCE_CHAIN {
@@ -111,6 +113,7 @@ impl<'a> ContractReader<'a> {
                 None => break,
             }
         }
+
         let reference: String = text(value, "$ref")
             .unwrap_or_default()
             .chars()
@@ -131,12 +134,12 @@ impl<'a> ContractReader<'a> {
     }
 }
 
-/// The text in a field of an object. `None`: it is absent, empty, or something else than a text.
+/// Returns a string field of an object, or `None` if it is absent, empty or not a string.
 pub fn text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
     value.get(field)?.as_str().filter(|text| !text.is_empty())
 }
 
-/// As [`text`], or an empty one.
+/// Returns a copy of a string field, or an empty string if there is none.
 pub fn text_or_empty(value: &Value, field: &str) -> String {
     text(value, field).unwrap_or_default().to_owned()
 }

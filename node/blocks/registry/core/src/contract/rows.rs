@@ -8,7 +8,7 @@ use super::methods::{ContractMethods, DubboService};
 use crate::draft::{Draft, encode};
 use crate::keys::{RegistryTable, RowKey};
 
-/// The rows that belong to the text of a contract.
+/// Derives a contract's methods, and returns the writes that store them.
 pub fn derived_rows(digest: &str, text: &str, budget: &WorkBudget) -> Vec<RowWrite> {
     let derived = derive(text, budget);
     let dubbo = derived
@@ -16,6 +16,7 @@ pub fn derived_rows(digest: &str, text: &str, budget: &WorkBudget) -> Vec<RowWri
         .as_ref()
         .map(|dubbo| (dubbo_key(digest).bytes().clone(), encode(dubbo)));
     let methods = (methods_key(digest).bytes().clone(), encode(&derived));
+
     dubbo
         .into_iter()
         .chain([methods])
@@ -23,18 +24,18 @@ pub fn derived_rows(digest: &str, text: &str, budget: &WorkBudget) -> Vec<RowWri
         .collect()
 }
 
-/// Call this whenever the text of a contract is deleted.
+/// Deletes the rows derived from a contract. Call this whenever its text is deleted.
 pub fn delete_derived_rows(digest: &str, draft: &mut Draft<'_>) {
     draft.delete(&dubbo_key(digest));
     draft.delete(&methods_key(digest));
 }
 
-/// What the contract says of its service, if it is a Dubbo definition.
+/// Returns the key of a contract's Dubbo service. The row exists only for a Dubbo definition.
 pub fn dubbo_key(digest: &str) -> RowKey<DubboService> {
     RowKey::new(RegistryTable::DubboService, &[digest])
 }
 
-/// What is derived from the contract with this digest.
+/// Returns the key of the methods derived from the contract with this digest.
 pub fn methods_key(digest: &str) -> RowKey<ContractMethods> {
     RowKey::new(RegistryTable::ContractMethods, &[digest])
 }

@@ -1,6 +1,6 @@
-//! Methods of a Spring Boot app, from its response to `GET /actuator/mappings` (Spring Boot Actuator
-//! REST API, "Mappings"). It has the true classes, methods and types, without type arguments and
-//! without names of parameters.
+//! Methods of a Spring Boot app, from its response to `GET /actuator/mappings` (Spring Boot
+//! Actuator REST API, "Mappings"). It has the true classes, methods and types, without type
+//! arguments and without names of parameters.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use super::operations::{ANY_VERB, without_patterns};
 use super::parameters::MAX_PARAMETERS;
 use super::reader::{ContractReader, text};
 
-/// Libraries add controllers of these packages to an app.
+/// The class name prefixes of the controllers that libraries add to an app.
 const LIBRARIES: [&str; 6] = [
     "org.springframework.boot.",
     "org.springframework.cloud.",
@@ -49,7 +49,8 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-/// `None`: no method of the app's own controllers handles this mapping.
+/// Converts a mapping to a method. Returns `None` unless one of the app's own controllers handles
+/// it.
 fn parse_mapping(mapping: &Value) -> Option<ServiceMethod> {
     let (method, conditions) = (
         &mapping["details"]["handlerMethod"],
@@ -57,6 +58,7 @@ fn parse_mapping(mapping: &Value) -> Option<ServiceMethod> {
     );
     let class = text(method, "className")
         .filter(|class| !LIBRARIES.iter().any(|name| class.starts_with(name)))?;
+
     let (mut arguments, mut result) = text(method, "descriptor")?
         .strip_prefix('(')?
         .split_once(')')?;
@@ -72,6 +74,7 @@ fn parse_mapping(mapping: &Value) -> Option<ServiceMethod> {
             detail: String::new(),
         });
     }
+
     let verbs: Vec<String> = texts(&conditions["methods"]).map(str::to_owned).collect();
     Some(ServiceMethod {
         controller: class.to_owned(),
@@ -108,6 +111,7 @@ fn take_type(descriptor: &mut &str) -> Option<String> {
         "V" => ("void", rest),
         _ => return None,
     };
+
     *descriptor = rest;
     Some(name.replace('/', ".") + &"[]".repeat(whole.len() - element.len()))
 }

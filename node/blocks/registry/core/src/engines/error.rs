@@ -6,8 +6,8 @@ use serde_json::json;
 
 use crate::response::{Failure, HandlerResponse};
 
-/// Errors that have a code of their own at Huawei. Clients decide by it, for example that an engine
-/// is gone. All other errors have the codes of the registry API.
+/// The errors for which Huawei has its own code. Clients act on it, for example to detect that an
+/// engine is gone. All other errors use the codes of the registry API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EngineErrorCode {
     NameTaken,
@@ -55,7 +55,7 @@ fn failure(status: StatusCode, code: &str, message: &str) -> Failure {
     Failure::Response(Box::new(HandlerResponse::json_with(status, &body)))
 }
 
-/// As the registry API writes them.
+/// An error body in the format of the registry API.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RegistryErrorBody {
@@ -65,8 +65,8 @@ struct RegistryErrorBody {
     detail: String,
 }
 
-/// Converts an error of the registry API to this API. So handlers can use the registry's checks as
-/// they are.
+/// Converts an error of the registry API to this API's format, so that handlers can reuse the
+/// registry's checks.
 pub fn convert_failure(error: Failure) -> Failure {
     let Failure::Response(response) = &error else {
         return error;
@@ -74,6 +74,7 @@ pub fn convert_failure(error: Failure) -> Failure {
     let Ok(body) = serde_json::from_slice(&response.body) else {
         return error;
     };
+
     let RegistryErrorBody {
         error_code,
         error_message,

@@ -1,4 +1,5 @@
-//! Jobs: what was done with an engine. Here a job is finished before its request is answered.
+//! Jobs, which record the operations on an engine. Here a job finishes before the response to its
+//! request is sent.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -33,12 +34,13 @@ pub fn finish(
         "context": null,
         "tasks": [],
     });
+
     draft.put(&rows::job_key(&id, engine.last_job), &job);
     draft.put(&rows::engine_key(&id), &engine);
     last_job_response(&engine)
 }
 
-/// The account that calls.
+/// Returns the name of the calling account.
 pub fn caller_name(call: &Call<'_>) -> Option<String> {
     call.access
         .caller
@@ -68,6 +70,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         Ok(number) => draft.get(&rows::job_key(&engine.id(), number))?,
         Err(_) => None,
     };
+
     let unknown = || {
         EngineError::new(
             EngineErrorCode::UnknownJob,
@@ -83,8 +86,8 @@ struct ActionBody {
     action: String,
 }
 
-/// `PUT engines/{id}/actions`: `Retry` repeats a failed job. No job fails here, so the response names
-/// the last one.
+/// `PUT engines/{id}/actions`: `Retry` repeats a failed job. No job fails here, so the response
+/// names the last one.
 pub fn retry(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
     let ActionBody { action } = input::parse_body(call, MAX_BODY)?;
@@ -98,5 +101,6 @@ pub fn retry(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         )
         .into());
     }
+
     Ok(last_job_response(&engine))
 }

@@ -1,4 +1,4 @@
-//! Creates and deletes engines. Refuses all other changes, and says why.
+//! Creates and deletes engines. Refuses all other changes, with a reason.
 
 use serde::Deserialize;
 
@@ -13,7 +13,8 @@ use crate::response::{Failure, Handled};
 use crate::v4::input::{self, MAX_BODY};
 use crate::v4::validate;
 
-/// Clients of the original cloud also send networks, zones and payment, which are ignored.
+/// The body of a request to create an engine. Clients of Huawei's cloud also send networks, zones
+/// and payment, which are ignored.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct NewEngine {
@@ -37,6 +38,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: NewEngine = input::parse_body(call, MAX_BODY)?;
     validate_new_engine(&body, call)?;
     call.access.check_domain(&body.name)?;
+
     let key = rows::engine_key(&rows::id_for_name(&body.name));
     let former: Option<EngineRow> = draft.get(&key)?;
     if body.name == DEFAULT_ENGINE
@@ -51,6 +53,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .into());
     }
     ensure_capacity(call, draft)?;
+
     let engine = EngineRow {
         name: body.name,
         description: body.description,
@@ -82,6 +85,7 @@ fn validate_new_engine(body: &NewEngine, call: &Call<'_>) -> Result<(), Registry
                     not end with '-'";
         return Err(RegistryError::invalid(rule));
     }
+
     validate::max_length("description", &body.description, 255)?;
     validate::charset("flavor", &body.flavor, "._-", 64)?;
     if !["", SPEC_TYPE].contains(&&*body.spec_type) {
@@ -89,6 +93,7 @@ fn validate_new_engine(body: &NewEngine, call: &Call<'_>) -> Result<(), Registry
             "the only specType is {SPEC_TYPE}"
         )));
     }
+
     let auth_type = view::auth_type(call);
     if !["", auth_type].contains(&&*body.auth_type) {
         return Err(RegistryError::invalid(format!(
@@ -107,11 +112,12 @@ fn validate_new_engine(body: &NewEngine, call: &Call<'_>) -> Result<(), Registry
     Ok(())
 }
 
-/// Refuses more engines than the quota allows. Removes the rows of deleted engines: of those whose
-/// jobs can no longer be read, or of all if there are too many rows.
+/// Enforces the engine quota, and purges the rows of deleted engines: the expired ones, or all of
+/// them if there are too many rows.
 fn ensure_capacity(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let quota = call.settings.quotas.engines;
     let rows = draft.scan(&rows::all_engines())?;
+    // The default engine counts too, although it has no row.
     let existing = 1 + rows
         .iter()
         .filter(|engine| engine.deleted.is_none())
@@ -123,6 +129,7 @@ fn ensure_capacity(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure
         )
         .into());
     }
+
     let full = 1 + rows.len() >= quota;
     for engine in rows.iter().filter(|engine| engine.deleted.is_some()) {
         if full || engine.is_expired(call.request.now) {
@@ -136,7 +143,7 @@ fn ensure_capacity(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<(), Failure
     Ok(())
 }
 
-/// `DELETE engines/{id}`: with all that is registered in its domain.
+/// `DELETE engines/{id}`: deletes the engine and everything registered in its domain.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
     let refuse = |reason: &str| {
@@ -151,6 +158,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if draft.has_prefix(&engine.instances()) {
         return Err(refuse("has live instances").into());
     }
+
     draft.expect_empty_prefix(&engine.instances());
     rows::clear_domain(&engine.name, draft)?;
     Ok(jobs::finish(

@@ -1,4 +1,4 @@
-//! What engines can be created: flavors and quotas.
+//! The flavors and quotas that are available for new engines.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::call::Call;
 use crate::draft::Draft;
 use crate::response::{Handled, HandlerResponse};
 
-/// What Huawei calls an engine with this registry.
+/// Huawei's name for the type of engine that has this registry.
 pub const SPEC_TYPE: &str = "CSE2";
 
 /// `GET flavors?spec_type=`. Older clients call the parameter `specType`.
@@ -24,6 +24,7 @@ pub fn flavors(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
         })],
         Some(_) => Vec::new(),
     };
+
     Ok(HandlerResponse::json(
         &json!({"total": flavors.len(), "data": flavors}),
     ))

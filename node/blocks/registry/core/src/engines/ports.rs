@@ -2,8 +2,8 @@
 //!
 //! Nothing else in a URL can name an engine: Go's clients keep only its host and its port. The port
 //! is the same at every node, so a load balancer can forward it, and clients can change nodes.
-//! Ports are given out in turn, so the clients of a deleted engine reach nothing until all other
-//! ports have been used.
+//! Ports are allocated round robin, so the clients of a deleted engine reach nothing until all
+//! other ports have been used.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,7 +22,7 @@ use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::{RowStore, StoredRow};
 use crate::v4::center::center_instances;
 
-/// Twice as many as the usual quota of engines.
+/// The default port range, twice as large as the default engine quota.
 const DEFAULT_PORTS: RangeInclusive<u16> = 30200..=30399;
 
 pub(crate) const ROUTES: &[Route] = &[(Verb::Put, RunsAt::Leader, repair)];
@@ -32,7 +32,7 @@ pub(crate) const ROUTES: &[Route] = &[(Verb::Put, RunsAt::Leader, repair)];
 pub struct EnginePort {
     /// The name of the engine, which is also its domain.
     pub engine: String,
-    /// The same at every node.
+    /// The port number, which is the same on every node.
     pub number: u16,
 }
 
@@ -44,7 +44,7 @@ impl EnginePort {
     }
 }
 
-/// What the rows say about the ports of engines.
+/// The assignment of ports to engines, according to the stored rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EnginePortPlan {
     /// The ports that nodes open.
@@ -54,7 +54,7 @@ pub struct EnginePortPlan {
 }
 
 impl EnginePortPlan {
-    /// It is empty if the row of an engine cannot be read.
+    /// Computes the plan. It is empty if the row of an engine cannot be read.
     pub fn from_store(stored: &RowStore) -> Self {
         let engines = rows::existing(&Draft::new(stored, &|_| None, 0)).unwrap_or_default();
         let is_unique = |port: &u16| {
@@ -64,6 +64,7 @@ impl EnginePortPlan {
                 .count()
                 == 1
         };
+
         let mut plan = Self::default();
         for engine in engines
             .iter()
@@ -81,7 +82,7 @@ impl EnginePortPlan {
         plan
     }
 
-    /// Changes whenever the plan does, and is much cheaper to read.
+    /// Returns a revision that changes whenever the plan does, and is much cheaper to read.
     pub fn revision(stored: &RowStore) -> Option<u64> {
         stored
             .scan(rows::all_engines().bytes())
@@ -90,13 +91,14 @@ impl EnginePortPlan {
     }
 }
 
-/// Gives a port to each engine that lacks one. `now`: in seconds since the Unix epoch.
+/// Builds the request that assigns a port to each engine without one. `now` is in seconds since the
+/// Unix epoch.
 pub fn repair_request(now: i64) -> RegistryRequest {
     RegistryRequest::internal(Verb::Put, &["internal", "engine-ports"], "", "", now)
 }
 
-/// If two engines have one port, both get another. Otherwise the clients of one would reach the
-/// other.
+/// Assigns a port to each engine without its own. If two engines share a port, both get a new one;
+/// otherwise the clients of one would reach the other.
 fn repair(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut taken = taken_ports(draft)?;
     for name in EnginePortPlan::from_store(draft.stored()).unassigned {
@@ -117,7 +119,7 @@ fn repair(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// The port for a new engine.
+/// Allocates the port for a new engine.
 pub(super) fn allocate(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<u16, Failure> {
     allocate_excluding(&taken_ports(draft)?, call, draft)
 }
@@ -129,7 +131,8 @@ fn taken_ports(draft: &Draft<'_>) -> Result<BTreeSet<u16>, Failure> {
         .collect())
 }
 
-/// Concurrent requests change the same row, so they get different ports.
+/// Allocates the next port that is not `taken`. Concurrent requests write the same row, so they get
+/// different ports.
 fn allocate_excluding(
     taken: &BTreeSet<u16>,
     call: &Call<'_>,
@@ -142,6 +145,7 @@ fn allocate_excluding(
         let reason = "all ports of --registry-engine-ports belong to engines";
         return Err(EngineError::new(EngineErrorCode::NotEnoughQuota, reason).into());
     }
+
     // The first port is random, because two clusters may share a machine.
     let next = draft
         .get(&last_key)?
@@ -162,6 +166,7 @@ pub(crate) fn restrict_to_engine(
     let Some(port) = request.engine_port() else {
         return Ok(access);
     };
+
     let [domain, v3_domain] =
         DOMAIN_HEADERS.map(|header| request.header(header).unwrap_or_default());
     let engine = draft.peek(&rows::engine_key(&rows::id_for_name(domain)))?;
@@ -172,14 +177,14 @@ pub(crate) fn restrict_to_engine(
             "the engine of this port is deleted, or the request names another domain than default";
         return Err(RegistryError::new(ErrorCode::Forbidden, reason).into());
     }
+
     Ok(CallerAccess {
         namespace: Some(domain.to_owned()),
         ..access
     })
 }
 
-/// The URL of this port at a node with `--registry-port`: on the host of this node, if there is
-/// one.
+/// Returns the URL of `port` on a node with `--registry-port`, preferably one on this node's host.
 pub(super) fn url_for_port(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Option<String> {
     let local: Uri = call
         .settings
@@ -187,6 +192,7 @@ pub(super) fn url_for_port(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Opt
         .registry_url
         .parse()
         .unwrap_or_default();
+
     let is_open = |node: &Uri| {
         node.host() != local.host() || !call.settings.closed_engine_ports.contains(&port)
     };
@@ -194,6 +200,7 @@ pub(super) fn url_for_port(port: u16, call: &Call<'_>, draft: &Draft<'_>) -> Opt
     let node = nodes
         .filter(is_open)
         .min_by_key(|node| node.host() != local.host())?;
+
     let scheme = if node.query() == Some("sslEnabled=true") {
         "https"
     } else {

@@ -4,7 +4,7 @@ use super::{jobs, manage, offers, view};
 use crate::call::{Route, RunsAt};
 use crate::request::{RegistryRequest, Verb};
 
-/// The methods of an endpoint. `None`: there is no such endpoint.
+/// Returns the routes of the endpoint at `path`, or `None` if there is no such endpoint.
 pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::{AnyNode, Leader};
     use Verb::{Delete, Get, Post, Put};

@@ -23,19 +23,20 @@ const JOB_RETENTION_SECONDS: i64 = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineRow {
-    /// Also the engine's domain.
+    /// The engine's name, which is also its domain.
     pub name: String,
     pub description: String,
     pub flavor: String,
-    /// `None`: it was created without an account.
+    /// The account that created the engine, if any.
     pub creator: Option<String>,
-    /// In seconds since the Unix epoch. `None`: the engine came with the cluster.
+    /// The creation time in seconds since the Unix epoch, or `None` if the engine came with the
+    /// cluster.
     pub created: Option<i64>,
     pub deleted: Option<i64>,
-    /// The number of its last job. 0: it had none.
+    /// The number of the last job, or 0 if there was none.
     pub last_job: u32,
-    /// `None`: the default engine, which has the ports of the registry, or one from a backup
-    /// without ports.
+    /// The engine's port. It is `None` for the default engine, which uses the registry's ports, and
+    /// for an engine from a backup without ports.
     pub port: Option<u16>,
 }
 
@@ -57,25 +58,25 @@ impl EngineRow {
         id_for_name(&self.name)
     }
 
-    /// Nothing of the engine can be read anymore.
+    /// Whether the engine was deleted so long ago that even its jobs can no longer be read.
     pub fn is_expired(&self, now: i64) -> bool {
         self.deleted
             .is_some_and(|deleted| now >= deleted + JOB_RETENTION_SECONDS)
     }
 
-    /// Every instance in the engine's domain.
+    /// Returns the key prefix of all instances in the engine's domain.
     pub fn instances(&self) -> RowKey<IgnoredAny> {
         RowKey::new(RegistryTable::Instance, &[&self.name])
     }
 }
 
-/// An engine's id is computed from its name. So concurrent requests cannot create two engines with
+/// Derives an engine's id from its name, so that concurrent requests cannot create two engines with
 /// the same name.
 pub fn id_for_name(name: &str) -> String {
     Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string()
 }
 
-/// All engines that exist, the oldest first.
+/// Returns all engines that are not deleted, oldest first.
 pub fn existing(draft: &Draft<'_>) -> Result<Vec<EngineRow>, Failure> {
     let mut engines = draft.scan(&all_engines())?;
     engines.retain(|engine| engine.deleted.is_none());
@@ -84,7 +85,7 @@ pub fn existing(draft: &Draft<'_>) -> Result<Vec<EngineRow>, Failure> {
     Ok(engines)
 }
 
-/// The engine of the path.
+/// Loads the engine named in the path, and fails if it is deleted.
 pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Failure> {
     let engine = required_or_deleted(call, draft)?;
     if engine.deleted.is_some() {
@@ -94,8 +95,8 @@ pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Fai
     }
 }
 
-/// The engine of the path, also if it was deleted and its jobs can still be read. The caller must
-/// have its domain.
+/// Loads the engine named in the path, even if it is deleted, as long as its jobs can be read. The
+/// caller must have its domain.
 pub fn required_or_deleted(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<EngineRow, Failure> {
     let id = call.parameter(1);
     let engine = if id == id_for_name(DEFAULT_ENGINE) {
@@ -106,6 +107,7 @@ pub fn required_or_deleted(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<Eng
     let engine = engine
         .filter(|engine| !engine.is_expired(call.request.now))
         .ok_or_else(|| unknown_engine(call))?;
+
     call.access.check_domain(&engine.name)?;
     Ok(engine)
 }
@@ -137,7 +139,7 @@ pub fn engine_key(id: &str) -> RowKey<EngineRow> {
     RowKey::new(RegistryTable::Engine, &[id])
 }
 
-/// The jobs of an engine, as the API shows them.
+/// Returns the key prefix of an engine's jobs, which are stored in their API form.
 pub fn jobs_prefix(engine_id: &str) -> RowKey<Value> {
     RowKey::new(RegistryTable::EngineJob, &[engine_id])
 }

@@ -1,4 +1,4 @@
-//! `POST /v3/auth/tokens`: gives a token to a name and its password, as the identity service of
+//! `POST /v3/auth/tokens`: issues a token for a name and its password, as the identity service of
 //! Huawei's cloud does.
 
 use chrono::{DateTime, Duration};
@@ -14,14 +14,14 @@ use crate::request::Verb;
 use crate::response::{Handled, HandlerResponse};
 use crate::v4::input::{self, MAX_BODY};
 
-/// The leader counts wrong passwords.
+/// The sign-in route. It runs on the leader, which counts wrong passwords.
 pub const ROUTES: &[Route] = &[(Verb::Post, RunsAt::Leader, issue)];
 
 const SUBJECT_TOKEN: HeaderName = HeaderName::from_static("x-subject-token");
 const TOKEN_LIFETIME: Duration = Duration::hours(24);
 
-/// The token is in a header, and its details are in the body. Without accounts every name gets a
-/// token, and tokens are not checked.
+/// Issues a token, which is returned in a header with its details in the body. Without accounts
+/// every name gets a token, and tokens are not checked.
 fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: Value = input::parse_body(call, MAX_BODY)?;
     let text = |pointer: &str| {
@@ -33,6 +33,7 @@ fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if name.is_empty() {
         return Err(RegistryError::invalid("auth.identity.password.user.name is missing").into());
     }
+
     let token = if call.settings.accounts.is_some() {
         sign_in(
             call,
@@ -44,6 +45,7 @@ fn issue(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     } else {
         draft.new_id()
     };
+
     let domain = json!({"name": text("/auth/identity/password/user/domain/name")});
     let body = json!({
         "methods": ["password"],

@@ -1,4 +1,4 @@
-//! How engines look to clients: all fields of Huawei's API. What exists only in its cloud is `null`
+//! Renders engines with all fields of Huawei's API. Fields that only apply to its cloud are `null`
 //! or empty.
 
 use std::collections::BTreeSet;
@@ -22,6 +22,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         query_number(call, "limit", usize::MAX)?,
     );
     let type_filter = call.request.query("type").unwrap_or_default();
+
     let mut engines = rows::existing(draft)?;
     engines.retain(|engine| call.access.has_domain(&engine.name));
     if !["", "ALL", "CSE"]
@@ -30,6 +31,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     {
         engines.clear();
     }
+
     let page: Vec<Value> = engines
         .iter()
         .skip(offset)
@@ -53,6 +55,7 @@ fn query_number(call: &Call<'_>, name: &str, default: usize) -> Result<usize, Re
 fn list_item(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     let limit = call.settings.quotas.instances;
     let used = draft.scan_raw(&engine.instances()).count();
+
     let mut item = common_fields(engine, call);
     extend(&mut item, entrypoint(engine, call, draft));
     extend(
@@ -71,6 +74,7 @@ fn list_item(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
 pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
     let (cluster, history) = (&call.settings.cluster, &call.settings.history);
+
     let mut detail = common_fields(&engine, call);
     extend(
         &mut detail,
@@ -97,7 +101,7 @@ pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&detail))
 }
 
-/// What the list and the details have in common.
+/// Renders the fields that the list and the details share.
 fn common_fields(engine: &EngineRow, call: &Call<'_>) -> Value {
     let settings = call.settings;
     let zones: BTreeSet<&str> = settings
@@ -106,6 +110,7 @@ fn common_fields(engine: &EngineRow, call: &Call<'_>) -> Value {
         .iter()
         .map(|node| &*node.zone)
         .collect();
+
     json!({
         "id": engine.id(),
         "name": engine.name,
@@ -139,8 +144,8 @@ fn common_fields(engine: &EngineRow, call: &Call<'_>) -> Value {
     })
 }
 
-/// Where clients reach the engine. Its port serves both APIs. The URLs are `null` if no node has
-/// that port.
+/// Renders the addresses at which clients reach the engine. Its port serves both APIs. The URLs are
+/// `null` if no node has that port.
 fn entrypoint(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     let cluster = &call.settings.cluster;
     let engine_url = engine
@@ -155,6 +160,7 @@ fn entrypoint(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     });
     let address =
         registry_url.and_then(|url| Some(bare_host(url.parse::<Uri>().ok()?.host()?).to_owned()));
+
     let entry = |url: Option<&str>| {
         json!({
             "masterEntrypoint": url,
@@ -180,7 +186,7 @@ fn node(node: &EngineNode) -> Value {
     json!({"id": node.name, "az": node.zone, "ip": ip, "label": null, "status": status})
 }
 
-/// The host of a URL. An IPv6 address has brackets there, and clients expect none elsewhere.
+/// Strips the brackets that an IPv6 address has in a URL. Clients expect none elsewhere.
 fn bare_host(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }

@@ -1,9 +1,9 @@
-//! Which tenant and which endpoint a request names.
+//! Extracts the tenant and the endpoint from a request.
 
 use crate::request::{RegistryRequest, Verb};
 use crate::tenant::Tenant;
 
-/// The tenant of a request. The project is that of the path.
+/// Returns the tenant of a request. `project` comes from its path.
 pub fn request_tenant(request: &RegistryRequest, project: &str) -> Tenant {
     let or_default = |name: &str| {
         if name.is_empty() {
@@ -19,7 +19,7 @@ pub fn request_tenant(request: &RegistryRequest, project: &str) -> Tenant {
     }
 }
 
-/// Tenant and endpoint of `GET /v1/{project}/kie/{endpoint}`.
+/// Returns the tenant and the endpoint if the request is `GET /v1/{project}/kie/{endpoint}`.
 pub fn parse_read(request: &RegistryRequest) -> Option<(Tenant, &str)> {
     let [version, project, api, endpoint] = &*request.path else {
         return None;
@@ -34,7 +34,7 @@ pub fn is_for_values(request: &RegistryRequest) -> bool {
 }
 
 /// Whether a request only reads values of the domain `default`. The operator may allow this without
-/// an account. If names have owners, that domain is the namespace of the app that asks.
+/// an account. If names have owners, that domain is the namespace of the calling app.
 pub fn reads_default_values(request: &RegistryRequest) -> bool {
     let open_domain = request
         .app

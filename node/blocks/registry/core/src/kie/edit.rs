@@ -16,14 +16,15 @@ use crate::keys::{RegistryTable, RowKey, revision_floor_key};
 use crate::response::Failure;
 use crate::tenant::Tenant;
 
-/// Every node has texts up to this length, in bytes, in its memory.
+/// The maximum length of a text that every node keeps in memory, in bytes.
 pub const SHORT_TEXT: usize = 1_024;
 /// The maximum number of texts in the history of one value.
 pub const HISTORY_LENGTH: usize = 100;
-/// The maximum size of all texts in the history of one value, with the present one, in bytes.
+/// The maximum size of all texts in the history of one value, including the current one, in bytes.
 pub const HISTORY_BYTES: usize = 524_288;
 const MAX_TENANT_NAME: usize = 256;
 
+/// Writes configuration values to a draft, and keeps their domain's counters up to date.
 pub struct DomainEditor<'e, 'd> {
     draft: &'e mut Draft<'d>,
     tenant: &'e Tenant,
@@ -33,7 +34,8 @@ pub struct DomainEditor<'e, 'd> {
     summary: DomainSummary,
 }
 
-/// Lets `work` change values of the caller's domain.
+/// Runs `work` with an editor for the caller's domain, then stores the domain's counters if they
+/// changed.
 pub fn edit<T>(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
@@ -46,6 +48,7 @@ pub fn edit<T>(
         ))
         .into());
     }
+
     let before = raised_summary(call, &tenant.domain_summary(), draft)?;
     let quota = call.settings.quotas.key_values;
     let writer = call.request.app.as_ref().map(|app| app.app_id.clone());
@@ -57,6 +60,7 @@ pub fn edit<T>(
         writer,
         summary: before,
     };
+
     let result = work(&mut editor)?;
     let after = editor.summary;
     if after != before {
@@ -91,9 +95,10 @@ pub(crate) fn count_restored(
     Ok(())
 }
 
-/// The counters from which the next change goes on. Clients may know higher revisions than the log
-/// does. So each leader skips those, as the claim of a partition does, and so does each restore:
-/// see [`callboard_machine::revision`].
+/// Returns the counters that the next change builds on.
+///
+/// Clients may know higher revisions than the log does. So each new leader and each restore skips
+/// those, as the claim of a partition does: see [`callboard_machine::revision`].
 fn raised_summary(
     call: &Call<'_>,
     key: &RowKey<DomainSummary>,
@@ -111,6 +116,7 @@ fn raised_summary(
         )
     };
     let restore_floor = draft.peek(&revision_floor_key())?.unwrap_or_default();
+
     Ok(DomainSummary {
         changes: leader_floor.max(restore_floor),
         values: stored.values,
@@ -128,7 +134,7 @@ impl DomainEditor<'_, '_> {
         self.draft.get(&self.tenant.key_value(id))
     }
 
-    /// The value that has the key and the labels of `new`.
+    /// Finds the value that has the key and the labels of `new`.
     pub fn find_same(&mut self, new: &NewConfigValue) -> Result<Option<ConfigRow>, Failure> {
         self.find(&new.id(self.tenant))
     }
@@ -152,6 +158,7 @@ impl DomainEditor<'_, '_> {
             labels,
             priority,
         } = new;
+
         self.summary.values += 1;
         let created = ConfigValue {
             id,
@@ -168,7 +175,7 @@ impl DomainEditor<'_, '_> {
         self.store(created, Vec::new())
     }
 
-    /// Gives a value the content of `new`, even if its text is empty.
+    /// Replaces the content of a value with that of `new`, even if its text is empty.
     pub fn replace(&mut self, stored: ConfigRow, new: NewConfigValue) -> ConfigValue {
         let ConfigRow {
             shown: mut value,
@@ -182,7 +189,7 @@ impl DomainEditor<'_, '_> {
         self.store(value, texts)
     }
 
-    /// Gives a value another text and status. Empty ones stay as they are.
+    /// Updates the text and the status of a value. An empty argument leaves its field unchanged.
     pub fn change(
         &mut self,
         stored: ConfigRow,
@@ -197,6 +204,7 @@ impl DomainEditor<'_, '_> {
                 .finish(current)?
                 .ok_or_else(KieError::not_found)?;
         }
+
         changed.value = non_empty_or(text, &changed.value);
         changed.status = non_empty_or(status, &changed.status);
         Ok(self.store(changed, stored.texts))
@@ -208,19 +216,23 @@ impl DomainEditor<'_, '_> {
         for id in ids {
             existing.extend(self.find(id)?.map(|_| id));
         }
+
         for id in &existing {
             self.draft.delete(&self.tenant.key_value(id));
             self.draft.delete_prefix(&self.tenant.past_values(id));
         }
+
         self.summary.changes += existing.len() as u64;
         self.summary.values = self.summary.values.saturating_sub(existing.len());
         Ok(existing.len())
     }
 
+    /// Writes the next revision of a value, and trims its history.
     fn store(&mut self, mut value: ConfigValue, mut texts: Vec<(u64, usize)>) -> ConfigValue {
         self.summary.changes += 1;
         value.update_revision = self.summary.revision();
         value.update_time = self.now;
+
         self.draft.put(
             &self.tenant.past_value(&value.id, value.update_revision),
             &value,
@@ -230,6 +242,7 @@ impl DomainEditor<'_, '_> {
             self.draft
                 .delete(&self.tenant.past_value(&value.id, revision));
         }
+
         let mut stored = ConfigRow {
             shown: value,
             texts,
@@ -240,6 +253,8 @@ impl DomainEditor<'_, '_> {
             self.draft.put(&key, &stored);
             return stored.shown;
         }
+
+        // A long text is stored only in the history.
         let text = std::mem::take(&mut stored.shown.value);
         self.draft.put(&key, &stored);
         ConfigValue {
@@ -257,7 +272,7 @@ fn non_empty_or(text: String, fallback: &str) -> String {
     }
 }
 
-/// How many of the oldest texts are too many.
+/// Returns how many of the oldest texts must be dropped to keep the history within its limits.
 fn surplus(texts: &[(u64, usize)]) -> usize {
     let mut bytes = 0;
     let kept = texts

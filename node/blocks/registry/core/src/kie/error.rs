@@ -67,6 +67,7 @@ impl KieError {
         let status = StatusCode::from_u16((number / 1000) as u16)
             .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let (code, message) = (number.to_string(), self.code.message());
+
         let body = json!({
             "errorCode": code, "errorMessage": message, "detail": self.detail,
             "error_code": code, "error_message": message, "error_msg": message,

@@ -1,4 +1,4 @@
-//! Values in files: import and export.
+//! Imports and exports configuration values as files.
 
 use std::collections::BTreeMap;
 
@@ -77,9 +77,11 @@ pub fn import(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if rule == DuplicateRule::Replace {
         check_update(call, "config", draft)?;
     }
+
     let labels = parse_labels(call.request)?;
     let ImportedFile { data } = imported_file(call)?;
     check_items(data.len())?;
+
     edit(call, draft, |editor| {
         let mut result = ImportResult::default();
         let mut stopped = false;
@@ -104,6 +106,7 @@ pub fn import(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     })
 }
 
+/// Imports one value. The inner error refuses only this value; the outer one fails the request.
 fn import_value(
     editor: &mut DomainEditor<'_, '_>,
     new: &NewConfigValue,
@@ -112,6 +115,7 @@ fn import_value(
     if let Err(error) = check_value(new) {
         return Ok(Err(error));
     }
+
     Ok(match (editor.find_same(new)?, rule) {
         (None, _) => editor.check_quota().map(|()| editor.create(new.clone())),
         (Some(stored), DuplicateRule::Replace) => Ok(editor.replace(stored, new.clone())),
@@ -125,6 +129,7 @@ fn imported_file(call: &Call<'_>) -> Result<ImportedFile, Failure> {
     let Some((_, boundary)) = content_type.split_once("boundary=") else {
         return json_body(call);
     };
+
     let boundary = boundary
         .split(';')
         .next()
@@ -137,7 +142,7 @@ fn imported_file(call: &Call<'_>) -> Result<ImportedFile, Failure> {
     })?)?)
 }
 
-/// The part `upload_file` of a form.
+/// Extracts the part `upload_file` from a multipart form.
 fn uploaded_file<'a>(form: &'a [u8], boundary: &str) -> Option<&'a [u8]> {
     let delimiter = format!("--{boundary}");
     let parts = std::str::from_utf8(form)
@@ -172,6 +177,7 @@ pub fn export(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         json_body(call)?
     };
     check_items(ids.len())?;
+
     let mut selected: Vec<ConfigRow> = if ids.is_empty() {
         draft.scan(&call.tenant.key_values())?
     } else {
@@ -181,6 +187,7 @@ pub fn export(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     };
     selected.retain(|stored| labels.accepts(&stored.shown.labels));
     selected.sort_by_key(|stored| list_order(&stored.shown));
+
     let data = with_texts(selected, &call.tenant, draft)?;
     let metadata = FileMetadata {
         version: "1",

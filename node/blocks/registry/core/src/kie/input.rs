@@ -1,4 +1,4 @@
-//! Reads the bodies of requests, and says which keys, labels and texts are valid.
+//! Parses request bodies, and validates keys, labels and texts.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use crate::json;
 use crate::response::{Failure, HandlerResponse};
 
 pub const MAX_BODY: usize = 2_097_152;
-/// Values in a file, and ids in a list.
+/// The maximum number of values in a file, and of ids in a list.
 pub const MAX_ITEMS: usize = 10_000;
 const MAX_KEY: usize = 2_048;
-/// Bytes of the text of a value.
+/// The maximum length of a value's text, in bytes.
 pub const MAX_TEXT: usize = 131_072;
 const MAX_LABELS: usize = 6;
 const MAX_LABEL_NAME: usize = 32;
@@ -55,6 +55,7 @@ pub fn json_body<T: DeserializeOwned>(call: &Call<'_>) -> Result<T, Failure> {
         );
         return Err(Failure::Response(Box::new(response)));
     }
+
     Ok(read(&call.request.body)?)
 }
 
@@ -73,7 +74,7 @@ pub fn read_names<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T,
     json::read(text, names).map_err(KieError::invalid)
 }
 
-/// Refuses a longer list.
+/// Refuses a list of more than `MAX_ITEMS` items.
 pub fn check_items(count: usize) -> Result<(), KieError> {
     if count > MAX_ITEMS {
         return Err(KieError::invalid(format!(
@@ -112,6 +113,7 @@ pub fn check_value(new: &NewConfigValue) -> Result<(), KieError> {
         "value_type",
         "text, string, ini, json, yaml, properties or xml",
     )?;
+
     check_text(&new.value)?;
     check_status(&new.status)?;
     check_labels(&new.labels, MAX_LABELS)
@@ -121,7 +123,7 @@ pub fn check_text(text: &str) -> Result<(), KieError> {
     require(text.len() <= MAX_TEXT, "value", "at most 131072 bytes")
 }
 
-/// The status may be missing.
+/// Validates a status, which may be empty.
 pub fn check_status(status: &str) -> Result<(), KieError> {
     require(
         ["", "enabled", "disabled"].contains(&status),

@@ -18,12 +18,12 @@ pub struct ConfigValue {
     pub key: String,
     pub value: String,
     pub value_type: String,
-    /// Lists begin with the largest.
+    /// The sort priority. Lists start with the highest.
     #[serde(skip_serializing_if = "is_zero")]
     pub priority: i64,
     pub create_revision: u64,
     pub update_revision: u64,
-    /// Shown only in the history, and not stored.
+    /// The project. It is shown only in the history, and not stored.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub project: String,
     pub status: String,
@@ -32,7 +32,7 @@ pub struct ConfigValue {
     pub update_time: i64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Shown only in the history, and not stored.
+    /// The domain. It is shown only in the history, and not stored.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub domain: String,
 }
@@ -41,7 +41,7 @@ fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-/// What clients send to create a value.
+/// The body of a request to create a value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct NewConfigValue {
@@ -80,9 +80,9 @@ pub fn label_format(labels: &BTreeMap<String, String>) -> String {
 /// The row of a value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigRow {
-    /// Without its text if that is long.
+    /// The value in its API form, without its text if that is long.
     pub shown: ConfigValue,
-    /// Revision and length in bytes of each text in the history. The last one is the present text.
+    /// Revision and length in bytes of each text in the history. The last one is the current text.
     pub texts: Vec<(u64, usize)>,
     /// The app that has written the value last, if names had owners then. The value counts for its
     /// limits.
@@ -105,12 +105,12 @@ impl ConfigRow {
             .sum()
     }
 
-    /// How long the present text is, in bytes.
+    /// The length of the current text, in bytes.
     pub fn text_length(&self) -> usize {
         self.texts.last().map_or(0, |(_, length)| *length)
     }
 
-    /// Whether the present text is only in the history.
+    /// Whether the current text is only in the history.
     pub fn is_long(&self) -> bool {
         self.shown.value.len() < self.text_length()
     }
@@ -131,7 +131,8 @@ pub struct DomainSummary {
 }
 
 impl DomainSummary {
-    /// Never 0, because some clients send 0 when they know no revision.
+    /// Returns the domain's revision. It is never 0, because some clients send 0 when they know no
+    /// revision.
     pub fn revision(self) -> u64 {
         self.changes + 1
     }

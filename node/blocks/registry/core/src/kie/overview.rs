@@ -12,21 +12,21 @@ use crate::tenant::Tenant;
 /// How many rows are read for one page. If few of them match, the page ends early.
 const MAX_VISITED: usize = 20_000;
 
-/// The place of a value: domain, project and id.
+/// The position of a value: domain, project and id.
 pub type KieCursor = [String; 3];
 
-/// Which values are listed.
+/// The filter and the page of a listing.
 #[derive(Debug, Clone, Default)]
 pub struct KieListing<'a> {
-    /// `None`: all domains.
+    /// The domain to list, or `None` for all.
     pub domain: Option<&'a str>,
-    /// `None`: all projects.
+    /// The project to list, or `None` for all.
     pub project: Option<&'a str>,
-    /// `None`: all keys.
+    /// The key to list, or `None` for all.
     pub key: Option<&'a str>,
-    /// The last row of the page before.
+    /// The last row of the previous page.
     pub after: Option<KieCursor>,
-    /// At least 1.
+    /// The page size, at least 1.
     pub limit: usize,
 }
 
@@ -35,15 +35,15 @@ pub struct KieListing<'a> {
 pub struct KieOverview {
     /// The owner of the value.
     pub tenant: Tenant,
-    /// Unique within the tenant.
+    /// The id, which is unique within the tenant.
     pub id: String,
-    /// With the labels, it names the value.
+    /// The key, which identifies the value together with the labels.
     pub key: String,
-    /// By name.
+    /// The labels, by name.
     pub labels: BTreeMap<String, String>,
     /// `enabled` or `disabled`.
     pub status: String,
-    /// `None`: the text is long, so only replicas have it.
+    /// The text, or `None` if it is long and therefore only on replicas.
     pub text: Option<String>,
     /// The length of the text, in bytes.
     pub size: usize,
@@ -52,7 +52,7 @@ pub struct KieOverview {
 }
 
 impl KieListing<'_> {
-    /// One page, and where the next one begins.
+    /// Returns one page, and the cursor for the next.
     ///
     /// # Errors
     ///
@@ -65,6 +65,7 @@ impl KieListing<'_> {
         let rows = store
             .scan_from(prefix.bytes(), first.bytes())
             .filter(|row| row.key() != first.bytes());
+
         let mut values = Vec::new();
         for (visited, row) in rows.enumerate() {
             let Ok(cursor) = KieCursor::try_from(keys::decode_parts(row.key())) else {
@@ -95,6 +96,7 @@ pub fn value_id(tenant: &Tenant, key: &str, labels: &BTreeMap<String, String>) -
 fn overview(cursor: &KieCursor, row: ConfigRow) -> KieOverview {
     let [domain, project, id] = cursor.clone();
     let (size, is_long, value) = (row.text_length(), row.is_long(), row.shown);
+
     KieOverview {
         tenant: Tenant { domain, project },
         id,

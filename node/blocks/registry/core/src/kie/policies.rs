@@ -39,7 +39,8 @@ struct GovernancePolicy {
 }
 
 impl GovernancePolicy {
-    /// `None`: the value is no policy of this kind, or its text is no YAML object.
+    /// Parses a value as a policy. Returns `None` if it is not of this kind, or its text is not a
+    /// YAML object.
     fn from_value(value: ConfigValue, kind: &PolicyKind, draft: &mut Draft<'_>) -> Option<Self> {
         Some(Self {
             name: kind.policy_name(&value.key)?.to_owned(),
@@ -70,7 +71,7 @@ fn policy_body(call: &Call<'_>) -> Result<(&'static PolicyKind, GovernancePolicy
     Ok((kind, policy))
 }
 
-/// The text of the policy's value. A match group has its name as alias if it has no other.
+/// Renders the text of a policy's value. A match group's alias defaults to its name.
 fn policy_text(kind: &PolicyKind, name: &str, mut spec: Map<String, Value>) -> String {
     if kind.name == MATCH_GROUP {
         spec.entry("alias").or_insert_with(|| json!(name));
@@ -90,12 +91,14 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             ..
         },
     ) = policy_body(call)?;
+
     if name.is_empty() && kind.name == MATCH_GROUP {
         name = format!("scene-{}", &draft.new_id()[..8]);
     }
     if name.is_empty() {
         return Err(KieError::invalid("a policy has a name").into());
     }
+
     let new = NewConfigValue {
         key: kind.value_key(&name),
         value: policy_text(kind, &name, spec),
@@ -124,7 +127,7 @@ fn required_policy(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<GovernanceP
     )
 }
 
-/// `PUT {kind}/{id}`: another specification and status. Name and selector stay, because the id
+/// `PUT {kind}/{id}`: updates the specification and status. Name and selector stay, because the id
 /// depends on them.
 pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (kind, GovernancePolicy { spec, status, .. }) = policy_body(call)?;
@@ -150,11 +153,12 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             });
         ids.extend(others.map(|value| value.id));
     }
+
     edit(call, draft, |editor| editor.delete(&ids))?;
     Ok(HandlerResponse::empty())
 }
 
-/// The policies of a kind that are for the application and the environment of the query.
+/// Returns the policies of one kind that match the application and the environment in the query.
 fn find_policies(
     call: &Call<'_>,
     kind: &PolicyKind,
@@ -168,6 +172,7 @@ fn find_policies(
                 .filter(|value| !value.is_empty() && (name, *value) != ("environment", "all")),
         )
     });
+
     let mut rows = draft.scan(&call.tenant.key_values())?;
     rows.retain(|ConfigRow { shown, .. }| {
         let has_label = |(name, value): &(&str, Option<&str>)| {
@@ -176,19 +181,21 @@ fn find_policies(
         kind.policy_name(&shown.key).is_some() && filters.iter().all(has_label)
     });
     rows.sort_by_key(|stored| list_order(&stored.shown));
+
     let values = with_texts(rows, &call.tenant, draft)?;
     let mut policies = Vec::new();
     for value in values {
         let Some(policy) = GovernancePolicy::from_value(value, kind, draft) else {
             continue;
         };
-        // With aliases, a policy is much larger in the response than its text. The response doubles
-        // while it grows.
+        // YAML aliases can make a policy much larger in the response than its text. The factor of 2
+        // covers the response buffer, which doubles as it grows.
         let response_bytes = 2 * encode(&policy).len() as u64;
         draft.budget().spend(response_bytes)?;
         draft.hold_memory([draft.budget().hold(response_bytes)?]);
         policies.push(policy);
     }
+
     draft.budget().check()?;
     Ok(policies)
 }
@@ -220,6 +227,7 @@ pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             others.extend(kind_policies)
         }
     }
+
     draft.budget().spend((groups.len() * others.len()) as u64)?;
     let grouped = groups.into_iter().map(|group| {
         let in_group = |policy: &&GovernancePolicy| {

@@ -9,8 +9,9 @@ pub struct PolicyKind {
     pub name: &'static str,
     /// The name in keys of configuration values, from which clients read their policies.
     pub key: &'static str,
+    /// The field that every specification of this kind must have.
     required: &'static str,
-    /// What these fields must be if they are there.
+    /// The forms that these fields must have if they are present.
     forms: &'static [(&'static str, FieldForm)],
 }
 
@@ -112,6 +113,7 @@ impl PolicyKind {
                 "illegal policy[{kind}] spec, msg: {kind}.{field} in body {rule}"
             )))
         };
+
         if !spec.contains_key(self.required) {
             return refuse(self.required, "is required");
         }
@@ -125,7 +127,7 @@ impl PolicyKind {
 }
 
 impl FieldForm {
-    /// What is wrong with a value.
+    /// Returns the rule that `value` breaks, if any.
     fn violation(self, value: &Value) -> Option<&'static str> {
         let (valid, rule) = match self {
             FieldForm::NonNegativeInteger => {

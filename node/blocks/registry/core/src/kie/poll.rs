@@ -1,5 +1,5 @@
-//! Long polls: `GET kv?wait=20s` is answered when a value with the wanted labels changes, or when
-//! the time is over.
+//! Long polling: `GET kv?wait=20s` returns when a value with the requested labels changes, or when
+//! the wait times out.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::draft::Draft;
 use crate::request::RegistryRequest;
 use crate::store::{RowChange, RowStore, StoredRow};
 
-/// The node waits until a change [`ends`](PollWait::ends) it, at most for `timeout`. Then it runs
-/// the handler with `follow_up`.
+/// A pending long poll. The node waits up to `timeout` for a change that [`ends`](PollWait::ends)
+/// it, and then runs the handler with `follow_up`.
 #[derive(Debug)]
 pub struct PollWait {
-    /// Only changes of rows whose key begins with it matter.
+    /// The key prefix of the rows whose changes matter.
     pub prefix: Bytes,
     /// The `wait` of the query.
     pub timeout: Duration,
@@ -25,13 +25,14 @@ pub struct PollWait {
     labels: LabelFilter,
 }
 
-/// How the node waits before it answers the request. `None`: it answers now. The node must see
-/// every change that comes after `stored`, so it subscribes to changes before it calls this
-/// function.
+/// Plans the wait of a long poll. Returns `None` if the node should respond immediately.
+///
+/// The node must see every change after `stored`, so it subscribes to changes before it calls this.
 pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWait> {
     let (tenant, _) = parse_read(request).filter(|(_, endpoint)| *endpoint == "kv")?;
     // The handler reports what is wrong with a query.
     let query = ValueQuery::from_request(request).ok()?;
+
     let no_large_rows = |_: &Bytes| None;
     let draft = Draft::new(stored, &no_large_rows, request.seed);
     let summary = draft
@@ -39,11 +40,13 @@ pub fn plan_poll(request: &RegistryRequest, stored: &RowStore) -> Option<PollWai
         .ok()?
         .unwrap_or_default();
     let timeout = query.wait.filter(|_| query.is_up_to_date(summary))?;
+
     let mut follow_up = request.clone();
     follow_up.query.retain(|(name, _)| name != "revision");
     follow_up
         .query
         .push(("revision".to_owned(), summary.revision().to_string()));
+
     Some(PollWait {
         prefix: tenant.key_values().bytes().clone(),
         timeout,

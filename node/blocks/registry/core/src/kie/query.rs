@@ -20,19 +20,19 @@ const MAX_PAGE: usize = 100;
 const _: () = assert!(MAX_PAGE * MAX_TEXT <= MAX_RESPONSE_BYTES);
 const MAX_LABELS: usize = 8;
 const MAX_WAIT: Duration = Duration::from_secs(300);
-/// The steps to search one value for one byte of a client's pattern or text.
+/// The budget cost of searching one value for one byte of a client's pattern or text.
 const SEARCH_STEPS: usize = 8;
 
 /// The labels that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelFilter {
     labels: BTreeMap<String, String>,
-    /// The value may have no other labels.
+    /// Whether the value must have no other labels.
     exact: bool,
 }
 
 impl LabelFilter {
-    /// From `label=name:value`, which can be repeated, and `match=exact`.
+    /// Parses `label=name:value`, which can be repeated, and `match=exact`.
     pub fn from_request(request: &RegistryRequest) -> Result<Self, KieError> {
         let labels = parse_labels(request)?;
         Ok(Self {
@@ -61,17 +61,18 @@ pub fn parse_labels(request: &RegistryRequest) -> Result<BTreeMap<String, String
     let labels = pairs
         .map(|pair| pair.map(|(name, value)| (name.to_owned(), value.to_owned())))
         .collect::<Result<_, _>>()?;
+
     check_labels(&labels, MAX_LABELS)?;
     Ok(labels)
 }
 
-/// What `GET kv` asks for.
+/// The query of `GET kv`.
 #[derive(Debug, Clone)]
 pub struct ValueQuery {
     pub labels: LabelFilter,
     key: Option<KeyPattern>,
     status: String,
-    /// A part of the text.
+    /// A substring that the text must contain.
     text: String,
     offset: usize,
     limit: Option<usize>,
@@ -89,6 +90,7 @@ impl ValueQuery {
             parameter("value").unwrap_or_default(),
         );
         check_status(status)?;
+
         let query = Self {
             labels: LabelFilter::from_request(request)?,
             key: parameter("key").map(KeyPattern::parse),
@@ -106,6 +108,7 @@ impl ValueQuery {
                 .transpose()?,
             wait: parameter("wait").map(parse_wait).transpose()?,
         };
+
         if query
             .limit
             .is_some_and(|limit| !(1..=MAX_PAGE).contains(&limit))
@@ -118,8 +121,7 @@ impl ValueQuery {
         Ok(query)
     }
 
-    /// Whether there is nothing new for the client. Then it waits for a change, or is told that
-    /// there is none.
+    /// Whether there is nothing new for the client. If so, it waits for a change or gets a 304.
     pub fn is_up_to_date(&self, summary: DomainSummary) -> bool {
         match self.revision {
             Some(revision) => u64::try_from(revision) == Ok(summary.revision()),
@@ -127,7 +129,7 @@ impl ValueQuery {
         }
     }
 
-    /// The number of all values that match, and the values of the page, in the order of lists.
+    /// Returns the total number of matching values, and the requested page in list order.
     pub fn find(
         &self,
         tenant: &Tenant,
@@ -142,12 +144,15 @@ impl ValueQuery {
         draft
             .budget()
             .spend((matches.len() * (wildcard_length + self.text.len()) * SEARCH_STEPS) as u64)?;
+
         matches.retain(|stored: &ConfigRow| self.accepts(&stored.shown));
         matches.sort_by_key(|stored| list_order(&stored.shown));
         if self.text.is_empty() {
             let total = matches.len();
             return Ok((total, with_texts(self.page(matches), tenant, draft)?));
         }
+
+        // A search by text needs all texts before it can select the page.
         let mut matches = with_texts(matches, tenant, draft)?;
         matches.retain(|value| value.value.contains(&self.text));
         Ok((matches.len(), self.page(matches)))
@@ -171,7 +176,7 @@ impl ValueQuery {
     }
 }
 
-/// Sorts by the largest priority, then by the newest change.
+/// Returns a key that sorts by highest priority, then by newest change.
 pub fn list_order(value: &ConfigValue) -> Reverse<(i64, u64)> {
     Reverse((value.priority, value.update_revision))
 }

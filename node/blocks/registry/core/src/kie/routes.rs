@@ -4,7 +4,7 @@ use super::{files, policies, track, values};
 use crate::call::{Route, RunsAt};
 use crate::request::Verb;
 
-/// The methods of an endpoint below `/v1/{project}`. `None`: there is no such endpoint.
+/// Returns the routes of an endpoint under `/v1/{project}`, or `None` if there is no such endpoint.
 pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::{AnyNode, Leader};
     use Verb::{Delete, Get, Post, Put};

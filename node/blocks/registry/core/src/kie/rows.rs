@@ -5,7 +5,7 @@ use crate::keys::{RegistryTable, RowKey};
 use crate::tenant::Tenant;
 
 impl Tenant {
-    /// Every configuration value of the tenant.
+    /// Returns the key prefix of all configuration values of the tenant.
     pub(crate) fn key_values(&self) -> RowKey<ConfigRow> {
         RowKey::new(RegistryTable::Configuration, &[&self.domain, &self.project])
     }
@@ -17,13 +17,13 @@ impl Tenant {
         )
     }
 
-    /// A value as it was at one revision.
+    /// Returns the key of a value at one revision.
     pub(crate) fn past_value(&self, id: &str, revision: u64) -> RowKey<ConfigValue> {
         let texts = [&*self.domain, &*self.project, id, &revision.to_string()];
         RowKey::new(RegistryTable::ConfigurationHistory, &texts)
     }
 
-    /// A value at all its revisions.
+    /// Returns the key prefix of all revisions of a value.
     pub(crate) fn past_values(&self, id: &str) -> RowKey<ConfigValue> {
         RowKey::new(
             RegistryTable::ConfigurationHistory,

@@ -7,7 +7,7 @@ use crate::memory::MemoryRegistry;
 use crate::request::RegistryRequest;
 use crate::response::HandlerResponse;
 
-/// `line`: method and path, as `GET /v1/default/kie/kv`.
+/// Builds a request. `line` has the method and the path, such as `GET /v1/default/kie/kv`.
 pub fn request(line: &str, body: &Value) -> RegistryRequest {
     let (method, path) = line.split_once(' ').unwrap();
     let body = if body.is_null() {
@@ -19,6 +19,7 @@ pub fn request(line: &str, body: &Value) -> RegistryRequest {
         method.parse::<Method>().unwrap(),
         path.parse::<Uri>().unwrap(),
     );
+
     RegistryRequest::new(
         &method,
         &uri,
@@ -33,7 +34,7 @@ pub fn send(registry: &mut MemoryRegistry, line: &str, body: &Value) -> HandlerR
     registry.run(&request(line, body)).0
 }
 
-/// The status and the JSON of the response.
+/// Sends a request, and returns the status and the JSON body of the response.
 pub fn send_json(registry: &mut MemoryRegistry, line: &str, body: &Value) -> (StatusCode, Value) {
     let response = send(registry, line, body);
     (

@@ -29,13 +29,13 @@ impl<'l, 'd> LongTexts<'l, 'd> {
         }
     }
 
-    /// The present value with its text. `None`: it has been deleted meanwhile, or it is not on this
-    /// node.
+    /// Reads the current value with its text. Returns `None` if it has since been deleted, or is
+    /// not on this node.
     pub fn read(&mut self, stored: &ConfigRow) -> Result<Option<ConfigValue>, Failure> {
         self.read_past(&stored.shown.id, stored.shown.update_revision)
     }
 
-    /// The value as it was at a revision.
+    /// Reads the value as it was at a revision.
     pub fn read_past(&mut self, id: &str, revision: u64) -> Result<Option<ConfigValue>, Failure> {
         match self.draft.get_large(&self.tenant.past_value(id, revision)) {
             Err(Failure::NeedsRows(keys)) => {
@@ -46,7 +46,7 @@ impl<'l, 'd> LongTexts<'l, 'd> {
         }
     }
 
-    /// Returns `result`, unless this node lacks a text.
+    /// Returns `result`, or fails with the keys of the texts that are missing on this node.
     pub fn finish<T>(self, result: T) -> Result<T, Failure> {
         if self.missing.is_empty() {
             Ok(result)
@@ -56,7 +56,7 @@ impl<'l, 'd> LongTexts<'l, 'd> {
     }
 }
 
-/// The values with their texts.
+/// Converts rows to values with their full texts, within the size limit of a response.
 pub fn with_texts(
     rows: Vec<ConfigRow>,
     tenant: &Tenant,
@@ -69,6 +69,7 @@ pub fn with_texts(
         );
         return Err(KieError::invalid(detail + " and offset, by labels or by key").into());
     }
+
     let mut long_texts = LongTexts::new(draft, tenant);
     let mut values = Vec::with_capacity(rows.len());
     for stored in rows {

@@ -1,7 +1,7 @@
-//! Which clients have polled configuration values, and what they got. Only polls with a session id
-//! are kept.
+//! Tracks which clients have polled configuration values, and what they got. Only polls with a
+//! session id are kept.
 //!
-//! Polls are not stored as rows, because each poll would then be a write. The leader answers such
+//! Polls are not stored as rows, because each poll would then be a write. The leader serves such
 //! polls and keeps them in a [`PollLog`]. A new leader begins with an empty log.
 
 use std::collections::VecDeque;
@@ -22,9 +22,10 @@ use crate::response::{Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 const MAX_POLLS: usize = 1_000;
-/// Bytes that the log may take. The oldest polls are removed first.
+/// The maximum size of the log. The oldest polls are evicted first.
 const MAX_BYTES: usize = 4_194_304;
-/// Longer answers are not kept, only that there was one.
+/// The maximum size of a response body that is kept. A poll with a larger one is recorded without
+/// it.
 const MAX_RESPONSE: usize = 65_536;
 
 /// The last poll of each session for each set of labels.
@@ -39,19 +40,19 @@ struct TrackedPoll {
     tenant: Tenant,
     session: String,
     labels: String,
-    /// As the client sent them.
+    /// The query parameters `revision` and `wait`, as the client sent them.
     parameters: [String; 2],
     client: String,
     user_agent: String,
     path: String,
-    /// What the client has. After a 304, this comes from the response before.
+    /// The revision that the client holds. After a 304, it comes from the previous response.
     revision: String,
     body: Bytes,
     status: StatusCode,
     polled_at: i64,
 }
 
-/// Whether the leader has to answer the request, because it keeps or shows polls.
+/// Whether the leader must serve the request, because it records or lists polls.
 pub fn is_tracked(request: &RegistryRequest) -> bool {
     match parse_read(request) {
         Some((_, "track")) => true,
@@ -70,8 +71,8 @@ fn poll_list(polls: &[Value]) -> HandlerResponse {
 }
 
 impl PollLog {
-    /// The node calls this with each response before it sends it. The log records polls, and answers
-    /// `GET track`.
+    /// Records a poll, or fills in the response to `GET track`. The node calls this with each
+    /// response before sending it.
     pub fn complete(
         &mut self,
         request: &RegistryRequest,
@@ -80,6 +81,7 @@ impl PollLog {
         let Some((tenant, endpoint)) = parse_read(request) else {
             return response;
         };
+
         match (endpoint, response.status) {
             ("track", StatusCode::OK) => self.list_matching(&tenant, request),
             ("kv", StatusCode::OK | StatusCode::NOT_MODIFIED) => {
@@ -92,6 +94,8 @@ impl PollLog {
         }
     }
 
+    /// Replaces the session's previous poll for the same labels, and evicts polls beyond the
+    /// limits.
     fn record(&mut self, mut poll: TrackedPoll) {
         let is_same = |other: &TrackedPoll| {
             (&other.tenant, &other.session, &other.labels)
@@ -108,6 +112,7 @@ impl PollLog {
                 (poll.revision, poll.body) = (previous.revision, previous.body);
             }
         }
+
         self.bytes += poll.size();
         self.polls.push_back(poll);
         while self.polls.len() > MAX_POLLS || self.bytes > MAX_BYTES {
@@ -118,6 +123,7 @@ impl PollLog {
         }
     }
 
+    /// Lists the tenant's polls that match the query, newest first.
     fn list_matching(&self, tenant: &Tenant, request: &RegistryRequest) -> HandlerResponse {
         let is_match = |poll: &&TrackedPoll| {
             let fields = [
@@ -161,6 +167,7 @@ fn build_poll(
         .get(REVISION)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
+
     TrackedPoll {
         tenant,
         session: session.to_owned(),
@@ -204,6 +211,7 @@ impl TrackedPoll {
     fn to_json(&self) -> Value {
         let values = serde_json::from_slice::<PolledValues<'_>>(&self.body).ok();
         let timestamp = DateTime::from_timestamp(self.polled_at, 0).unwrap_or_default();
+
         json!({
             "session_id": self.session,
             "domain": self.tenant.domain,

@@ -1,4 +1,4 @@
-//! Configuration values: create, read, list, change, delete.
+//! The endpoints that create, read, list, update and delete configuration values.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::draft::Draft;
 use crate::response::{Failure, Handled, HandlerResponse};
 
-/// Clients send its value as `revision` the next time.
+/// The header with the domain's revision. Clients send it back as `revision` in their next poll.
 pub const REVISION: HeaderName = HeaderName::from_static("x-kie-revision");
 
 #[derive(Serialize)]
@@ -41,6 +41,7 @@ pub fn create_value(
     draft: &mut Draft<'_>,
 ) -> Result<ConfigValue, Failure> {
     check_value(&new)?;
+
     edit(call, draft, |editor| {
         if editor.find_same(&new)?.is_some() {
             let detail = "there is a value with this key and these labels";
@@ -51,7 +52,7 @@ pub fn create_value(
     })
 }
 
-/// The value of the path, or error 404001.
+/// Loads the value named in the path, or fails with error 404001.
 pub fn required(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ConfigValue, Failure> {
     let stored = draft.peek(&call.tenant.key_value(call.parameter(2)))?;
     let values = with_texts(stored.into_iter().collect(), &call.tenant, draft)?;
@@ -72,7 +73,7 @@ struct ChangeBody {
     status: String,
 }
 
-/// `PUT kv/{id}`: another text or status. Empty ones stay as they are.
+/// `PUT kv/{id}`: updates the text or the status. An empty field is left unchanged.
 pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let ChangeBody { value, status } = json_body(call)?;
     Ok(HandlerResponse::json(&change_value(
@@ -80,7 +81,7 @@ pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )?))
 }
 
-/// Changes the value of the path.
+/// Changes the value named in the path.
 pub fn change_value(
     call: &Call<'_>,
     text: String,
@@ -89,6 +90,7 @@ pub fn change_value(
 ) -> Result<ConfigValue, Failure> {
     check_text(&text)?;
     check_status(&status)?;
+
     edit(call, draft, |editor| {
         let stored = editor
             .find(call.parameter(2))?
@@ -113,7 +115,7 @@ pub struct IdList {
     pub ids: BTreeSet<String>,
 }
 
-/// `DELETE kv`: several at once. Unknown ids are no error.
+/// `DELETE kv`: deletes several values. Unknown ids are ignored.
 pub fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let IdList { ids } = json_body(call)?;
     check_items(ids.len())?;
@@ -130,6 +132,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if query.is_up_to_date(summary) {
         return Ok(HandlerResponse::text(StatusCode::NOT_MODIFIED, ""));
     }
+
     let (total, data) = query.find(&call.tenant, draft)?;
     Ok(HandlerResponse::json(&ValueList { total, data })
         .header(REVISION, &summary.revision().to_string()))
@@ -138,17 +141,19 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GET revision/{id}`: the value at all revisions that are kept, the newest first.
 pub fn history(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let id = call.parameter(2);
-    // The original server has this error, and no 404.
+    // The original server returns this error rather than 404.
     let unknown = || KieError::plain(KieErrorCode::Internal);
     let stored = draft
         .peek(&call.tenant.key_value(id))?
         .ok_or_else(unknown)?;
+
     let mut long_texts = LongTexts::new(draft, &call.tenant);
     let mut data = Vec::with_capacity(stored.texts.len());
     for (revision, _) in stored.texts.iter().rev() {
         data.extend(long_texts.read_past(id, *revision)?);
     }
     let mut data = long_texts.finish(data)?;
+
     for value in &mut data {
         value.label_format = label_format(&value.labels);
         value.domain.clone_from(&call.tenant.domain);

@@ -23,14 +23,14 @@ use crate::tenant::Tenant;
 
 const ENABLED: &str = "enabled";
 
-/// A configuration, and what a client has of it.
+/// A configuration that a client listens to, with the digest of its copy.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct ListenedConfig {
     pub tenant: String,
     pub group: String,
     pub data_id: String,
-    /// Empty: the client has no content.
+    /// The MD5 digest of the client's copy, or empty if it has none.
     #[serde(skip_serializing)]
     md5: String,
 }
@@ -61,10 +61,11 @@ pub(super) fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     })))
 }
 
-/// `GET configs`: which configurations of the body differ from what the client has.
+/// `GET configs`: lists the configurations in the body whose client copy is outdated.
 pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: ListenBody = json::read(&call.request.body, &[]).map_err(KieError::invalid)?;
     let id = |config: &ListenedConfig| config_id(&call.tenant, &config.group, &config.data_id);
+
     let mut stored = Vec::new();
     for config in &body.config_listen_contexts {
         stored.extend(draft.peek(&call.tenant.key_value(&id(config)))?);
@@ -74,6 +75,7 @@ pub(super) fn compare(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         .iter()
         .map(|value| (&value.id, content_md5(value)))
         .collect();
+
     let mut changed = body.config_listen_contexts;
     changed.retain(|config| digests.get(&id(config)).map_or("", String::as_str) != config.md5);
     Ok(HandlerResponse::json(&json!({ "changedConfigs": changed })))
@@ -88,7 +90,9 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             .get(name)
             .filter(|value| !value.is_empty())
     };
-    // All clients would get what is meant for a few, or a text that they cannot decrypt.
+
+    // Ignoring these options would give all clients what is meant for a few, or a text that they
+    // cannot decrypt.
     if let Some(name) = ["betaIps", "tag", "grayName", "encryptedDataKey"]
         .iter()
         .find(|name| option(name).is_some())
@@ -97,6 +101,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             KieError::invalid(format!("a configuration with {name} is not supported")).into(),
         );
     }
+
     let mut new = NewConfigValue {
         key: call.parameter(2).to_owned(),
         value: body.content,
@@ -109,6 +114,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     };
     check_value(&new)?;
     new.labels = group_labels(call.parameter(1));
+
     let stored = draft.get(&call.tenant.key_value(&id_in_path(call)))?;
     if stored.is_some() {
         check_update(call, "config", draft)?;
@@ -124,6 +130,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         )
         .into());
     }
+
     edit(call, draft, |editor| match stored {
         Some(stored) => {
             let priority = stored.shown.priority;
@@ -142,7 +149,7 @@ pub(super) fn remove(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json_text("{}"))
 }
 
-/// The enabled ones of these values, with their texts.
+/// Returns the enabled values among `stored`, with their texts.
 pub(crate) fn contents(
     stored: impl IntoIterator<Item = ConfigRow>,
     tenant: &Tenant,
@@ -154,7 +161,8 @@ pub(crate) fn contents(
         .collect();
     let count = enabled.len();
     let values = with_texts(enabled, tenant, draft)?;
-    // A client would take the value for deleted, and drop its own copy.
+
+    // A client would treat a missing value as deleted, and drop its own copy.
     if values.len() < count {
         return Err(KieError::new(
             KieErrorCode::Internal,

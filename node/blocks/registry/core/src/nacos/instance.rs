@@ -1,4 +1,4 @@
-//! Instances as clients of Nacos know them, and their rows.
+//! Converts between Nacos instances and the registry's instance rows.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -16,7 +16,8 @@ use crate::v4::validate;
 const CLUSTER: &str = "callboard.cluster";
 const WEIGHT: &str = "callboard.weight";
 const DEFAULT_CLUSTER: &str = "DEFAULT";
-/// In bytes. Dubbo lists all methods of an interface there.
+/// The maximum size of an instance's metadata, in bytes. Dubbo lists all methods of an interface
+/// there.
 const MAX_METADATA: usize = 32 << 10;
 const MAX_WEIGHT: f64 = 10_000.0;
 
@@ -32,7 +33,7 @@ pub struct NacosInstance {
     enabled: bool,
     ephemeral: bool,
     pub cluster_name: String,
-    /// Some clients also send numbers and booleans.
+    /// The metadata. Some clients send numbers and booleans as well as strings.
     metadata: BTreeMap<String, Value>,
 }
 
@@ -54,7 +55,9 @@ impl Default for NacosInstance {
 }
 
 impl NacosInstance {
-    /// The id comes from the address. So a client that connects again takes over its row, and
+    /// Validates the instance and converts it to a row.
+    ///
+    /// The id is derived from the address, so a client that reconnects takes over its row, and
     /// subscribers see no gap.
     pub fn into_row(self, connection: &str) -> Result<MicroServiceInstance, RegistryError> {
         if !self.ephemeral {
@@ -68,6 +71,7 @@ impl NacosInstance {
             )));
         }
         validate::charset("clusterName", &self.cluster_name, "_-.", 64)?;
+
         let cluster = if self.cluster_name.is_empty() {
             DEFAULT_CLUSTER
         } else {
@@ -93,6 +97,7 @@ impl NacosInstance {
                 "the metadata of an instance has {MAX_METADATA} bytes at most"
             )));
         }
+
         let endpoint = self.endpoint(&properties)?;
         let reserved = [
             (CONNECTION, connection),
@@ -100,6 +105,7 @@ impl NacosInstance {
             (WEIGHT, &self.weight.to_string()),
         ];
         properties.extend(reserved.map(|(name, value)| (name.to_owned(), value.to_owned())));
+
         Ok(MicroServiceInstance {
             instance_id: hex::encode(Sha1::digest(format!("{}#{}#{cluster}", self.ip, self.port))),
             endpoints: vec![endpoint],
@@ -117,8 +123,10 @@ impl NacosInstance {
         })
     }
 
-    /// `service`: `group@@name`. `None`: the instance is disabled, or is one of ServiceComb that
-    /// speaks no HTTP.
+    /// Converts a row of `service`, which has the form `group@@name`.
+    ///
+    /// Returns `None` if the instance is disabled, or is a ServiceComb instance without an HTTP
+    /// endpoint.
     pub fn from_row(row: MicroServiceInstance, service: &str) -> Option<Self> {
         let MicroServiceInstance {
             endpoints,
@@ -127,6 +135,7 @@ impl NacosInstance {
             mut properties,
             ..
         } = row;
+
         let (ip, port) = if properties.contains_key(CONNECTION) {
             (
                 host_name,
@@ -145,6 +154,7 @@ impl NacosInstance {
                 url.port_u16().unwrap_or(if is_secure { 443 } else { 80 }),
             )
         };
+
         let cluster_name = properties
             .remove(CLUSTER)
             .unwrap_or_else(|| DEFAULT_CLUSTER.to_owned());
@@ -155,6 +165,7 @@ impl NacosInstance {
             .filter(|weight| (0.0..=MAX_WEIGHT).contains(weight))
             .unwrap_or(1.0);
         properties.retain(|name, _| !name.starts_with(RESERVED_PROPERTY_PREFIX));
+
         (status != "OUTOFSERVICE").then(|| Self {
             instance_id: format!("{ip}#{port}#{cluster_name}#{service}"),
             service_name: service.to_owned(),
@@ -175,7 +186,7 @@ impl NacosInstance {
         match (self.enabled, self.healthy) {
             (false, _) => "OUTOFSERVICE",
             (true, false) => "DOWN",
-            // Other callers know no weights, and must not call it either.
+            // Callers outside Nacos ignore weights, and must not call this instance either.
             (true, true) if self.weight == 0.0 => "TESTING",
             (true, true) => "UP",
         }
@@ -190,6 +201,7 @@ impl NacosInstance {
                 self.ip.clone()
             }
         };
+
         let protocol = protocol_at(self.port, metadata).unwrap_or_else(|| "rest".to_owned());
         let is_secure = protocol == "https"
             || metadata
@@ -200,6 +212,7 @@ impl NacosInstance {
         } else {
             &protocol
         };
+
         Ok(format!(
             "{scheme}://{host}:{}{}",
             self.port,
@@ -208,14 +221,15 @@ impl NacosInstance {
     }
 }
 
-/// Dubbo names the protocol in `protocol` if it registers an interface, and in `dubbo.endpoints`
-/// for an application.
+/// Returns the protocol served at `port`. Dubbo names it in `protocol` if it registers an
+/// interface, and in `dubbo.endpoints` for an application.
 fn protocol_at(port: u16, metadata: &BTreeMap<String, String>) -> Option<String> {
     #[derive(Deserialize)]
     struct DubboPort {
         port: i64,
         protocol: String,
     }
+
     let from_endpoints = || {
         let ports: Vec<DubboPort> = serde_json::from_str(metadata.get("dubbo.endpoints")?).ok()?;
         ports

@@ -1,4 +1,4 @@
-//! What clients of Nacos ask over HTTP.
+//! The HTTP endpoints for Nacos clients.
 
 use chrono::Duration;
 use http::StatusCode;
@@ -9,10 +9,10 @@ use crate::call::Call;
 use crate::draft::Draft;
 use crate::response::{Handled, HandlerResponse};
 
-/// As in Nacos.
+/// The lifetime of a token, as in Nacos.
 const TOKEN_LIFETIME: Duration = Duration::hours(5);
-/// Without accounts, a client logs in again after this time. So it soon gets a token when they are
-/// switched on.
+/// The lifetime of a login while accounts are off. It is short, so that clients get a real token
+/// soon after accounts are switched on.
 const LIFETIME_WITHOUT_ACCOUNTS: Duration = Duration::minutes(1);
 
 /// `POST /nacos/v1/auth/users/login`, with `username` and `password` in the query or in a form.
@@ -36,8 +36,8 @@ pub fn log_in(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     ))
 }
 
-/// The same while accounts are off. Many programs have a name and a password although their server
-/// asks for none.
+/// Accepts any login while accounts are off. Many programs send credentials even though their
+/// server requires none.
 pub fn log_in_without_accounts(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
     Ok(token_response(
         "accounts-are-off",
@@ -51,8 +51,8 @@ fn token_response(token: &str, lifetime: Duration) -> HandlerResponse {
     )
 }
 
-/// Every other path below `/nacos`. A client would take 404 to mean that its configuration does not
-/// exist.
+/// Responds with 501 to every other path under `/nacos`. A client would take 404 to mean that its
+/// configuration does not exist.
 pub fn refuse(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
     let reason = "Callboard serves clients of Nacos 2 and 3 over gRPC, at --nacos-port + 1000. It does not serve clients of \
                Nacos 1.x, persistent instances, the admin API or the console of Nacos. See `callboard help nacos`.\n";

@@ -39,28 +39,28 @@ const RESPONSES: [(&str, &str); 12] = [
 /// A request, a response or a push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NacosMessage {
-    /// For example `InstanceRequest`.
+    /// The name of the Java class, for example `InstanceRequest`.
     pub kind: String,
     /// A JSON object.
     pub body: Bytes,
 }
 
-/// What a client asks for.
+/// A parsed request of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NacosRequest {
     /// The first call of a connection.
     ServerCheck,
     /// The first message of its stream.
     Setup {
-        /// The client waits for [`NacosMessage::setup_ack`]. Older clients do not know that
+        /// Whether the client waits for [`NacosMessage::setup_ack`]. Older clients do not know that
         /// message.
         wants_ack: bool,
     },
-    /// An idle client sends one every five seconds.
+    /// A keep-alive, which an idle client sends every five seconds.
     HealthCheck,
     /// An operation that changes no subscription.
     Run(NacosOperation, NacosName),
-    /// The client subscribes, and the operation gives it the present state.
+    /// The client subscribes, and the operation gives it the current state.
     Subscribe(NacosOperation, NacosName, Vec<NacosInterest>),
     /// The client ends subscriptions, and expects the same response.
     Unsubscribe(NacosOperation, NacosName, Vec<NacosInterest>),
@@ -95,7 +95,7 @@ impl NacosMessage {
     ///
     /// # Errors
     ///
-    /// The kind is not supported, the body or a name is not valid, or the budget has ended.
+    /// The kind is not supported, the body or a name is not valid, or the budget is exhausted.
     pub fn read(&self, budget: &WorkBudget) -> Result<NacosRequest, NacosRefusal> {
         use NacosOperation::{Compare, Deregister, Find, Get, List, Publish, Register, Remove};
         use NacosRequest::{Run, Subscribe, Unsubscribe};
@@ -108,6 +108,7 @@ impl NacosMessage {
             ..
         } = fields;
         validate::charset("clusters", &clusters, "_-.,", 256)?;
+
         let service = || NacosName::new(fields.namespace, fields.group_name, fields.service_name);
         let config = || NacosName::new(fields.tenant, fields.group, fields.data_id);
         let subscription = if fields.subscribe {
@@ -115,6 +116,7 @@ impl NacosMessage {
         } else {
             Unsubscribe
         };
+
         Ok(match (&*self.kind, &*fields.r#type) {
             ("ServerCheckRequest", _) => NacosRequest::ServerCheck,
             ("ConnectionSetupRequest", _) => NacosRequest::Setup {
@@ -167,7 +169,7 @@ impl NacosMessage {
         })
     }
 
-    /// The response to this request. `result` has its fields, as a JSON object.
+    /// Builds the response to this request. `result` has its fields, as a JSON object.
     pub fn response(&self, result: Result<Bytes, NacosRefusal>) -> Self {
         let response_kind = RESPONSES
             .iter()
@@ -181,6 +183,7 @@ impl NacosMessage {
         let kind = response_kind
             .filter(|_| !is_session_missing)
             .unwrap_or("ErrorResponse");
+
         match result {
             Ok(fields) => Self::new(
                 kind,
@@ -195,8 +198,8 @@ impl NacosMessage {
         }
     }
 
-    /// Tells a client that its connection is set up, and that the node has none of the optional
-    /// abilities.
+    /// Builds the message that notifies a client that its connection is set up, and that the node
+    /// has none of the optional abilities.
     pub fn setup_ack() -> Self {
         let abilities = json!({ "supportPersistentInstanceByGrpc": false, "fuzzyWatch": false, "lock": false, "mcp": false });
         Self::new(
@@ -206,7 +209,7 @@ impl NacosMessage {
         )
     }
 
-    /// Asks a silent client for a sign of life.
+    /// Builds a liveness probe for an unresponsive client.
     pub fn client_detection() -> Self {
         Self::new(
             "ClientDetectionRequest",
@@ -215,7 +218,8 @@ impl NacosMessage {
         )
     }
 
-    /// Gives a subscriber the instances of a service. `fields`: of [`NacosOperation::Find`].
+    /// Builds the push of a service's instances to a subscriber. `fields` is the result of
+    /// [`NacosOperation::Find`].
     pub fn service_changed(name: &NacosName, fields: &[u8]) -> Self {
         let NacosName {
             namespace,
@@ -226,14 +230,14 @@ impl NacosMessage {
         Self::new("NotifySubscriberRequest", &head, fields)
     }
 
-    /// Tells a listener to read a configuration again.
+    /// Builds the push that makes a listener read a configuration again.
     pub fn config_changed(name: &NacosName) -> Self {
         let head = json!({ "requestId": "0", "tenant": name.namespace, "group": name.group, "dataId": name.name });
         Self::new("ConfigChangeNotifyRequest", &head, b"{}")
     }
 
-    /// A message with the fields of two objects. The second one can be large, so it is not parsed
-    /// again.
+    /// Builds a message with the fields of two objects. The second one can be large, so it is not
+    /// parsed again.
     fn new(kind: &str, head: &Value, tail: &[u8]) -> Self {
         let mut body = head.to_string().into_bytes();
         if let [b'{', fields @ ..] = tail
@@ -243,6 +247,7 @@ impl NacosMessage {
             body.push(b',');
             body.extend_from_slice(fields);
         }
+
         Self {
             kind: kind.to_owned(),
             body: body.into(),
@@ -250,12 +255,14 @@ impl NacosMessage {
     }
 }
 
-/// The permission is checked for one domain, so all names must have the same.
+/// Validates the names in a listen request. They must share a domain, because the permission is
+/// checked for only one.
 fn listened_names(configs: Vec<ListenedConfig>) -> Result<Vec<NacosName>, RegistryError> {
     let names = configs
         .into_iter()
         .map(|config| NacosName::new(config.tenant, config.group, config.data_id));
     let names = names.collect::<Result<Vec<_>, _>>()?;
+
     if names.len() > MAX_LISTENED || names.iter().any(|name| name.domain() != names[0].domain()) {
         return Err(RegistryError::invalid(format!(
             "a request names {MAX_LISTENED} configurations of one namespace at most"
@@ -267,9 +274,9 @@ fn listened_names(configs: Vec<ListenedConfig>) -> Result<Vec<NacosName>, Regist
 /// Why a request fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NacosRefusal {
-    /// As in `NacosException`. Most are HTTP statuses.
+    /// The code, as in `NacosException`. Most are HTTP statuses.
     code: u16,
-    /// Clients write it into their log.
+    /// The explanation, which clients log.
     pub message: String,
 }
 
@@ -278,11 +285,11 @@ impl NacosRefusal {
     const NO_SESSION: u16 = 301;
     const NO_HANDLER: u16 = 302;
     const INVALID: u16 = 400;
-    /// The client logs in again.
+    /// The code that makes a client log in again.
     const NO_RIGHT: u16 = 403;
     const OVER_LIMIT: u16 = 503;
 
-    /// The connection has no open stream. The client then connects again.
+    /// Creates the refusal for a connection without an open stream. It makes the client reconnect.
     pub fn no_session() -> Self {
         Self {
             code: Self::NO_SESSION,
@@ -295,7 +302,7 @@ impl NacosRefusal {
         self.code >= 500
     }
 
-    /// The client or the node has reached a limit.
+    /// Creates the refusal for a client or a node that has reached a limit.
     pub fn over_limit(message: impl Into<String>) -> Self {
         Self {
             code: Self::OVER_LIMIT,
@@ -304,7 +311,7 @@ impl NacosRefusal {
     }
 }
 
-/// For a response that is an error.
+/// Converts an error response of the registry.
 impl From<HandlerResponse> for NacosRefusal {
     fn from(response: HandlerResponse) -> Self {
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -313,6 +320,7 @@ impl From<HandlerResponse> for NacosRefusal {
             .filter_map(|name| body[name].as_str())
             .collect();
         let message = texts.join(": ");
+
         match response.status.as_u16() {
             401 => Self {
                 code: Self::NO_RIGHT,

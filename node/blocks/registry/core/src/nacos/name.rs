@@ -6,7 +6,7 @@ use crate::v4::validate;
 
 pub const DEFAULT_GROUP: &str = "DEFAULT_GROUP";
 const DEFAULT: &str = "default";
-/// In bytes, as in Nacos.
+/// The maximum length of a name in bytes, as in Nacos.
 const MAX_NAME: usize = 512;
 
 /// Names a service or a configuration. It keeps the spelling of the client, which finds its
@@ -32,6 +32,7 @@ impl NacosName {
                 "a service name or a data id has {MAX_NAME} bytes at most"
             )));
         }
+
         Ok(Self {
             namespace,
             group: if group.is_empty() {

@@ -1,5 +1,5 @@
-//! What a client wants of the registry: as a request for a handler, and as the fields of the
-//! response.
+//! Translates Nacos operations into registry requests, and handler responses into Nacos response
+//! fields.
 
 use bytes::Bytes;
 use callboard_types::Timestamp;
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::name::NacosName;
 use crate::request::{NACOS_CALL, RegistryRequest, Verb};
 
-/// What a message shows of its caller.
+/// The credentials that came with a message.
 #[derive(Clone, Default)]
 pub struct NacosLogin {
     /// The header `accessToken`.
@@ -23,18 +23,18 @@ pub struct NacosLogin {
 pub enum NacosOperation {
     /// Replaces the instances that the connection has in a service.
     Register,
-    /// Removes them.
+    /// Removes the instances that the connection has in a service.
     Deregister,
     /// Lists the instances of a service.
     Find {
-        /// With commas between them. Empty: all.
+        /// The clusters to include, separated by commas. Empty means all.
         clusters: String,
         /// Leaves out the instances that are not healthy.
         healthy_only: bool,
     },
     /// Lists the services of a group.
     List {
-        /// From 1.
+        /// The page number, starting at 1.
         page: i64,
         /// How many names a page has.
         size: i64,
@@ -50,7 +50,8 @@ pub enum NacosOperation {
 }
 
 impl NacosOperation {
-    /// The request, without a body. Its handler expects the body of the client's message.
+    /// Builds the registry request, without a body. Its handler expects the body of the client's
+    /// message.
     pub fn request(
         &self,
         name: &NacosName,
@@ -65,6 +66,7 @@ impl NacosOperation {
             connection,
         ];
         let config = [NACOS_CALL, "configs", &name.group, &name.name];
+
         let (verb, path, query) = match self {
             Self::Register => (Verb::Post, &service[..], vec![]),
             Self::Deregister => (Verb::Delete, &service[..], vec![]),
@@ -89,6 +91,7 @@ impl NacosOperation {
             Self::Remove => (Verb::Delete, &config[..], vec![]),
             Self::Compare => (Verb::Get, &config[..2], vec![]),
         };
+
         let mut request =
             RegistryRequest::internal(verb, path, name.domain(), "", login.received_at);
         if let Some(token) = &login.token {
@@ -105,8 +108,10 @@ impl NacosOperation {
         }
     }
 
-    /// The fields of the response, as a JSON object. `response`: of the handler. A list of instances
-    /// has the time `now`, and a client ignores one that is older than its own.
+    /// Converts the handler's `response` to the fields of the Nacos response, as a JSON object.
+    ///
+    /// A list of instances is stamped with `now`. A client ignores a list that is older than its
+    /// own.
     pub fn fields(&self, name: &NacosName, response: Bytes, now: Timestamp) -> Bytes {
         match self {
             Self::Register | Self::Deregister => Bytes::from_static(b"{}"),
@@ -116,6 +121,8 @@ impl NacosOperation {
                     "cacheMillis": 10_000, "checksum": "", "allIPs": false, "reachProtectionThreshold": false,
                 });
                 let service_info = service_info.to_string();
+
+                // Splice in the instance list without parsing it again.
                 [
                     br#"{"serviceInfo":{"hosts":"#,
                     &response[..],

@@ -7,7 +7,7 @@ use crate::call::RunsAt::{AnyNode, Leader};
 use crate::request::Verb::{Delete, Get, Post, Put};
 use crate::settings::RegistrySettings;
 
-/// The methods below [`NACOS_CALL`](crate::request::NACOS_CALL).
+/// Returns the routes under [`NACOS_CALL`](crate::request::NACOS_CALL).
 pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
         ["services", _] => &[(Get, AnyNode, services::list)],
@@ -27,7 +27,7 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     })
 }
 
-/// The methods of a path that begins with `/nacos`.
+/// Returns the routes of a path that begins with `/nacos`.
 pub fn http_routes(path: &[&str], settings: &RegistrySettings) -> &'static [Route] {
     if is_nacos_login(path) {
         return match settings.accounts {

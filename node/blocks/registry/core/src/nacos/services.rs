@@ -24,11 +24,11 @@ use crate::v4::center::is_center;
 use crate::v4::rows::VersionKey;
 use crate::v4::{instances, services, validate};
 
-/// Services of Nacos have no version of their own.
+/// The version given to Nacos services, which have none of their own.
 const VERSION: &str = "1.0.0";
 /// How many instances of one service a connection may have.
 const MAX_BATCH: usize = 1_000;
-/// A search in a text passes so many bytes in one step of the budget.
+/// The number of bytes that a substring search covers in one step of the budget.
 const BYTES_PER_STEP: usize = 16;
 
 /// Domain, service id and instance id of an instance that a connection has registered.
@@ -42,7 +42,7 @@ struct RegistrationBody {
 }
 
 /// `POST services/{application}/{name}/{connection}`: replaces the instances that the connection
-/// has in this service. Answers with their [`LeaseName`]s.
+/// has in this service. Responds with their [`LeaseName`]s.
 pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let body: RegistrationBody =
         json::read(&call.request.body, &[]).map_err(RegistryError::invalid)?;
@@ -51,12 +51,14 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             RegistryError::invalid(format!("a batch has {MAX_BATCH} instances at most")).into(),
         );
     }
+
     let rows = body
         .instance
         .into_iter()
         .chain(body.instances)
         .map(|instance| instance.into_row(call.parameter(3)));
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
+
     let mut service = new_service(call)?;
     service.service_id = services::put_if_absent(call, service.clone(), draft)?;
     let ids = BTreeSet::from_iter(instances::put_all(
@@ -67,13 +69,14 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         draft,
     )?);
     remove_others(call, &service.service_id, &ids, draft)?;
+
     let leases = ids
         .into_iter()
         .map(|id| [call.tenant.domain.clone(), service.service_id.clone(), id]);
     Ok(HandlerResponse::json(&leases.collect::<Vec<LeaseName>>()))
 }
 
-/// `DELETE services/{application}/{name}/{connection}`. Answers as [`register`] does.
+/// `DELETE services/{application}/{name}/{connection}`. Responds as [`register`] does.
 pub fn deregister(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let name = VersionKey {
         environment: "",
@@ -94,6 +97,7 @@ fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
             "a service name is made of visible ASCII characters, without '@@'",
         ));
     }
+
     let service = MicroService {
         app_id: call.parameter(1).to_owned(),
         service_name: name.to_owned(),
@@ -112,6 +116,7 @@ fn new_service(call: &Call<'_>) -> Result<MicroService, RegistryError> {
             "this name belongs to the registry itself",
         ));
     }
+
     Ok(services::with_defaults(service, call.request.now))
 }
 
@@ -134,6 +139,7 @@ fn remove_others(
         if !str::from_utf8(row.value()).is_ok_and(|text| text.contains(connection)) {
             continue;
         }
+
         let MicroServiceInstance {
             instance_id,
             properties,
@@ -154,8 +160,8 @@ fn remove_others(
     Ok(())
 }
 
-/// The request that renews these leases. Its response is a JSON list of those whose instances are
-/// gone.
+/// Builds the request that renews these leases. Its response is a JSON list of those whose
+/// instances are gone.
 pub fn renewal_request(leases: &[LeaseName]) -> RegistryRequest {
     RegistryRequest::internal(Verb::Put, &[NACOS_CALL, "leases"], "", encode(&leases), 0)
 }
@@ -183,6 +189,7 @@ pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 .any(|cluster| cluster == instance.cluster_name);
         is_in_cluster && (instance.healthy || includes_unhealthy)
     };
+
     let service = format!("{}@@{name}", application_to_group(application));
     let mut hosts = Vec::new();
     for service_id in draft.scan(&call.tenant.versions_of_name("", application, name))? {
@@ -192,6 +199,7 @@ pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 .filter(is_match),
         );
     }
+
     Ok(HandlerResponse::json(&hosts))
 }
 
@@ -213,6 +221,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             names.insert(service.service_name);
         }
     }
+
     let number = |name| {
         call.request
             .query(name)

@@ -9,7 +9,7 @@ use crate::model::MicroService;
 use crate::store::{RowChange, RowStore};
 use crate::tenant::Tenant;
 
-/// What a client wants to hear about.
+/// The target of a client's subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum NacosInterest {
     /// The instances of a service in these clusters.
@@ -33,8 +33,10 @@ impl NacosInterest {
         }
     }
 
-    /// `domain`: that of the admitted request. For an app with a namespace, it differs from the one
-    /// in the name.
+    /// Returns the subject that this interest refers to.
+    ///
+    /// `domain` is that of the admitted request. For an app with a namespace, it differs from the
+    /// one in the name.
     pub fn subject(&self, domain: &str) -> NacosSubject {
         let tenant = tenant_for_domain(domain);
         match self {
@@ -56,7 +58,7 @@ impl NacosInterest {
 pub struct NacosSubject(Box<[u8]>);
 
 impl NacosSubject {
-    /// What this change concerns. `rows` has the change already.
+    /// Returns the subject that a change affects, if any. `rows` must already include the change.
     pub fn from_change(change: &RowChange, rows: &RowStore) -> Option<Self> {
         let is_in = |table: RegistryTable| change.key.first() == Some(&(table as u8));
         if is_in(RegistryTable::Configuration) {
@@ -65,6 +67,7 @@ impl NacosSubject {
         if !is_in(RegistryTable::InstanceChange) && !is_in(RegistryTable::Service) {
             return None;
         }
+
         let [domain, project, service_id] = decode_parts(&change.key).try_into().ok()?;
         let tenant = Tenant { domain, project };
         let former = change

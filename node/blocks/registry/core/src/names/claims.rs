@@ -18,20 +18,20 @@ use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
 const DAY: i64 = 24 * 3_600;
-/// A consumer group that was not used for so many seconds makes room for others. The broker forgets
-/// it after seven days. Some apps have another group at each start.
+/// The idle time after which a consumer group may be evicted to free capacity. The broker forgets
+/// it after seven days. Some apps use a new group at each start.
 const GROUP_IDLE_SECONDS: i64 = 9 * DAY;
 
-/// The responses to claims, by the rows of one node.
+/// The verdicts on claims, according to the rows of one node.
 #[derive(Debug, Default)]
 pub struct ClaimPreview {
-    /// A claim that is missing here is not decided.
+    /// The verdict on each claim. A claim that is missing here is undecided.
     pub verdicts: BTreeMap<NameClaim, ClaimVerdict>,
     /// Whether the leader has nothing to store for these claims.
     pub is_stored: bool,
 }
 
-/// Decides claims without storing them. `now`: in seconds since the Unix epoch.
+/// Decides claims without storing them. `now` is in seconds since the Unix epoch.
 ///
 /// # Errors
 ///
@@ -50,7 +50,7 @@ pub fn preview(
     })
 }
 
-/// The request that stores the app's id, and gives the app those of the names that are free.
+/// Builds the request that stores the app's id, and assigns it the claimed names that are free.
 pub fn claim_request(
     app: &SidecarCaller,
     claims: &BTreeSet<NameClaim>,
@@ -72,12 +72,13 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// The stored names of one kind that an app has, alone or with others.
+/// Returns the stored names of one kind that an app owns, alone or with others.
 pub fn owned_names(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeSet<String> {
     owned_rows(rows, app, kind).into_keys().collect()
 }
 
-/// The stored names of one kind that an app has, or has lost to their present owners.
+/// Returns the ownership period of each stored name of one kind that an app owns, or lost to its
+/// current owners.
 pub fn ownership_periods(
     rows: &RowStore,
     app: &SidecarCaller,
@@ -105,7 +106,7 @@ fn owned_rows(
     })
 }
 
-/// The stored names of one kind for whose owners `pick` has a result.
+/// Returns the stored names of one kind for whose owners `pick` has a result.
 fn select<T>(
     rows: &RowStore,
     namespace: &str,
@@ -124,7 +125,7 @@ fn select<T>(
         .collect()
 }
 
-/// The owners of a name, also if it has no row yet. `None`: it is free.
+/// Returns the owners of a name, even if it has no row yet, or `None` if it is free.
 pub fn find_owners(
     namespace: &str,
     name: &OwnedName,
@@ -140,6 +141,7 @@ pub fn find_owners(
     if stored.is_some() {
         return Ok(stored);
     }
+
     if name.kind == OwnedKind::Service && services::exists(draft.stored(), namespace, &name.text)? {
         return Ok(Some(NameOwners::new(
             BTreeSet::new(),
@@ -147,13 +149,15 @@ pub fn find_owners(
             now,
         )));
     }
+
     Ok(name
         .first_host
         .as_ref()
         .map(|app_id| NameOwners::only(app_id, OwnerReason::FirstUse, now)))
 }
 
-/// Gives a name to other owners.
+/// Replaces the owners of a name. If an app loses a service name, the services with that name are
+/// deleted.
 pub fn replace_owners(
     namespace: &str,
     name: &OwnedName,
@@ -169,6 +173,7 @@ pub fn replace_owners(
     if !losers.is_empty() && name.kind == OwnedKind::Service {
         services::delete_all(namespace, &name.text, draft)?;
     }
+
     let former = if losers.is_empty() {
         before.and_then(|before| before.former)
     } else {
@@ -191,7 +196,8 @@ pub fn replace_owners(
 pub struct NameClaimant<'a> {
     app: &'a SidecarCaller,
     now: i64,
-    /// How many more names the app can take. Counted when it takes the first one of a kind.
+    /// How many more names of each kind the app may take. It is computed when the app takes the
+    /// first of that kind.
     capacity: BTreeMap<OwnedKind, usize>,
 }
 
@@ -222,6 +228,7 @@ impl<'a> NameClaimant<'a> {
         if draft.get(&app_key(namespace, app_id))?.is_none() {
             self.write_app(draft)?;
         }
+
         for name in OwnedKind::ALL.map(|kind| OwnedName::new(kind, app_id)) {
             if draft
                 .get(&name.key(namespace))?
@@ -238,6 +245,7 @@ impl<'a> NameClaimant<'a> {
         Ok(())
     }
 
+    /// Decides one claim, and writes the resulting ownership to the draft.
     pub fn claim(
         &mut self,
         claim: &NameClaim,
@@ -250,6 +258,7 @@ impl<'a> NameClaimant<'a> {
         let Some(owners) = find_owners(&self.app.namespace, name, self.now, draft)? else {
             return self.take(claim, BTreeSet::new(), draft);
         };
+
         let is_owner = owners.apps.contains(&self.app.app_id);
         match (owners.reason, is_of_component) {
             (OwnerReason::FirstUse, true) => self.take(claim, BTreeSet::new(), draft),
@@ -285,7 +294,8 @@ impl<'a> NameClaimant<'a> {
         Ok(ClaimVerdict::Granted)
     }
 
-    /// Gives the name to the app, beside `apps`, unless it is reserved or the app has too many.
+    /// Gives the name to the app, in addition to `apps`, unless it is reserved or the app has too
+    /// many.
     fn take(
         &mut self,
         claim: &NameClaim,
@@ -295,6 +305,7 @@ impl<'a> NameClaimant<'a> {
         if claim.name.is_reserved {
             return Ok(ClaimVerdict::Refused(NameRefusal::Reserved));
         }
+
         let kind = claim.name.kind;
         let capacity = match self.capacity.get(&kind) {
             Some(capacity) => *capacity,
@@ -304,6 +315,7 @@ impl<'a> NameClaimant<'a> {
         if capacity == 0 {
             return Ok(ClaimVerdict::Refused(NameRefusal::TooMany));
         }
+
         apps.insert(self.app.app_id.clone());
         let reason = if claim.is_of_component {
             OwnerReason::Component
@@ -320,12 +332,13 @@ impl<'a> NameClaimant<'a> {
         Ok(ClaimVerdict::Pending)
     }
 
-    /// How many more names the app can take. At its limit, it loses the groups that it has not used
-    /// for long.
+    /// Returns how many more names the app may take. At its limit, its long-unused consumer groups
+    /// are evicted first.
     fn reclaim_capacity(&self, kind: OwnedKind, draft: &mut Draft<'_>) -> Result<usize, Failure> {
         let mut taken = owned_rows(draft.stored(), self.app, kind);
         taken.retain(|_, owners| owners.is_acquired_by_use());
         let mut count = taken.len();
+
         if count >= MAX_NAMES && kind == OwnedKind::ConsumerGroup {
             for key in taken
                 .keys()
@@ -339,10 +352,11 @@ impl<'a> NameClaimant<'a> {
                 }
             }
         }
+
         Ok(MAX_NAMES.saturating_sub(count))
     }
 
-    /// Writes the app's row. Two requests that do this conflict, so they cannot pass a limit
+    /// Writes the app's row. Two requests that do this conflict, so they cannot exceed a limit
     /// together.
     pub fn write_app(&self, draft: &mut Draft<'_>) -> Result<(), Failure> {
         let key = app_key(&self.app.namespace, &self.app.app_id);

@@ -1,4 +1,4 @@
-//! What an app may see and change in the registry, through its sidecar.
+//! Restricts what an app may see and change in the registry, through its sidecar.
 //!
 //! It sees one domain, which has the name of its namespace. There it changes only services whose
 //! names it owns. The guard looks at the rows that a handler has written, and not at the path. So
@@ -29,15 +29,16 @@ use crate::response::{Failure, Handled, HandlerResponse};
 use crate::v4::center;
 use crate::v4::services::{has_id_of_another, parse_create_body};
 
-/// In a response: the name of the service that the app may not use. Its node lists that as a
+/// The response header with a service name that the app may not use. Its node reports this as a
 /// problem.
 const REFUSED_NAME: HeaderName = HeaderName::from_static("callboard-refused-name");
-/// Beside it: `true` if that name is reserved. The settings of the leader decide this.
+/// The response header that is `true` if the refused name is reserved, which the leader's settings
+/// decide.
 const IS_RESERVED: HeaderName = HeaderName::from_static("callboard-name-is-reserved");
-/// In a response: the limit that the app has reached, such as `256 services`.
+/// The response header with the limit that the app has reached, such as `256 services`.
 pub const LIMIT_REACHED: HeaderName = HeaderName::from_static("callboard-limit-reached");
 
-/// Marks a request as one of this app. The domain `default` then means the app's namespace, so
+/// Marks a request as coming from this app. The domain `default` then means the app's namespace, so
 /// clients need no setting. So does every domain in a request that the node makes for the app.
 pub fn through_sidecar(mut request: RegistryRequest, app: &SidecarCaller) -> RegistryRequest {
     request.replace_default_domain(&app.namespace);
@@ -63,6 +64,7 @@ pub fn restrict_to_namespace(
             "an app has only the domain of its namespace, which is {namespace}"
         )));
     }
+
     Ok(CallerAccess {
         namespace: Some(namespace.clone()),
         ..access
@@ -74,6 +76,7 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     let Some(app) = &call.request.app else {
         return handler(call, draft);
     };
+
     // The deletion of an engine deletes its whole domain.
     if engines::has_path(call.request)
         && !call.path.is_empty()
@@ -81,8 +84,9 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     {
         return Err(forbidden("an app cannot change engines"));
     }
+
     let handled = handler(call, draft);
-    // These two would have their effect even after a refusal.
+    // Withhold lease renewals and dependencies, which would take effect even after a refusal.
     let renewed = draft.take_renewed();
     let dependencies = draft.take_dependencies();
     let response = handled?;
@@ -106,7 +110,7 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     Ok(response)
 }
 
-/// The service for whose name this response refuses an app, if it does.
+/// Returns the service name that this response denies to an app, if any.
 pub fn refused_service(response: &HandlerResponse) -> Option<OwnedName> {
     let text = response.headers.get(REFUSED_NAME)?.to_str().ok()?;
     let is_reserved = response
@@ -119,7 +123,7 @@ pub fn refused_service(response: &HandlerResponse) -> Option<OwnedName> {
     })
 }
 
-/// The names of the services whose rows or leases the handler has changed.
+/// Returns the names of the services whose rows or leases the handler has changed.
 fn changed_names(
     call: &Call<'_>,
     renewed: &[Bytes],
@@ -140,6 +144,7 @@ fn changed_names(
     let service_ids: BTreeSet<String> = parts
         .filter_map(|key| decode_parts(key).into_iter().nth(2))
         .collect();
+
     let mut names = BTreeSet::new();
     for key in service_ids
         .iter()
@@ -154,12 +159,13 @@ fn changed_names(
     Ok(names)
 }
 
-/// The names in a request that creates a service. It writes no row if the service exists, but must
-/// be refused, too.
+/// Returns the names in a request that creates a service. If the service exists, the request writes
+/// no row, but its names must still be checked.
 fn created_names(call: &Call<'_>) -> Result<Vec<String>, Failure> {
     if call.request.verb != Some(Verb::Post) || call.path != ["microservices"] {
         return Ok(Vec::new());
     }
+
     let (service, _) = parse_create_body(call)?;
     if has_id_of_another(&call.tenant, &service) {
         return Err(forbidden(
@@ -169,6 +175,7 @@ fn created_names(call: &Call<'_>) -> Result<Vec<String>, Failure> {
     Ok(names_in(&service).collect())
 }
 
+/// Claims service names for the app, and fails at the first one that is refused.
 fn claim(
     call: &Call<'_>,
     app: &SidecarCaller,
@@ -178,6 +185,7 @@ fn claim(
     if names.contains(center::NAME) {
         return Err(forbidden("this name belongs to the registry itself"));
     }
+
     let mut claimant = NameClaimant::new(app, call.request.now);
     for text in names {
         let is_shared = call
@@ -190,6 +198,7 @@ fn claim(
             is_reserved,
             ..OwnedName::new(OwnedKind::Service, text)
         };
+
         if let ClaimVerdict::Refused(refusal) = claimant.claim(&name.clone().into(), draft)? {
             let (description, advice) = refusal.explain(app, &name);
             let response =
@@ -221,6 +230,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     if grown.is_empty() || call.request.is_internal {
         return Ok(());
     }
+
     let mut usage = ServiceUsage::measure(
         rows,
         &app.namespace,
@@ -229,6 +239,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     for (key, value) in grown {
         usage.add(key, value, rows.get(key).map(|row| row.value()));
     }
+
     if let Some(limit) = usage.exceeded_limit() {
         let error = RegistryError::new(
             ErrorCode::NotEnoughQuota,
@@ -238,6 +249,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
             error.into_response().header(LIMIT_REACHED, &limit),
         )));
     }
+
     NameClaimant::new(app, call.request.now).write_app(draft)
 }
 
@@ -246,6 +258,7 @@ fn check_values(call: &Call<'_>, app: &SidecarCaller, draft: &Draft<'_>) -> Resu
     let Some(limit) = values::exceeded_limit(app, call.settings.quotas.key_values, draft)? else {
         return Ok(());
     };
+
     let error = KieError::new(
         KieErrorCode::NotEnoughQuota,
         format!("one app has at most {limit}"),

@@ -10,7 +10,7 @@ use crate::keys::{RegistryTable, RowKey};
 use crate::request::SidecarCaller;
 use crate::store::RowChange;
 
-/// The path of the requests of nodes.
+/// The path of the internal requests about names.
 pub const PATH: [&str; 2] = ["internal", "names"];
 /// How many names of one kind an app can take. Those that an operator gives it do not count.
 pub const MAX_NAMES: usize = 1_024;
@@ -19,12 +19,12 @@ pub const MAX_NAMES: usize = 1_024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OwnedKind {
-    /// Its owners host the actors, and use their state and reminders.
+    /// An actor type. Its owners host the actors, and use their state and reminders.
     ActorType,
-    /// Its owners get the group's events, of all topics and Components.
+    /// A consumer group. Its owners get the group's events, of all topics and Components.
     ConsumerGroup,
-    /// Its owners create and change the services with this name or alias, in all projects and
-    /// applications.
+    /// A service name. Its owners create and change the services with this name or alias, in all
+    /// projects and applications.
     Service,
 }
 
@@ -32,7 +32,7 @@ impl OwnedKind {
     /// Every kind.
     pub const ALL: [Self; 3] = [Self::ActorType, Self::ConsumerGroup, Self::Service];
 
-    /// As in keys, in commands and in the cluster API.
+    /// Returns the spelling used in keys, in commands and in the cluster API.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::ActorType => "actor-type",
@@ -50,19 +50,20 @@ impl OwnedKind {
 /// A name within a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OwnedName {
-    /// Each kind has its own names.
+    /// The kind of the name. Each kind has its own set of names.
     pub kind: OwnedKind,
-    /// Letter case counts.
+    /// The name itself, which is case-sensitive.
     pub text: String,
-    /// The app that has hosted an actor type first, by the meta group. That may have been before
-    /// names had owners.
+    /// The app that first hosted this actor type, according to the meta group. That may have been
+    /// before names had owners.
     pub first_host: Option<String>,
-    /// It is a service that all namespaces find. No app gets such a name by using it first.
+    /// Whether it names a service that all namespaces can discover. No app gets such a name by
+    /// using it first.
     pub is_reserved: bool,
 }
 
 impl OwnedName {
-    /// A name that has no first host, and is not reserved.
+    /// Creates a name that has no first host, and is not reserved.
     pub fn new(kind: OwnedKind, text: &str) -> Self {
         Self {
             kind,
@@ -80,12 +81,12 @@ impl OwnedName {
     }
 }
 
-/// An app wants to use a name.
+/// An app's request to use a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NameClaim {
-    /// In the namespace of the app.
+    /// The name, within the app's namespace.
     pub name: OwnedName,
-    /// The name is the `consumerID` of a Component file whose scopes have the app.
+    /// Whether the name is the `consumerID` of a Component file whose scopes include the app.
     pub is_of_component: bool,
 }
 
@@ -104,7 +105,7 @@ impl From<OwnedName> for NameClaim {
 pub enum OwnerReason {
     /// An operator has shared or moved it.
     Operator,
-    /// It is the id of the app.
+    /// The name is the id of the app.
     AppId,
     /// Their Component file names the group. They may use it for as long as the file does.
     Component,
@@ -116,7 +117,7 @@ pub enum OwnerReason {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NameOwners {
-    /// Empty: a client without a sidecar has registered the service.
+    /// The owning apps. It is empty if a client without a sidecar registered the service.
     pub apps: BTreeSet<String>,
     pub reason: OwnerReason,
     /// When the row was written, in seconds since the Unix epoch. That happens daily for a consumer
@@ -135,8 +136,8 @@ pub struct FormerOwners {
     pub until: i64,
 }
 
-/// When an app has had a name, in seconds since the Unix epoch. It ends at `i64::MAX` if the app
-/// still has the name.
+/// The period in which an app owned a name, in seconds since the Unix epoch. It ends at `i64::MAX`
+/// if the app still has the name.
 pub type OwnedPeriod = Range<i64>;
 
 impl NameOwners {
@@ -153,13 +154,14 @@ impl NameOwners {
         Self::new([app_id.to_owned()].into(), reason, now)
     }
 
-    /// `None`: the app is neither an owner nor a former one.
+    /// Returns when the app owned the name, or `None` if it is neither an owner nor a former one.
     pub fn period_for(&self, app_id: &str) -> Option<OwnedPeriod> {
         let changed_at = self.former.as_ref().map_or(i64::MIN, |former| former.until);
         let was_owner = self
             .former
             .as_ref()
             .is_some_and(|former| former.apps.contains(app_id));
+
         let start = if was_owner { i64::MIN } else { changed_at };
         let end = if self.apps.contains(app_id) {
             i64::MAX
@@ -189,18 +191,19 @@ pub enum ClaimVerdict {
 /// Why an app must not use a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameRefusal {
-    /// These apps own it. Empty: it is a service that no app has registered through its sidecar.
+    /// These apps own it. If there are none, it is a service that no app has registered through its
+    /// sidecar.
     OwnedBy(BTreeSet<String>),
-    /// It is a group of a Component file, and the subscription is not one of that Component.
+    /// The name is a group of a Component file, and the subscription is not one of that Component.
     OwnedByComponent,
-    /// It is a service of `--registry-shared-services` that has no owner yet.
+    /// The name is a service of `--registry-shared-services` that has no owner yet.
     Reserved,
     /// The app has taken as many names of this kind as one app may.
     TooMany,
 }
 
 impl NameRefusal {
-    /// What is refused and why, and the command that allows it.
+    /// Returns a description of the refusal, and advice with the command that lifts it.
     pub fn explain(&self, app: &SidecarCaller, name: &OwnedName) -> (String, String) {
         let reason = match self {
             Self::OwnedBy(apps) if apps.is_empty() => "another client has registered it".to_owned(),
@@ -219,6 +222,7 @@ impl NameRefusal {
             kind.replace('-', " "),
             name.text
         );
+
         let [namespace, app_id, text] =
             [&app.namespace, &app.app_id, &name.text].map(|word| shell_quote(word));
         let end_of_flags = if name.text.starts_with('-') {
@@ -230,6 +234,7 @@ impl NameRefusal {
             "callboard names share --namespace {namespace} --with {app_id} {kind} \
              {end_of_flags}{text}"
         );
+
         (
             description,
             format!("if the app should have it, run `{command}`, or use `callboard names move`"),
@@ -237,8 +242,8 @@ impl NameRefusal {
     }
 }
 
-/// Whether this can change the response to a claim. The row of an app is written often, but only its
-/// existence counts.
+/// Whether a row change can affect the verdict on a claim. The row of an app is written often, but
+/// only its existence counts.
 pub fn decides_owners(change: &RowChange) -> bool {
     let table = change.key.first().copied();
     let is_added_or_removed = change.before.is_none() || change.after.is_none();
@@ -250,7 +255,8 @@ pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {
     RowKey::new(RegistryTable::KnownApp, &[namespace, app_id])
 }
 
-/// An app chooses its names, and an operator copies the command into a shell.
+/// Quotes `text` for a shell. An app chooses its names, and an operator pastes the command into a
+/// shell.
 fn shell_quote(text: &str) -> String {
     let is_plain = text
         .chars()

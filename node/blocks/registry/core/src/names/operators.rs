@@ -1,4 +1,4 @@
-//! What operators do with names: list them, share one with another app, move it, or free it.
+//! The operator commands that list, share, move and free names.
 
 use std::collections::BTreeSet;
 
@@ -16,19 +16,19 @@ use crate::request::{RegistryRequest, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::store::RowStore;
 
-/// The longest name, namespace or app id in a change, in bytes.
+/// The maximum length of a name, namespace or app id in a change, in bytes.
 const MAX_TEXT: usize = 2_048;
-/// With how many apps an operator can share one name.
+/// The maximum number of apps that can share one name.
 const MAX_APPS: usize = 256;
 
 /// A name with its owners, as the cluster API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnedNameLine {
-    /// Of the name and of its apps.
+    /// The namespace of the name and its apps.
     pub namespace: String,
     /// `actor-type`, `consumer-group` or `service`.
     pub kind: String,
-    /// As apps write it.
+    /// The name, as apps spell it.
     pub name: String,
     /// The ids of the owners.
     pub apps: BTreeSet<String>,
@@ -36,31 +36,32 @@ pub struct OwnedNameLine {
     pub reason: OwnerReason,
 }
 
-/// What happens to the present owners of a name.
+/// What happens to the current owners of a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerEdit {
-    /// They keep it.
+    /// The current owners keep the name.
     Share,
-    /// They lose it, and the services with this name are deleted.
+    /// The current owners lose the name, and the services with this name are deleted.
     Move,
 }
 
-/// An operator gives a name to an app. Neither has to be in use yet. A repetition changes nothing.
+/// An operator's assignment of a name to an app. Neither has to be in use yet. It is idempotent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct OwnerChange {
-    /// Of the name and of the app.
+    /// The namespace of the name and the app.
     pub namespace: String,
-    /// What the app gets.
+    /// The name to assign.
     pub name: OwnedName,
     /// The app that gets it.
     pub app_id: String,
-    /// What happens to the present owners.
+    /// What happens to the current owners.
     pub edit: OwnerEdit,
 }
 
 impl OwnerChange {
-    /// The response is an [`OwnedNameLine`], or status 400 with a text. `now`: in seconds since the
-    /// Unix epoch.
+    /// Builds the request for this change. `now` is in seconds since the Unix epoch.
+    ///
+    /// The response is an [`OwnedNameLine`], or status 400 with a text.
     pub fn request(&self, now: i64) -> RegistryRequest {
         RegistryRequest::internal(Verb::Put, &PATH, "", encode(self), now)
     }
@@ -88,6 +89,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "an app id has no dots and no slashes",
         ));
     }
+
     let mut owners = NameOwners::only(&app_id, OwnerReason::Operator, call.request.now);
     if edit == OwnerEdit::Share
         && let Some(current) = find_owners(&namespace, &name, call.request.now, draft)?
@@ -100,6 +102,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             &format!("at most {MAX_APPS} apps share a name"),
         ));
     }
+
     replace_owners(&namespace, &name, &owners, draft)?;
     Ok(HandlerResponse::json(&line(
         [namespace, name.kind.as_str().to_owned(), name.text],
@@ -107,9 +110,10 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )))
 }
 
-/// The request that forgets the owners of a name. The response is its last [`OwnedNameLine`], or a
-/// text with status 404 (it is not stored) or 409 (a service has it). `now`: in seconds since the
-/// Unix epoch.
+/// Builds the request that frees a name. `now` is in seconds since the Unix epoch.
+///
+/// The response is its last [`OwnedNameLine`], or a text with status 404 (it is not stored) or 409
+/// (a service has it).
 pub fn free_request(namespace: &str, name: &OwnedName, now: i64) -> RegistryRequest {
     RegistryRequest::internal(Verb::Delete, &PATH, "", encode(&(namespace, name)), now)
 }
@@ -130,6 +134,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             "a service has this name: delete the service first",
         ));
     }
+
     draft.delete(&key);
     Ok(HandlerResponse::json(&line(
         [namespace, name.kind.as_str().to_owned(), name.text],
@@ -137,7 +142,8 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     )))
 }
 
-/// Up to `limit` names of one namespace or of all, behind the namespace, kind and name in `after`.
+/// Lists up to `limit` names of one namespace or of all, following the namespace, kind and name in
+/// `after`.
 ///
 /// # Errors
 ///
@@ -160,6 +166,7 @@ pub fn list(
         .map(String::as_str)
         .collect::<Vec<_>>())
     .max(prefix.clone());
+
     let mut lines = Vec::new();
     for row in rows
         .scan_from(&prefix, &after)

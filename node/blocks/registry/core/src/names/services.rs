@@ -1,4 +1,4 @@
-//! The services that have a name, in all projects of a namespace: finds, counts and deletes them.
+//! Finds, counts and deletes the services with a given name, across all projects of a namespace.
 
 use std::collections::BTreeSet;
 
@@ -20,15 +20,16 @@ pub const SERVICE_TABLES: [RegistryTable; 6] = [
     RegistryTable::Provider,
 ];
 
-/// Each version counts.
+/// The maximum number of services of one app. Each version counts.
 const MAX_SERVICES: usize = 256;
 const MAX_INSTANCES: usize = 5_000;
-/// All rows in [`SERVICE_TABLES`], which every node has in memory.
+/// The maximum size of one app's rows in [`SERVICE_TABLES`], which every node has in memory.
 const MAX_MEBIBYTES: usize = 16;
-/// The texts of contracts, which replicas have on disk. A text counts for each schema that has it.
+/// The maximum size of one app's contract texts, which replicas have on disk. A text counts for
+/// each schema that has it.
 const MAX_CONTRACT_MEBIBYTES: usize = 64;
 
-/// What the services of one app use of the registry.
+/// The registry resources that the services of one app use.
 #[derive(Default)]
 pub struct ServiceUsage {
     services: usize,
@@ -38,7 +39,7 @@ pub struct ServiceUsage {
 }
 
 impl ServiceUsage {
-    /// Of the stored services with these names.
+    /// Measures the stored services with these names.
     pub fn measure(
         rows: &RowStore,
         namespace: &str,
@@ -55,19 +56,20 @@ impl ServiceUsage {
         Ok(usage)
     }
 
-    /// Counts a row. `replaced`: its former value, which is counted already.
+    /// Counts a row. `replaced` is its former value, which is counted already.
     pub fn add(&mut self, key: &[u8], value: &[u8], replaced: Option<&[u8]>) {
         self.contract_bytes += contract_growth(key, value, replaced);
         if let Some(replaced) = replaced {
             self.bytes += value.len().saturating_sub(replaced.len());
             return;
         }
+
         self.services += usize::from(is_in_table(key, RegistryTable::Service));
         self.instances += usize::from(is_in_table(key, RegistryTable::Instance));
         self.bytes += key.len() + value.len();
     }
 
-    /// The limit of one app that this exceeds, such as `256 services`.
+    /// Returns the per-app limit that this usage exceeds, if any, such as `256 services`.
     pub fn exceeded_limit(&self) -> Option<String> {
         let limits = [
             (self.services, MAX_SERVICES, "services"),
@@ -86,8 +88,8 @@ impl ServiceUsage {
     }
 }
 
-/// By how many bytes a row makes the text of a contract longer. `replaced`: the former value of the
-/// row.
+/// Returns the number of bytes by which a row grows a contract's text. `replaced` is the row's
+/// former value.
 pub fn contract_growth(key: &[u8], value: &[u8], replaced: Option<&[u8]>) -> usize {
     if !is_in_table(key, RegistryTable::Schema) {
         return 0;
@@ -124,7 +126,7 @@ pub fn delete_all(namespace: &str, name: &str, draft: &mut Draft<'_>) -> Result<
     Ok(())
 }
 
-/// Tenant and id of each service with a wanted name or alias.
+/// Returns the tenant and id of each service whose name or alias matches.
 fn find(
     rows: &RowStore,
     namespace: &str,
@@ -148,7 +150,8 @@ fn find(
     Ok(services)
 }
 
-/// Clients give the service `stock` of the application `shop` the alias `shop:stock`.
+/// Strips the application from an alias. Clients give the service `stock` of the application `shop`
+/// the alias `shop:stock`.
 pub fn without_application(alias: &str) -> &str {
     alias.split_once(':').map_or(alias, |(_, name)| name)
 }

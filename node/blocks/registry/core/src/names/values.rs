@@ -1,7 +1,7 @@
-//! How much of kie one app may use. Values have no owners, so each counts for the app that has
-//! written it last.
+//! Limits how much of kie one app may use. Values have no owners, so each counts for the app that
+//! has written it last.
 //!
-//! All changes of a domain are in conflict with each other. So two requests cannot pass a limit
+//! All changes of a domain conflict with each other, so two requests cannot exceed a limit
 //! together.
 
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use crate::kie::model::ConfigRow;
 use crate::request::SidecarCaller;
 use crate::response::Failure;
 
-/// One app gets one of so many parts of its domain's quota.
+/// The number of shares in a domain's quota. Each app may use one share.
 const SHARES: usize = 4;
-/// The values of one app with their histories.
+/// The maximum size of one app's values, including their histories.
 const MAX_MEBIBYTES: usize = 64;
 
-/// The limit beyond which this draft adds to the values of the app, such as `2500 values of kie`.
-/// `quota`: of a domain.
+/// Returns the limit beyond which this draft grows the app's values, if any, such as
+/// `2500 values of kie`. `quota` is that of the domain.
 pub fn exceeded_limit(
     app: &SidecarCaller,
     quota: usize,
@@ -38,6 +38,7 @@ pub fn exceeded_limit(
     if written.is_empty() {
         return Ok(None);
     }
+
     let mut added = ValueUsage::default();
     let mut replaced = ValueUsage::default();
     for (key, row) in written {
@@ -46,6 +47,7 @@ pub fn exceeded_limit(
             replaced.count(app, &read::<ConfigRow>(stored.value())?);
         }
     }
+
     let mut before = ValueUsage::default();
     for row in draft.scan(&RowKey::<ConfigRow>::new(
         RegistryTable::Configuration,
@@ -53,6 +55,7 @@ pub fn exceeded_limit(
     ))? {
         before.count(app, &row);
     }
+
     let max_values = quota.div_ceil(SHARES);
     if added.values > replaced.values && before.values + added.values - replaced.values > max_values
     {

@@ -1,7 +1,7 @@
 //! One row in memory.
 //!
-//! A node may have several 100,000 rows. So key, value and revision share one allocation, and a
-//! tree holds only the pointer to it.
+//! A node may have hundreds of thousands of rows. So key, value and revision share one allocation,
+//! and a tree holds only the pointer to it.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -10,12 +10,13 @@ use std::fmt;
 const REVISION_BYTES: usize = size_of::<u64>();
 const LENGTH_BYTES: usize = size_of::<u32>();
 
-/// The length of the key, the key, the value and the revision.
+/// A row in one allocation, laid out as key length, key, value and revision.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredRow(Box<[u8]>);
 
 impl StoredRow {
-    /// Copies key and value. `revision`: the log index of the entry that wrote the row.
+    /// Creates a row from copies of `key` and `value`. `revision` is the log index of the entry
+    /// that wrote the row.
     pub fn new(key: &[u8], revision: u64, value: &[u8]) -> Self {
         let length = u32::try_from(key.len())
             .expect("a key is part of a message, which has less than 4 GiB");
@@ -26,12 +27,12 @@ impl StoredRow {
         )
     }
 
-    /// Its first byte is the number of the table.
+    /// The key, whose first byte is the number of the table.
     pub fn key(&self) -> &[u8] {
         &self.0[LENGTH_BYTES..self.key_end()]
     }
 
-    /// A JSON text.
+    /// The value, as JSON.
     pub fn value(&self) -> &[u8] {
         &self.0[self.key_end()..self.0.len() - REVISION_BYTES]
     }
@@ -41,7 +42,7 @@ impl StoredRow {
         u64::from_le_bytes(*self.0.last_chunk().expect("a row ends with its revision"))
     }
 
-    /// The bytes of key and value.
+    /// The combined size of the key and the value, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.0.len() - LENGTH_BYTES - REVISION_BYTES
     }

@@ -1,5 +1,5 @@
-//! Whether a consumer may use a provider: by environment, by application, and by the provider's
-//! black or white rules.
+//! Decides whether a consumer may use a provider: by environment, by application, and by the
+//! provider's blacklist or whitelist rules.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::model::{AccessRule, MicroService};
 use crate::response::Failure;
 use crate::tenant::Tenant;
 
-/// The largest compiled pattern, in bytes. This limits the time of a match.
+/// The maximum size of a compiled pattern, in bytes. This limits the time of a match.
 const MAX_PATTERN: usize = 32 * 1024;
-/// A state of a compiled pattern has at least so many bytes.
+/// The minimum size of one state of a compiled pattern.
 const STATE_BYTES: usize = 32;
-/// The steps to compile any pattern, and each of its states. A match takes two for each state and
-/// byte.
+/// The fixed budget cost of compiling a pattern.
 const PATTERN_STEPS: usize = 512;
+/// The budget cost of compiling one state. A match costs another two steps per state and byte.
 const STATE_STEPS: usize = 16;
 
-/// The service that calls. `None`: the request names none, so it may use every service of its
-/// tenant.
+/// Loads the calling service. Returns `None` if the request names none, in which case it may use
+/// every service of its tenant.
 pub fn calling_service(
     call: &Call<'_>,
     draft: &Draft<'_>,
@@ -33,6 +33,7 @@ pub fn calling_service(
         return Ok(None);
     };
     validate::service_id(consumer_id)?;
+
     let unknown = || {
         RegistryError::new(
             ErrorCode::ServiceNotExists,
@@ -64,10 +65,12 @@ pub fn is_admitted(
     {
         return Ok(false);
     }
+
     let prefix = tenant.rules(&provider.service_id);
     if !draft.has_prefix(&prefix) {
         return Ok(true);
     }
+
     draft.budget().check()?;
     let rules = draft.scan(&prefix)?;
     let tags = draft
@@ -76,7 +79,8 @@ pub fn is_admitted(
     Ok(rules_admit(&rules, consumer, &tags, draft.budget())?)
 }
 
-/// All rules of a service are of one type. White: one must match; black: none may.
+/// Evaluates a service's rules, which are all of one type. In a whitelist one must match; in a
+/// blacklist none may.
 fn rules_admit(
     rules: &[AccessRule],
     consumer: &MicroService,
@@ -85,6 +89,7 @@ fn rules_admit(
 ) -> Result<bool, OverBudget> {
     let is_whitelist = rules.iter().any(|rule| rule.rule_type == "WHITE");
     budget.spend((rules.len() * PATTERN_STEPS) as u64)?;
+
     for rule in rules {
         let Some(value) = attribute(consumer, tags, &rule.attribute) else {
             continue;
@@ -97,7 +102,8 @@ fn rules_admit(
     Ok(!is_whitelist)
 }
 
-/// Only a counted repetition makes a pattern much larger than its text.
+/// Estimates the maximum number of states of a compiled pattern. Only a counted repetition makes a
+/// pattern much larger than its text.
 fn max_states(pattern: &str) -> usize {
     if pattern.contains('{') {
         MAX_PATTERN / STATE_BYTES
@@ -114,6 +120,7 @@ fn attribute<'a>(
     if let Some(tag) = name.strip_prefix("tag_") {
         return tags.get(tag).map(String::as_str);
     }
+
     let values = [
         ("ServiceId", &consumer.service_id),
         ("AppId", &consumer.app_id),

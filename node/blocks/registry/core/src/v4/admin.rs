@@ -1,4 +1,4 @@
-//! What operators and clients ask the registry about itself.
+//! The endpoints that report on the registry itself: version, health, nodes and dumps.
 
 use std::collections::BTreeMap;
 use std::env::consts::{ARCH, OS};
@@ -16,8 +16,8 @@ use crate::keys::{self, RegistryTable, RowKey};
 use crate::model::MicroServiceInstance;
 use crate::response::{Failure, Handled, HandlerResponse};
 
-/// The bytes of services and instances in one response. It must also fit into a message between
-/// nodes.
+/// The maximum size of the services and instances in one response. It must also fit into a message
+/// between nodes.
 const MAX_DUMP: usize = 32 << 20;
 
 #[derive(Serialize)]
@@ -25,7 +25,7 @@ const MAX_DUMP: usize = 32 << 20;
 struct VersionInfo<'a> {
     version: &'a str,
     build_tag: &'a str,
-    /// Clients expect the field.
+    /// Always empty, but clients expect the field.
     go_version: &'static str,
     os: &'static str,
     arch: &'static str,
@@ -66,7 +66,7 @@ struct RegistryDump<'a> {
     cache: Option<DumpedRows>,
 }
 
-/// What the tool `scctl` lists.
+/// The rows that the tool `scctl` lists.
 #[derive(Serialize)]
 struct DumpedRows {
     services: Vec<DumpedRow>,
@@ -97,6 +97,7 @@ impl DumpedRows {
             );
             return Err(RegistryError::invalid(detail).into());
         }
+
         let [services, instances] = &prefixes;
         Ok(Self {
             services: DumpedRow::read_all("/cse-sr/ms/files", services, access, draft)?,
@@ -106,7 +107,8 @@ impl DumpedRows {
 }
 
 impl DumpedRow {
-    /// The rows of all domains that the caller has. `key_root`: what their keys begin with.
+    /// Reads the rows under `prefix` in all domains that the caller has. `key_root` starts each
+    /// dumped key.
     fn read_all(
         key_root: &str,
         prefix: &RowKey<()>,
@@ -127,6 +129,7 @@ impl DumpedRow {
                 .first()
                 .is_some_and(|domain| access.has_domain(domain))
         };
+
         draft
             .scan_with_revisions(prefix)
             .filter(|(key, ..)| is_visible(key))
@@ -176,7 +179,7 @@ pub fn clusters(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
-/// `GET admin/alarms`: there are none. Metrics and logs tell what is wrong.
+/// `GET admin/alarms`: there are none. Metrics and logs report problems instead.
 pub fn alarms(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json_text("{}"))
 }
@@ -192,6 +195,7 @@ pub fn dump(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if call.tenant != registry_tenant() {
         return Err(RegistryError::new(ErrorCode::Forbidden, "Required admin permission").into());
     }
+
     let options = call.request.query("options").unwrap_or_default();
     let is_requested = |part| {
         options
@@ -201,6 +205,7 @@ pub fn dump(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let cache = is_requested("cache")
         .then(|| DumpedRows::read(&call.access, draft))
         .transpose()?;
+
     Ok(HandlerResponse::json(&RegistryDump {
         info: is_requested("info").then(|| VersionInfo::for_call(call)),
         cache,

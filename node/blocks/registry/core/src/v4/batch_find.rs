@@ -1,4 +1,4 @@
-//! `POST instances/action?type=query`: many finds at once. The Go client polls with it.
+//! `POST instances/action?type=query`: many lookups in one request. The Go client polls with it.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,8 +13,8 @@ use crate::model::ServiceKey;
 use crate::response::{Failure, Handled, HandlerResponse, write_list};
 
 const MAX_ITEMS: usize = 1_000;
-/// The largest response, in bytes. A small request could ask for the same large service a thousand
-/// times.
+/// The maximum size of a response, in bytes. A small request could ask for the same large service a
+/// thousand times.
 const MAX_RESPONSE: usize = 64 << 20;
 
 #[derive(Debug, Default, Deserialize)]
@@ -50,9 +50,9 @@ struct RequestedInstanceKey {
 struct BatchResults {
     failed: Vec<FailedItems>,
     not_modified: Vec<String>,
-    /// JSON texts.
+    /// The updated items, as JSON.
     updated: Vec<Vec<u8>>,
-    /// Bytes of all updated items.
+    /// The total size of the updated items, in bytes.
     size: usize,
 }
 
@@ -68,6 +68,7 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if action != "query" {
         return Err(RegistryError::invalid(format!("Invalid action: {action}")).into());
     }
+
     let BatchBody {
         services,
         instances,
@@ -82,10 +83,12 @@ pub fn query(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             .into());
         }
     }
+
     // Unless the consumer exists, every item fails.
     let seeker = DiscoveryCaller::from_call(call, draft);
     let services = find_services(call, &seeker, &services, draft)?;
     let instances = find_instances(call, &seeker, &instances, draft)?;
+
     let mut body = b"{".to_vec();
     services.write("services", &mut body);
     instances.write("instances", &mut body);
@@ -101,6 +104,7 @@ fn find_services(
 ) -> Result<BatchResults, Failure> {
     let queries: Vec<ProviderQuery<'_>> =
         items.iter().map(provider_query).collect::<Result<_, _>>()?;
+
     let mut results = BatchResults::default();
     for (index, (item, query)) in items.iter().zip(&queries).enumerate() {
         let seeker = seeker.as_ref().map_err(Failure::clone);
@@ -139,6 +143,7 @@ fn find_instances(
     draft: &Draft<'_>,
 ) -> Result<BatchResults, Failure> {
     let keys: Vec<[&str; 2]> = items.iter().map(instance_key).collect::<Result<_, _>>()?;
+
     let mut results = BatchResults::default();
     for (index, (item, key)) in items.iter().zip(keys).enumerate() {
         let seeker = seeker.as_ref().map_err(Failure::clone);
@@ -166,6 +171,7 @@ fn instance_key(item: &InstanceItem) -> Result<[&str; 2], RegistryError> {
 }
 
 impl BatchResults {
+    /// Records an item as not modified if the client has its revision, and as updated otherwise.
     fn add(
         &mut self,
         index: usize,
@@ -177,11 +183,13 @@ impl BatchResults {
             self.not_modified.push(index.to_string());
             return Ok(());
         }
+
         let mut item = format!("{{\"index\":{index},\"rev\":\"{revision}\"").into_bytes();
         write_instances(&mut item);
         item.push(b'}');
         self.size += item.len();
         self.updated.push(item);
+
         if self.size > MAX_RESPONSE {
             let detail = format!(
                 "the answer has more than {MAX_RESPONSE} bytes: ask for fewer services at once"
@@ -191,11 +199,12 @@ impl BatchResults {
         Ok(())
     }
 
-    /// A failure without a response fails the whole request.
+    /// Records a failed item. A failure without a response fails the whole request instead.
     fn fail(&mut self, index: usize, failure: Failure) -> Result<(), Failure> {
         let Failure::Response(response) = failure else {
             return Err(failure);
         };
+
         let error: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         match self
             .failed
@@ -222,6 +231,7 @@ impl BatchResults {
         if failed.is_empty() && not_modified.is_empty() && updated.is_empty() {
             return;
         }
+
         if body.len() > 1 {
             body.push(b',');
         }

@@ -1,4 +1,4 @@
-//! Which instances of a service a caller can reach over HTTP: for calls by name.
+//! Finds the instances of a service that a caller can reach over HTTP, for calls by name.
 
 use http::Uri;
 use percent_encoding::percent_decode_str;
@@ -17,28 +17,31 @@ pub type ServiceName<'a> = [&'a str; 3];
 /// An instance that is up, and has an endpoint for HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallableInstance {
-    /// Unique within its version of the service.
+    /// The id, which is unique within its version of the service.
     pub instance_id: String,
     /// `http://host:port` or `https://host:port`, with the path prefix of the instance if it has
     /// one.
     pub url: String,
 }
 
-/// What a caller finds under the name of a service.
+/// The result of resolving a service name for a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallableService {
     /// There is no such service.
     Unknown,
-    /// It is the app of nodes. No other version and no other instance gets its calls, also while no
-    /// node runs.
+    /// The service is an app that runs beside nodes. No other version or instance gets its calls,
+    /// even while no node runs.
     ProvidedByNodes,
-    /// Its access rules do not admit the caller.
+    /// The service's access rules do not admit the caller.
     Refused,
-    /// Those that are up, of all versions.
+    /// The instances that are up, across all versions.
     Found(Vec<CallableInstance>),
 }
 
-/// `caller`: the name of the app that calls, in the same environment and application.
+/// Resolves a service name to the instances that the caller may call.
+///
+/// `caller_app` and `caller` are the application and the name of the calling app, in the same
+/// environment.
 ///
 /// # Errors
 ///
@@ -52,6 +55,7 @@ pub fn find_callable(
     let mut instances = Vec::new();
     let (mut is_known, mut is_admitted_to_any) = (false, false);
     let caller = service_for_app(tenant, [environment, caller_app, caller], draft)?;
+
     for (_, service_id) in find_versions(tenant, [environment, app_id, name], draft)? {
         let Some(service) = draft.peek(&tenant.service(&service_id))? else {
             continue;
@@ -59,6 +63,7 @@ pub fn find_callable(
         if service.is_provided_by_nodes() {
             return Ok(CallableService::ProvidedByNodes);
         }
+
         is_known = true;
         if is_admitted(tenant, &caller, &service, draft)? {
             is_admitted_to_any = true;
@@ -70,6 +75,7 @@ pub fn find_callable(
             );
         }
     }
+
     Ok(match (is_known, is_admitted_to_any) {
         (false, _) => CallableService::Unknown,
         (true, false) => CallableService::Refused,
@@ -77,8 +83,8 @@ pub fn find_callable(
     })
 }
 
-/// A number that changes whenever the result of [`find_callable`] may change. It is computed
-/// without reading instances, because there may be thousands.
+/// Returns a number that changes whenever the result of [`find_callable`] may change. It is
+/// computed without reading instances, because there may be thousands.
 ///
 /// # Errors
 ///
@@ -91,6 +97,7 @@ pub fn callable_revision(
 ) -> Result<u64, Failure> {
     let [environment, ..] = service;
     let callers = find_versions(tenant, [environment, caller_app, caller], draft)?;
+
     let mut hash = Xxh3::new();
     for (_, service_id) in callers
         .iter()
@@ -98,7 +105,7 @@ pub fn callable_revision(
         .chain(&find_versions(tenant, service, draft)?)
     {
         hash.update(service_id.as_bytes());
-        // The second one also changes with rules and tags.
+        // The instance change marker is also written when rules or tags change.
         let revisions = [
             draft.revision(&tenant.service(service_id)),
             draft.revision(&tenant.instance_change(service_id)),
@@ -110,8 +117,8 @@ pub fn callable_revision(
     Ok(hash.digest())
 }
 
-/// The service as which an app is registered. If it is not, a service with what is known of the
-/// app.
+/// Returns the service that an app is registered as, or a placeholder with its names if it is not
+/// registered.
 fn service_for_app(
     tenant: &Tenant,
     [environment, app_id, name]: ServiceName<'_>,
@@ -122,6 +129,7 @@ fn service_for_app(
         .first()
         .map(|(_, service_id)| draft.peek(&tenant.service(service_id)))
         .transpose()?;
+
     Ok(registered.flatten().unwrap_or_else(|| MicroService {
         environment: environment.to_owned(),
         app_id: app_id.to_owned(),
@@ -130,7 +138,7 @@ fn service_for_app(
     }))
 }
 
-/// `None`: the instance is not up, or has no `rest` endpoint.
+/// Converts an instance. Returns `None` if it is not up, or has no `rest` endpoint.
 fn to_callable(instance: MicroServiceInstance) -> Option<CallableInstance> {
     let url = instance
         .endpoints
@@ -142,14 +150,15 @@ fn to_callable(instance: MicroServiceInstance) -> Option<CallableInstance> {
     })
 }
 
-/// The URL of an endpoint such as `rest://10.0.0.1:8080?sslEnabled=true&urlPrefix=/api`. The
-/// slashes may be missing.
+/// Returns the HTTP URL of an endpoint such as
+/// `rest://10.0.0.1:8080?sslEnabled=true&urlPrefix=/api`. The slashes may be missing.
 pub(crate) fn endpoint_url(endpoint: &str) -> Option<String> {
     let rest = endpoint.strip_prefix("rest:")?;
     let uri: Uri = format!("rest://{}", rest.trim_start_matches('/'))
         .parse()
         .ok()?;
     let authority = uri.authority()?;
+
     let parameter = |name| {
         let pairs = uri
             .query()
@@ -161,6 +170,7 @@ pub(crate) fn endpoint_url(endpoint: &str) -> Option<String> {
             .find(|(key, _)| *key == name)
             .map(|(_, value)| value)
     };
+
     let scheme = if parameter("sslEnabled") == Some("true") {
         "https"
     } else {

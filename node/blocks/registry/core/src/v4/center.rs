@@ -17,21 +17,22 @@ const APP: &str = "default";
 pub(crate) const NAME: &str = "SERVICECENTER";
 const ENVIRONMENT: &str = "production";
 
-/// A node that answers requests to the registry.
+/// A node that serves requests to the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryNode {
-    /// The same each time the node starts.
+    /// The instance id, which stays the same across restarts.
     pub instance_id: String,
     /// The name of the node. The registry stores its first 64 characters.
     pub host_name: String,
-    /// As clients reach it: `rest://10.0.0.1:30100/`, with `?sslEnabled=true` for TLS.
+    /// The addresses at which clients reach the node: `rest://10.0.0.1:30100/`, with
+    /// `?sslEnabled=true` for TLS.
     pub endpoints: Vec<String>,
     /// One to four numbers with dots between them.
     pub version: String,
 }
 
-/// The request by which a node registers itself. The node repeats it within two minutes, as its
-/// heartbeat.
+/// Builds the request by which a node registers itself. The node repeats it within two minutes, as
+/// its heartbeat.
 pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
     let RegistryNode {
         instance_id,
@@ -49,6 +50,7 @@ pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
             "healthCheck": { "mode": "push", "interval": 30, "times": 3 },
         }],
     });
+
     let path = ["v4", "default", "registry", "microservices"];
     RegistryRequest {
         client: host_name.clone(),
@@ -88,7 +90,8 @@ pub(crate) fn is_shared(
         && *tenant == registry_tenant()
 }
 
-/// Version and id of each shared service with this name or alias. `None`: the name is not shared.
+/// Returns the version and id of each shared service with this name or alias, or `None` if the name
+/// is not shared.
 pub(crate) fn shared_versions(
     settings: &RegistrySettings,
     [app_id, name]: [&str; 2],
@@ -100,6 +103,7 @@ pub(crate) fn shared_versions(
     if app_id != APP || !settings.shared_services.contains(name) {
         return Ok(None);
     }
+
     // The original finds only those in production. But most services name no environment.
     for environment in [ENVIRONMENT].into_iter().chain(ENVIRONMENTS) {
         let versions = find_versions(&registry_tenant(), [environment, APP, name], draft)?;
@@ -136,7 +140,7 @@ pub(crate) fn shared_rows(
     Ok(rows)
 }
 
-/// Version and id of the services with this name or alias, in every environment.
+/// Returns the version and id of the services with this name or alias, in every environment.
 fn versions_anywhere(name: &str, draft: &Draft<'_>) -> Result<Vec<(String, String)>, Failure> {
     let mut versions = Vec::new();
     for environment in ENVIRONMENTS {
@@ -149,7 +153,8 @@ fn versions_anywhere(name: &str, draft: &Draft<'_>) -> Result<Vec<(String, Strin
     Ok(versions)
 }
 
-/// The nodes of the registry, of every version. `engine_port`: see [`at_port`].
+/// Returns the registry's nodes, of every version. With `engine_port`, their endpoints are
+/// rewritten by [`at_port`].
 pub(crate) fn center_instances(
     engine_port: Option<u16>,
     draft: &Draft<'_>,
@@ -159,6 +164,7 @@ pub(crate) fn center_instances(
     for (_, service_id) in versions_anywhere(NAME, draft)? {
         instances.extend(draft.scan(&tenant.instances(&service_id))?);
     }
+
     let Some(port) = engine_port else {
         return Ok(instances);
     };
@@ -168,8 +174,8 @@ pub(crate) fn center_instances(
         .collect())
 }
 
-/// A node, for the clients of the engine with this port. They may replace their addresses by those
-/// that they find.
+/// Rewrites a node's endpoints to the port of an engine, whose clients may replace their addresses
+/// with those that they discover.
 pub(crate) fn at_port(node: MicroServiceInstance, port: u16) -> MicroServiceInstance {
     let with_port = |endpoint: &String| {
         let url: Uri = endpoint.parse().ok()?;
@@ -180,6 +186,7 @@ pub(crate) fn at_port(node: MicroServiceInstance, port: u16) -> MicroServiceInst
             url.path_and_query()?
         ))
     };
+
     MicroServiceInstance {
         endpoints: node.endpoints.iter().filter_map(with_port).collect(),
         ..node

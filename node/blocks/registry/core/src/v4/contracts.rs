@@ -38,7 +38,7 @@ impl SchemaKey<'_> {
     }
 }
 
-/// The schema has this text from the commit on.
+/// Records that `schema` uses this text, and stores the text if it is the first user.
 pub fn add_user(
     schema: SchemaKey<'_>,
     digest: &str,
@@ -53,12 +53,14 @@ pub fn add_user(
         // An earlier request has stored the text: it need not go to the replicas again.
         draft.expect_present(&row);
     }
+
     draft.put(&schema.user_key(digest), &());
     draft.put(&contract_change(digest), &());
     Ok(())
 }
 
-/// These schemas do not have the texts with these digests after the commit.
+/// Records that these schemas stop using the texts with these digests, and deletes the texts that
+/// have no users left.
 pub fn remove_users<'s>(
     users: impl IntoIterator<Item = (SchemaKey<'s>, &'s str)>,
     draft: &mut Draft<'_>,
@@ -68,6 +70,7 @@ pub fn remove_users<'s>(
         draft.delete(&schema.user_key(digest));
         digests.insert(digest);
     }
+
     for digest in digests {
         let change = contract_change(digest);
         draft.get(&change)?;
@@ -82,7 +85,7 @@ pub fn remove_users<'s>(
     Ok(())
 }
 
-/// The texts of these schemas, by digest.
+/// Reads the texts of these schemas, by digest.
 ///
 /// # Errors
 ///
@@ -104,6 +107,7 @@ pub fn read_texts<'r>(
             Err(failure @ (Failure::Response(_) | Failure::Corrupt(_))) => return Err(failure),
         }
     }
+
     if missing.is_empty() {
         Ok(texts)
     } else {

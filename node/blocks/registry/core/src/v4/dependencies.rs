@@ -1,7 +1,7 @@
-//! Which consumer uses which provider.
+//! Records which consumer services depend on which providers.
 //!
-//! A consumer depends on a name: on every version of the provider. Each dependency has two rows.
-//! One is found by the consumer, the other by the provider.
+//! A consumer depends on a provider's name, and thus on all of its versions. Each dependency is
+//! stored as two rows: one keyed by the consumer, the other by the provider.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,10 +21,11 @@ use crate::request::{RegistryRequest, Verb};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
-/// How many consumers a request may name, and how many providers for each.
+/// The maximum number of consumers in a request, and of providers per consumer.
 const MAX_ITEMS: usize = 100;
 
-/// Stores dependencies that finds have shown. A consumer that is gone meanwhile has none.
+/// Stores the dependencies that discovery requests revealed, skipping consumers that have since
+/// been deleted.
 pub(crate) fn record(dependencies: &[NewDependency], draft: &mut Draft<'_>) {
     for NewDependency {
         tenant,
@@ -43,15 +44,16 @@ pub(crate) fn record(dependencies: &[NewDependency], draft: &mut Draft<'_>) {
     }
 }
 
-/// The request by which a node has the leader store what finds have shown. `now`: in seconds since
-/// the Unix epoch.
+/// Builds the internal request that makes the leader store discovered dependencies.
+///
+/// `now` is in seconds since the Unix epoch.
 pub fn store_discovered_request(dependencies: &[NewDependency], now: i64) -> RegistryRequest {
-    // A list of texts, which JSON can always hold.
+    // The list contains only strings, so serializing it cannot fail.
     let body = serde_json::to_vec(dependencies).expect("dependencies are JSON");
     RegistryRequest::internal(Verb::Put, &["internal", "dependencies"], "", body, now)
 }
 
-/// `PUT /internal/dependencies`
+/// `PUT /internal/dependencies`: stores the dependencies that a node has discovered.
 pub(crate) fn store_discovered(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let dependencies: Vec<NewDependency> = serde_json::from_slice(&call.request.body)
         .map_err(|error| RegistryError::invalid(error.to_string()))?;
@@ -59,6 +61,7 @@ pub(crate) fn store_discovered(call: &Call<'_>, draft: &mut Draft<'_>) -> Handle
     Ok(HandlerResponse::empty())
 }
 
+/// Writes both rows of a dependency.
 fn put_dependency(
     tenant: &Tenant,
     consumer_id: &str,
@@ -69,16 +72,17 @@ fn put_dependency(
     draft.put(&tenant.consumer(name_parts(provider), consumer_id), &());
 }
 
+/// Returns the name under which consumers depend on `service`.
 pub(crate) fn to_provider_name(service: &MicroService) -> ProviderName {
     [&service.environment, &service.app_id, &service.service_name].map(String::clone)
 }
 
-/// The parts of a name, as keys take them.
+/// Borrows the parts of a provider name, for use in a row key.
 pub(crate) fn name_parts(name: &ProviderName) -> [&str; 3] {
     name.each_ref().map(String::as_str)
 }
 
-/// The names on which the consumer depends.
+/// Returns the provider names on which the consumer depends.
 fn stored_provider_names(
     tenant: &Tenant,
     consumer_id: &str,
@@ -93,7 +97,7 @@ fn stored_provider_names(
     Ok(rows.into_iter().filter_map(parse_name).collect())
 }
 
-/// The ids of the services on which the consumer depends: all versions of each name.
+/// Returns the ids of the services on which the consumer depends: all versions of each name.
 pub(crate) fn find_provider_ids(
     tenant: &Tenant,
     consumer_id: &str,
@@ -106,7 +110,7 @@ pub(crate) fn find_provider_ids(
     Ok(service_ids)
 }
 
-/// The services with these ids.
+/// Loads the services with these ids, skipping those that do not exist.
 pub(crate) fn load_services(
     tenant: &Tenant,
     service_ids: &[String],
@@ -122,7 +126,7 @@ pub(crate) fn load_services(
         .collect())
 }
 
-/// The services with these ids, without those that the account does not see.
+/// Loads the services with these ids that are visible to the calling account.
 pub(crate) fn visible_services(
     call: &Call<'_>,
     service_ids: &[String],
@@ -133,7 +137,7 @@ pub(crate) fn visible_services(
     Ok(services)
 }
 
-/// The ids of the services that depend on the provider.
+/// Returns the ids of the services that depend on the provider.
 pub(crate) fn find_consumer_ids(
     tenant: &Tenant,
     provider: &MicroService,
@@ -160,6 +164,7 @@ pub(crate) fn list_consumers(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled 
     list_response(call, "consumers", consumers, draft)
 }
 
+/// Responds with the visible services among `service_ids`, as a JSON list under `field`.
 fn list_response(
     call: &Call<'_>,
     field: &str,
@@ -169,6 +174,7 @@ fn list_response(
     if matches!(call.request.query("noSelf"), Some("1" | "true")) {
         service_ids.retain(|service_id| service_id != call.parameter(1));
     }
+
     let services = visible_services(call, &service_ids, draft)?;
     Ok(match services.is_empty() {
         true => HandlerResponse::json_text("{}"),
@@ -199,6 +205,7 @@ pub(crate) fn add(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             .iter()
             .for_each(|provider| put_dependency(&call.tenant, &consumer_id, provider, draft));
     }
+
     Ok(deprecation_response())
 }
 
@@ -208,17 +215,20 @@ pub(crate) fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     for (consumer_id, mut providers) in read_body(call, draft)? {
         for stored in stored_provider_names(tenant, &consumer_id, draft)? {
             let key = tenant.provider(&consumer_id, name_parts(&stored));
-            // Of two requests that replace the same providers, the second one runs again.
+            // Reading the row makes concurrent replacements conflict, so that the second one is
+            // retried.
             draft.get(&key)?;
             if !providers.remove(&stored) {
                 draft.delete(&key);
                 draft.delete(&tenant.consumer(name_parts(&stored), &consumer_id));
             }
         }
+
         providers
             .iter()
             .for_each(|provider| put_dependency(tenant, &consumer_id, provider, draft));
     }
+
     Ok(deprecation_response())
 }
 
@@ -226,7 +236,7 @@ fn deprecation_response() -> HandlerResponse {
     HandlerResponse::empty().header(HeaderName::from_static("deprecation"), "version=\"v4\"")
 }
 
-/// The providers in the body, by the id of their consumer.
+/// Parses the body into provider names by consumer id.
 fn read_body(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
@@ -241,7 +251,7 @@ fn read_body(
     Ok(by_consumer)
 }
 
-/// Each consumer in the body and its providers, with their defaults.
+/// Parses the body into consumers and their provider names, with defaults applied.
 pub(crate) fn read_declared(
     call: &Call<'_>,
 ) -> Result<Vec<(ServiceKey, BTreeSet<ProviderName>)>, RegistryError> {
@@ -253,6 +263,7 @@ pub(crate) fn read_declared(
         );
         return Err(RegistryError::invalid(detail));
     }
+
     let declared = |DependencyItem {
                         mut consumer,
                         providers,
@@ -265,6 +276,7 @@ pub(crate) fn read_declared(
     dependencies.into_iter().map(declared).collect()
 }
 
+/// Validates the key of a consumer and looks up its service id.
 fn resolve_consumer(
     call: &Call<'_>,
     consumer: &ServiceKey,
@@ -277,9 +289,11 @@ fn resolve_consumer(
         version,
         ..
     } = consumer;
+
     check_name(app_id, name)?;
     validate::environment(environment)?;
     validate::version("version", version)?;
+
     let service_id = draft.get(&call.tenant.service_name(VersionKey {
         environment,
         app_id,
@@ -293,8 +307,9 @@ fn resolve_consumer(
     Ok(service_id.ok_or_else(not_found)?)
 }
 
-/// The names of providers. Environment and application are the consumer's, unless a provider has
-/// another application.
+/// Validates `providers` and returns their names.
+///
+/// The environment is always the consumer's. The application defaults to the consumer's.
 fn provider_names(
     consumer: &ServiceKey,
     providers: &[ServiceKey],
@@ -306,6 +321,7 @@ fn provider_names(
         );
         return Err(RegistryError::invalid(detail));
     }
+
     let mut names = BTreeSet::new();
     for ServiceKey {
         app_id,
@@ -325,12 +341,14 @@ fn provider_names(
                 "the version of a provider is no version rule",
             ));
         }
+
         if !names.insert([&consumer.environment, app_id, service_name].map(String::clone)) {
             return Err(RegistryError::invalid(format!(
                 "provider {app_id}/{service_name} is there twice"
             )));
         }
     }
+
     Ok(names)
 }
 

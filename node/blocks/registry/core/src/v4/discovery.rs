@@ -1,7 +1,7 @@
-//! Finds the instances of providers.
+//! Service discovery: finds the instances of providers.
 //!
-//! A find checks only services: their versions, tags and access rules. It copies the stored
-//! instances of the matching services into the response, without parsing them.
+//! A discovery request filters only services, by version, tags and access rules. The stored
+//! instances of the matching services are copied into the response without being parsed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,24 +26,27 @@ use crate::settings::RegistrySettings;
 use crate::tenant::Tenant;
 
 const REVISION: HeaderName = HeaderName::from_static("x-resource-revision");
-/// How many tags a find may ask for.
+/// The maximum number of tags in a discovery request.
 const MAX_TAGS: usize = 100;
 
-/// What a consumer looks for.
+/// The criteria by which a consumer searches for providers.
 #[derive(Debug, Clone)]
 pub struct ProviderQuery<'a> {
-    /// Counts only if the request names no consumer. Otherwise the environment is the consumer's.
+    /// The environment to search if the request names no consumer. Otherwise the consumer's is
+    /// used.
     pub environment: &'a str,
     pub app_id: &'a str,
     /// The provider's name or alias.
     pub name: &'a str,
     pub version: VersionRule<'a>,
-    /// The provider has all of them, with any value.
+    /// The tags that the provider must all have, with any value.
     pub tags: Vec<&'a str>,
 }
 
 impl<'a> ProviderQuery<'a> {
-    /// An invalid version rule means every version, because the Go client depends on this.
+    /// Validates the parameters of a query.
+    ///
+    /// An invalid version rule matches every version, because the Go client depends on this.
     pub fn new(
         [environment, app_id, name, version]: [&'a str; 4],
         tags: Vec<&'a str>,
@@ -51,6 +54,7 @@ impl<'a> ProviderQuery<'a> {
         validate::non_empty("appId", app_id, 160)?;
         validate::name("appId", app_id, 160)?;
         validate::name_or_alias("serviceName", name, 289)?;
+
         let version = VersionRule::parse(version).unwrap_or(VersionRule::ANY);
         Ok(Self {
             environment,
@@ -62,18 +66,19 @@ impl<'a> ProviderQuery<'a> {
     }
 }
 
-/// The service that looks for providers.
+/// The sender of a discovery request, with a cache of its access checks.
 #[derive(Debug, Default)]
 pub struct DiscoveryCaller {
-    /// `None`: the request names no service, so it may use every provider.
+    /// The calling service. `None` if the request names none, in which case it may use every
+    /// provider.
     pub consumer: Option<MicroService>,
-    /// Known results of access checks. One request can ask for the same provider a thousand times,
+    /// Cached results of access checks. One request can query the same provider a thousand times,
     /// and each provider has up to a hundred access rules.
     access_cache: RefCell<BTreeMap<(Tenant, String), bool>>,
 }
 
 impl DiscoveryCaller {
-    /// The service that sends the request.
+    /// Identifies the service that sent the request.
     pub fn from_call(call: &Call<'_>, draft: &Draft<'_>) -> Result<Self, Failure> {
         Ok(Self {
             consumer: calling_service(call, draft)?,
@@ -81,7 +86,7 @@ impl DiscoveryCaller {
         })
     }
 
-    /// Whether the seeker may use the provider. An unknown provider is error 400012.
+    /// Whether the caller may use the provider. An unknown provider is error 400012.
     fn may_use(
         &self,
         settings: &RegistrySettings,
@@ -93,6 +98,7 @@ impl DiscoveryCaller {
         if let Some(cached) = self.access_cache.borrow().get(&key) {
             return Ok(*cached);
         }
+
         let provider = draft.peek(&tenant.service(provider_id))?;
         let not_found = || {
             RegistryError::new(
@@ -101,6 +107,7 @@ impl DiscoveryCaller {
             )
         };
         let provider = provider.ok_or_else(not_found)?;
+
         let admitted = match &self.consumer {
             Some(consumer) if !is_shared(settings, tenant, &provider) => {
                 is_admitted(tenant, consumer, &provider, draft)?
@@ -112,14 +119,14 @@ impl DiscoveryCaller {
     }
 }
 
-/// Services of one tenant. Their instances are the response to a find.
+/// The services of one tenant whose instances make up a discovery response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundProviders {
     pub tenant: Tenant,
-    /// The newest version first.
+    /// The ids of the services, newest version first.
     pub service_ids: Vec<String>,
-    /// The providers are the nodes of the registry, and the client has asked at this port of an
-    /// engine.
+    /// The engine port on which the request arrived. Set only if the providers are the registry's
+    /// own nodes.
     pub engine_port: Option<u16>,
 }
 
@@ -140,9 +147,11 @@ impl FoundProviders {
             .map(|service_id| self.tenant.instances(service_id))
             .collect();
         let instances: Vec<&[u8]> = keys.iter().flat_map(|key| draft.scan_raw(key)).collect();
+
         let Some(port) = self.engine_port else {
             return write_list(body, "instances", &instances);
         };
+
         let nodes = instances.into_iter().filter_map(|text| read(text).ok());
         let nodes: Vec<_> = nodes
             .map(|node| encode(&center::at_port(node, port)))
@@ -154,8 +163,9 @@ impl FoundProviders {
         );
     }
 
-    /// The revision of the response. It changes when an instance changes, and when the find returns
-    /// other services. It is the same on every node.
+    /// Computes the revision of the response.
+    ///
+    /// It changes when an instance changes or other services match, and is the same on every node.
     pub fn revision(&self, history: &str, draft: &Draft<'_>) -> String {
         let mut hash = Xxh3::new();
         hash.update(history.as_bytes());
@@ -202,6 +212,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             format!("The consumer may not use provider[{service_id}], or it has other tags.");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
     }
+
     Ok(instances_response(
         call,
         &FoundProviders::single(&call.tenant, service_id),
@@ -222,7 +233,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
-/// One instance as it is stored, and its provider. An unknown one is error 400017.
+/// Returns the provider and the stored JSON of one instance. An unknown instance is error 400017.
 pub fn find_instance(
     call: &Call<'_>,
     caller: &DiscoveryCaller,
@@ -232,6 +243,7 @@ pub fn find_instance(
 ) -> Result<(FoundProviders, Vec<u8>), Failure> {
     validate::service_id(service_id)?;
     validate::instance_id(instance_id)?;
+
     let tenant = &call.tenant;
     let visible = is_visible(call.settings, tenant, caller, service_id, tags, draft)?;
     let key = tenant.instance(service_id, instance_id);
@@ -240,15 +252,17 @@ pub fn find_instance(
             format!("provider[{service_id}] has no instance[{instance_id}] for this consumer");
         return Err(RegistryError::new(ErrorCode::InstanceNotExists, detail).into());
     };
+
     Ok((
         FoundProviders::single(tenant, service_id),
         instance.to_vec(),
     ))
 }
 
-/// The services that match the query and that the consumer may use. No service of this name is
-/// error 400012. The consumer depends on them from now on, unless they are shared or the account
-/// may not change the consumer.
+/// Finds the services that match the query and that the consumer may use.
+///
+/// Also records that the consumer depends on them, unless they are shared or the account may not
+/// change the consumer. Fails with error 400012 if no service has this name.
 pub fn find_providers(
     call: &Call<'_>,
     caller: &DiscoveryCaller,
@@ -264,6 +278,7 @@ pub fn find_providers(
             ..providers
         });
     }
+
     let environment = caller
         .consumer
         .as_ref()
@@ -280,8 +295,10 @@ pub fn find_providers(
     Ok(providers)
 }
 
-/// The dependencies that a find shows and that are not stored yet. A find runs on any node, so it
-/// cannot write them. It returns them in its transaction, and the leader stores them afterwards.
+/// Returns the dependencies that this query reveals and that are not stored yet.
+///
+/// Discovery runs on any node, so it cannot write them. They are returned in the transaction, and
+/// the leader stores them afterwards.
 fn new_dependencies(
     consumer: &MicroService,
     query: &ProviderQuery<'_>,
@@ -304,6 +321,7 @@ fn new_dependencies(
     if is_stored([&consumer.environment, query.app_id, query.name]) {
         return Ok(Vec::new());
     }
+
     let mut names = BTreeSet::new();
     for service_id in service_ids {
         names.extend(
@@ -313,6 +331,7 @@ fn new_dependencies(
                 .map(to_provider_name),
         );
     }
+
     let new_names = names
         .into_iter()
         .filter(|name| !is_stored(name_parts(name)));
@@ -325,7 +344,7 @@ fn new_dependencies(
         .collect())
 }
 
-/// Those of a name's `versions` that match the query.
+/// Selects the `versions` of a provider that match the query and are visible to the caller.
 fn select_providers(
     call: &Call<'_>,
     tenant: Tenant,
@@ -341,6 +360,7 @@ fn select_providers(
         tags,
         ..
     } = query;
+
     let is_unknown = versions.is_empty();
     let mut service_ids = version.select(versions);
     if is_unknown || service_ids.is_empty() && matches!(version, VersionRule::Exact(_)) {
@@ -348,6 +368,7 @@ fn select_providers(
             format!("provider[{app_id}/{name}] does not exist in this environment and version");
         return Err(RegistryError::new(ErrorCode::ServiceNotExists, detail).into());
     }
+
     if caller.consumer.is_some() || !tags.is_empty() {
         let mut visible = Vec::new();
         for service_id in service_ids {
@@ -357,6 +378,7 @@ fn select_providers(
         }
         service_ids = visible;
     }
+
     Ok(FoundProviders {
         tenant,
         service_ids,
@@ -364,7 +386,7 @@ fn select_providers(
     })
 }
 
-/// Whether the seeker may use the provider, and the provider has the tags. An unknown provider is
+/// Whether the caller may use the provider, and the provider has the tags. An unknown provider is
 /// error 400012.
 fn is_visible(
     settings: &RegistrySettings,
@@ -377,6 +399,7 @@ fn is_visible(
     if !caller.may_use(settings, tenant, provider_id, draft)? {
         return Ok(false);
     }
+
     let has_all_tags =
         |stored: BTreeMap<String, String>| tags.iter().all(|tag| stored.contains_key(*tag));
     Ok(tags.is_empty()
@@ -385,7 +408,7 @@ fn is_visible(
             .is_some_and(has_all_tags))
 }
 
-/// The tags that the request asks for.
+/// Parses and validates the `tags` query parameter.
 pub fn parse_tags(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError> {
     let tags: Vec<&str> = request
         .query("tags")
@@ -398,11 +421,12 @@ pub fn parse_tags(request: &RegistryRequest) -> Result<Vec<&str>, RegistryError>
             tags.len()
         )));
     }
+
     tags.iter().try_for_each(|tag| validate::tag(tag))?;
     Ok(tags)
 }
 
-/// The revision that the client has, unless it asks for a full answer.
+/// Returns the revision that the client has cached, unless it requests a full response.
 fn client_revision(request: &RegistryRequest) -> Option<&str> {
     let is_set = |name| matches!(request.query(name), Some("1" | "true"));
     request
@@ -410,7 +434,7 @@ fn client_revision(request: &RegistryRequest) -> Option<&str> {
         .filter(|_| !is_set("noCache") && !is_set("cacheOnly"))
 }
 
-/// The instances of these providers, or 304 if the client has them already.
+/// Responds with the instances of these providers, or 304 if the client has them already.
 fn instances_response(
     call: &Call<'_>,
     providers: &FoundProviders,
@@ -424,7 +448,7 @@ fn instances_response(
     })
 }
 
-/// The body with its revision, or 304 if the client has that revision.
+/// Responds with the body and its revision, or 304 if the client has that revision.
 fn conditional_response(
     call: &Call<'_>,
     providers: &FoundProviders,

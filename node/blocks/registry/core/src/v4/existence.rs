@@ -1,4 +1,4 @@
-//! Whether a service or a contract exists.
+//! The endpoint that checks whether a service or a contract exists.
 
 use serde::Serialize;
 
@@ -42,6 +42,7 @@ fn find_service(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     validate::name_or_alias("serviceName", name, 289)?;
     let rule = VersionRule::parse(version)
         .ok_or_else(|| RegistryError::invalid("version is no version like 1.0.0"))?;
+
     let versions = find_versions(&call.tenant, [environment, app_id, name], draft)?;
     let not_found = |code, reason| -> Failure {
         RegistryError::new(
@@ -53,6 +54,7 @@ fn find_service(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     if versions.is_empty() {
         return Err(not_found(ErrorCode::ServiceNotExists, "does not exist"));
     }
+
     match rule.select(versions).first() {
         Some(service_id) => Ok(HandlerResponse::json(&Existence {
             service_id,
@@ -69,6 +71,7 @@ fn find_schema(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     validate::service_id(service_id)?;
     validate::non_empty("schemaId", schema_id, 160)?;
     validate::name("schemaId", schema_id, 160)?;
+
     if draft.revision(&call.tenant.service(service_id)).is_none() {
         return Err(
             RegistryError::new(ErrorCode::ServiceNotExists, "service does not exist.").into(),
@@ -77,6 +80,7 @@ fn find_schema(call: &Call<'_>, draft: &Draft<'_>) -> Handled {
     let schema = draft.peek(&call.tenant.schema(service_id, schema_id))?;
     let schema = schema
         .ok_or_else(|| RegistryError::new(ErrorCode::SchemaNotExists, "schema ref not found."))?;
+
     let response = HandlerResponse::json(&Existence {
         service_id,
         schema_id,

@@ -1,4 +1,4 @@
-//! What consoles show: services with everything that belongs to them.
+//! The `govern` endpoints for consoles, which return services with all their related records.
 
 use std::collections::BTreeMap;
 
@@ -39,10 +39,12 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         service_name,
         ..
     } = &service;
+
     let stored_schemas = schemas::stored_schemas(tenant, service_id, draft)?;
     let texts = load_contracts(tenant, std::slice::from_ref(&service), draft)?;
     let versions =
         draft.scan_with_keys(&tenant.versions_of_name(environment, app_id, service_name))?;
+
     let detail = ServiceDetail {
         instances: draft.scan(&tenant.instances(service_id))?,
         schema_infos: schemas::schema_infos(&service, &stored_schemas, &texts),
@@ -60,12 +62,12 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&DetailedService { service: detail }))
 }
 
-/// Which parts of services a list has.
+/// The parts of each service that a listing includes.
 struct DetailParts<'a> {
     options: Vec<&'a str>,
-    /// Only the number of instances.
+    /// Whether to report only the number of instances.
     count_only: bool,
-    /// Contracts, by digest.
+    /// The texts of contracts, by digest.
     texts: BTreeMap<String, String>,
 }
 
@@ -89,6 +91,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         count_only,
         texts: BTreeMap::new(),
     };
+
     // The numbers include all services, so only callers that see all services get them.
     let with_statistics = parts.includes("statistics") && !call.access.is_limited();
     let statistics = if with_statistics {
@@ -96,6 +99,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     } else {
         None
     };
+
     let mut all_services_detail = Vec::new();
     if parts.options != ["statistics"] {
         let services = filter_services(call, draft)?;
@@ -106,13 +110,14 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             all_services_detail.push(build_detail(call, service, &parts, draft)?);
         }
     }
+
     Ok(HandlerResponse::json(&DetailList {
         all_services_detail,
         statistics,
     }))
 }
 
-/// The services that the other parameters select.
+/// Returns the visible services that match the filters in the query string.
 fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
     let matches = |name: &str, value: &str| {
         call.request
@@ -132,6 +137,7 @@ fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
             split.ok_or_else(|| RegistryError::invalid("parameter property must be name:value"))?,
         );
     }
+
     let mut services = draft.scan(&call.tenant.services())?;
     services.retain(|service| {
         matches("env", &service.environment)
@@ -149,7 +155,8 @@ fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
     Ok(services)
 }
 
-/// The contracts of these services, by digest. Empty if they are too large together for one response.
+/// Loads the contracts of these services by digest, or none if together they are too large for one
+/// response.
 fn load_contracts(
     tenant: &Tenant,
     services: &[MicroService],
@@ -159,6 +166,7 @@ fn load_contracts(
     for service in services {
         records.extend(draft.scan(&tenant.schemas(&service.service_id))?);
     }
+
     let size: usize = records.iter().map(|record| record.size).sum();
     if size > schemas::MAX_CONTRACT_BYTES {
         Ok(BTreeMap::new())
@@ -167,8 +175,7 @@ fn load_contracts(
     }
 }
 
-/// The service as lists have it: without the ids of its schemas and the properties of its
-/// instances.
+/// Builds the listing entry for a service, which omits schema ids and instance properties.
 fn build_detail(
     call: &Call<'_>,
     mut service: MicroService,
@@ -177,6 +184,7 @@ fn build_detail(
 ) -> Result<ServiceDetail, Failure> {
     let (mut detail, tenant) = (ServiceDetail::default(), &call.tenant);
     let service_id = &service.service_id;
+
     if parts.includes("tags") {
         detail.tags = draft.peek(&tenant.tags(service_id))?.unwrap_or_default();
     }
@@ -187,6 +195,7 @@ fn build_detail(
         let stored = schemas::stored_schemas(tenant, service_id, draft)?;
         detail.schema_infos = schemas::schema_infos(&service, &stored, &parts.texts);
     }
+
     if parts.includes("dependencies") {
         // Consoles draw dependencies as lines. A dependency of a service on itself is left out.
         let without_self = |mut ids: Vec<String>| {
@@ -204,6 +213,7 @@ fn build_detail(
             draft,
         )?;
     }
+
     if parts.includes("instances") && parts.count_only {
         let count = draft.scan_raw(&tenant.instances(service_id)).count();
         let instances = Some(InstanceCount {
@@ -221,6 +231,7 @@ fn build_detail(
             .iter_mut()
             .for_each(|instance| instance.properties.clear());
     }
+
     service.schemas.clear();
     detail.micro_service = service;
     Ok(detail)

@@ -12,15 +12,15 @@ use crate::model::MicroService;
 use crate::store::{RowStore, StoredRow};
 use crate::tenant::Tenant;
 
-/// How long a version has no instance before it is removed.
+/// How long a version must be without instances before it is removed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// How many versions one transaction should remove.
+/// The maximum number of versions that one transaction removes.
 const MAX_REMOVED: usize = 100;
 
 /// A service id and its tenant.
 pub type ServiceVersion = (Tenant, String);
 
-/// The versions without instances, as the leader of the registry's group has seen them.
+/// Tracks versions without instances, on the leader of the registry's group.
 #[derive(Debug, Default)]
 pub struct IdleVersions {
     versions: HashMap<ServiceVersion, IdleVersion>,
@@ -29,15 +29,15 @@ pub struct IdleVersions {
 #[derive(Debug, Clone, Copy)]
 struct IdleVersion {
     since: Duration,
-    /// The last change of its instances.
+    /// The revision of the last change to its instances.
     last_change: Option<u64>,
 }
 
 impl IdleVersions {
-    /// Returns the versions to remove. The newest `retained_versions` versions of each service stay, with
-    /// instances or without.
+    /// Scans the store and returns the versions that have been idle long enough to be removed.
     ///
-    /// `now`: the time of a monotonic clock.
+    /// The newest `retained_versions` of each service stay, with or without instances. `now` is the
+    /// time of a monotonic clock.
     pub fn scan(
         &mut self,
         store: &RowStore,
@@ -58,6 +58,7 @@ impl IdleVersions {
             )
         });
         self.versions = idle.collect();
+
         let is_expired = |idle: &IdleVersion| now.saturating_sub(idle.since) >= IDLE_TIMEOUT;
         let expired = self
             .versions
@@ -68,7 +69,7 @@ impl IdleVersions {
     }
 }
 
-/// Old versions without instances, and the last change of their instances.
+/// Returns the old versions without instances, each with the revision of its last instance change.
 fn idle_versions(
     store: &RowStore,
     retained_versions: usize,
@@ -86,6 +87,7 @@ fn idle_versions(
                 .push((version, service_id));
         }
     }
+
     let ranked_versions =
         versions_by_service
             .into_iter()
@@ -97,6 +99,7 @@ fn idle_versions(
                     .enumerate()
                     .map(move |(newer_count, id)| (newer_count, tenant.clone(), id))
             });
+
     ranked_versions.filter_map(move |(newer_count, tenant, service_id)| {
         let has_instances = store
             .scan(tenant.instances(&service_id).bytes())
@@ -112,7 +115,7 @@ fn idle_versions(
     })
 }
 
-/// Whether a client of Nacos has created the service, and no user has added to it.
+/// Whether a Nacos client created the service, and no user has changed or added to it.
 fn is_untouched_nacos_service(store: &RowStore, tenant: &Tenant, id: &str) -> bool {
     let service = store
         .get(tenant.service(id).bytes())

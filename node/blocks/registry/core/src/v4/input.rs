@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::error::RegistryError;
 use crate::json;
 
-/// Larger bodies are refused. The limits are those of the original registry.
+/// The maximum size of a body, in bytes. These limits are those of the original registry.
 pub const MAX_BODY: usize = 2_097_152;
 pub const MAX_INSTANCE: usize = 5 * 1024;
 pub const MAX_PROPERTIES: usize = 3 * 1024;

@@ -1,7 +1,7 @@
 //! Instances of services: register, change, remove, and their heartbeats.
 //!
 //! Every change of an instance also writes `Tenant::instance_change`, because the revision of a
-//! discovery answer comes from it. A heartbeat writes nothing: it renews a lease of the
+//! discovery response comes from it. A heartbeat writes nothing: it renews a lease of the
 //! [`LeaseTable`](super::leases::LeaseTable).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
 const STATUSES: [&str; 5] = ["UP", "DOWN", "STARTING", "TESTING", "OUTOFSERVICE"];
-/// How many instances one request adds or changes.
+/// The maximum number of instances that one request adds or changes.
 const MAX_CHANGED: usize = 10_000;
 
 #[derive(Debug, Default, Deserialize)]
@@ -59,6 +59,7 @@ pub(crate) fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     validate::service_id(service_id)?;
     let RegisterBody { instance } = input::parse_body(call, MAX_INSTANCE)?;
     let instance = instance.ok_or_else(|| RegistryError::invalid("the body has no instance"))?;
+
     let service = draft
         .peek(&call.tenant.service(service_id))?
         .ok_or_else(|| {
@@ -67,6 +68,7 @@ pub(crate) fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 "Invalid 'serviceID' in request body.",
             )
         })?;
+
     let instance_ids = add(call, &service, vec![instance], draft)?;
     Ok(HandlerResponse::json(&RegisteredInstance {
         instance_id: instance_ids.first().map_or("", String::as_str),
@@ -81,8 +83,8 @@ pub(crate) fn add(
     instances: Vec<MicroServiceInstance>,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
-    // After a restart, a node may have the same id and other ports or properties. Only then the row
-    // is replaced.
+    // A restarted node may have the same id but other ports or properties. Only then is the row
+    // replaced.
     let should_replace = |stored: &MicroServiceInstance, instance: &MicroServiceInstance| {
         let has_properties = instance.properties.iter().all(|(name, value)| {
             stored.properties.get(name) == Some(value)
@@ -93,8 +95,10 @@ pub(crate) fn add(
     put_all(call, service, instances, should_replace, draft)
 }
 
-/// As [`add`]. `should_replace` gets a stored instance and the new one with its id, and says whether the
-/// row changes.
+/// Adds or replaces instances of a service, and returns their ids.
+///
+/// `should_replace` receives a stored instance and the new one with the same id, and decides
+/// whether the row is overwritten. The lease is renewed either way.
 pub(crate) fn put_all(
     call: &Call<'_>,
     service: &MicroService,
@@ -114,6 +118,7 @@ pub(crate) fn put_all(
         if instance.instance_id.is_empty() {
             instance.instance_id = draft.new_id();
         }
+
         let key = tenant.instance(service_id, &instance.instance_id);
         ids.push(instance.instance_id.clone());
         if let Some(stored) = draft.get(&key)? {
@@ -127,6 +132,7 @@ pub(crate) fn put_all(
         draft.put(&key, &with_defaults(instance, service, call));
         changed = true;
     }
+
     if new_count > 0 && !is_center(tenant, service) {
         let count = draft.count(&tenant.instance(service_id, ""));
         validate::quota("INSTANCE", call.settings.quotas.instances, count, new_count)?;
@@ -137,9 +143,11 @@ pub(crate) fn put_all(
     Ok(ids)
 }
 
-/// A client's service without instances becomes that of the nodes when a node registers its app
-/// under this name. It stays theirs until it is deleted, because an app has no instance while its
-/// node restarts.
+/// Transfers a client's service that has no instances to the nodes, when a node registers its app
+/// under that name.
+///
+/// The nodes keep the service until it is deleted, because an app has no instance while its node
+/// restarts.
 fn transfer_to_nodes(
     tenant: &Tenant,
     service_id: &str,
@@ -153,6 +161,7 @@ fn transfer_to_nodes(
     {
         return Ok(());
     }
+
     draft.expect_empty_prefix(&instances);
     if let Some(service) = draft.get(&key)? {
         let framework = Some(ServiceFramework {
@@ -171,6 +180,7 @@ fn transfer_to_nodes(
     Ok(())
 }
 
+/// Fills in defaults and the fields that the registry assigns.
 fn with_defaults(
     mut instance: MicroServiceInstance,
     service: &MicroService,
@@ -183,6 +193,7 @@ fn with_defaults(
     if instance.status.is_empty() {
         "UP".clone_into(&mut instance.status);
     }
+
     MicroServiceInstance {
         service_id: service.service_id.clone(),
         version: service.version.clone(),
@@ -202,6 +213,7 @@ fn validate_instance(instance: &MicroServiceInstance) -> Result<(), RegistryErro
     if !instance.status.is_empty() {
         validate::one_of("status", &instance.status, &STATUSES)?;
     }
+
     if let Some(check) = &instance.health_check {
         const MAX: i64 = i32::MAX as i64;
         validate::one_of("healthCheck.mode", &check.mode, &["push", "pull"])?;
@@ -210,6 +222,7 @@ fn validate_instance(instance: &MicroServiceInstance) -> Result<(), RegistryErro
         validate::number("healthCheck.times", check.times, 0, MAX)?;
         validate::no_whitespace("healthCheck.url", &check.url, MAX_INSTANCE)?;
     }
+
     if let Some(center) = &instance.data_center_info {
         for name in [&center.name, &center.region, &center.available_zone] {
             validate::non_empty("dataCenterInfo", name, 128)?;
@@ -219,7 +232,7 @@ fn validate_instance(instance: &MicroServiceInstance) -> Result<(), RegistryErro
     Ok(())
 }
 
-/// The row of the instance in the path.
+/// Returns the row key of the instance that the request path names.
 fn key_from_path(call: &Call<'_>) -> Result<RowKey<MicroServiceInstance>, RegistryError> {
     let (service_id, instance_id) = (call.parameter(1), call.parameter(3));
     validate::service_id(service_id)?;
@@ -251,6 +264,7 @@ pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failu
         else {
             continue;
         };
+
         let tenant = Tenant { domain, project };
         let key = tenant.instance(&service_id, &instance_id);
         if draft.get(&key)?.is_some() {
@@ -258,6 +272,7 @@ pub fn remove_expired(rows: &[Bytes], draft: &mut Draft<'_>) -> Result<(), Failu
             services.insert((tenant, service_id));
         }
     }
+
     for (tenant, service_id) in &services {
         draft.put(&tenant.instance_change(service_id), &());
     }
@@ -285,7 +300,7 @@ pub(crate) fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled 
     })
 }
 
-/// Changes the instance in the path.
+/// Applies `change` to the instance that the request path names.
 fn update_instance(
     call: &Call<'_>,
     draft: &mut Draft<'_>,
@@ -299,7 +314,8 @@ fn update_instance(
     Ok(HandlerResponse::empty())
 }
 
-/// Writes nothing if the instance stays as it is. So the revision of finds stays, too.
+/// Applies `change` and stores the result. An unchanged instance is not written, which preserves
+/// the discovery revision.
 fn update_row(
     call: &Call<'_>,
     before: MicroServiceInstance,
@@ -327,7 +343,7 @@ struct StatusBody {
     status: String,
 }
 
-/// `PUT instances/status`: of all instances that have these properties.
+/// `PUT instances/status`: sets the status of all instances that have these properties.
 pub(crate) fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let StatusBody {
         matches: PropertiesBody { properties: filter },
@@ -337,6 +353,7 @@ pub(crate) fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> 
     if filter.is_empty() {
         return Err(RegistryError::invalid("matches has no properties").into());
     }
+
     let mut instances = draft.scan(&call.tenant.all_instances())?;
     instances.retain(|instance| {
         filter
@@ -344,6 +361,7 @@ pub(crate) fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> 
             .all(|(name, value)| instance.properties.get(name) == Some(value))
     });
     check_count(instances.len())?;
+
     for MicroServiceInstance {
         service_id,
         instance_id,
@@ -365,6 +383,7 @@ pub(crate) fn heartbeat(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
+/// Renews the lease of an instance, or fails if the instance does not exist.
 pub(crate) fn renew(
     key: &RowKey<MicroServiceInstance>,
     draft: &mut Draft<'_>,
@@ -392,12 +411,13 @@ struct HeartbeatItem {
     err_message: String,
 }
 
-/// `PUT heartbeats`: of several instances. The response has the result of each.
+/// `PUT heartbeats`: renews the leases of several instances. The response has the result of each.
 pub(crate) fn heartbeats(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let HeartbeatsBody { instances } = input::parse_body(call, MAX_BODY)?;
     if instances.is_empty() {
         return Err(RegistryError::invalid("Request format invalid.").into());
     }
+
     let renew_item = |mut item: HeartbeatItem| {
         let result = renew(
             &call.tenant.instance(&item.service_id, &item.instance_id),

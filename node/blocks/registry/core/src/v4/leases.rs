@@ -1,17 +1,17 @@
-//! When instances expire.
+//! Tracks the leases of instances and decides when they expire.
 //!
 //! An instance stays in the registry as long as its app sends heartbeats. The log does not hold
 //! them: the node that leads the registry's group keeps the time of each instance in a
 //! [`LeaseTable`]. This node
 //!
-//! - makes the table with [`LeaseTable::from_store`] when it becomes the leader, and drops it when it no
-//!   longer is;
-//! - calls [`LeaseTable::apply_change`] with every row change, and [`LeaseTable::renew`] with every key
-//!   in [`Transaction::renewed`](crate::Transaction::renewed);
-//! - asks once a second for the [`LeaseTable::expired`] instances, and commits what
+//! - creates the table with [`LeaseTable::from_store`] when it becomes the leader, and drops it
+//!   when it no longer is;
+//! - calls [`LeaseTable::apply_change`] with every row change, and [`LeaseTable::renew`] with every
+//!   key in [`Transaction::renewed`](crate::Transaction::renewed);
+//! - polls once a second for the [`LeaseTable::expired`] instances, and commits what
 //!   [`remove_expired`](super::instances::remove_expired) writes;
 //! - checks the [`LeaseTable::pulled`] instances, which send no heartbeats, and renews the leases
-//!   of those that answer;
+//!   of those that respond;
 //! - calls [`LeaseTable::restart`] after it was paused, or cut off from the clients: their
 //!   heartbeats could not arrive.
 //!
@@ -19,12 +19,12 @@
 //!
 //! If most instances stop sending heartbeats at the same time, the cause is probably the network.
 //! Then an old list is better for clients than an empty one. So if at least 80 % of all instances
-//! are silent, expired ones stay for another lifetime. An instance that unregisters is removed at
-//! once.
+//! are unresponsive, expired ones stay for another lifetime. An instance that unregisters is
+//! removed at once.
 //!
-//! An instance is silent when half of its lifetime has passed without a heartbeat. The end of its
-//! lease would be too late: heartbeats are spread over their interval, so the first instances would
-//! be removed before the leases of the others end.
+//! An instance is unresponsive when half of its lifetime has passed without a heartbeat. The end of
+//! its lease would be too late: heartbeats are spread over their interval, so the first instances
+//! would be removed before the leases of the others end.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -37,18 +37,20 @@ use crate::keys::RegistryTable;
 use crate::model::HealthCheck;
 use crate::store::{RowChange, RowStore};
 
-/// An instance stays this long after its lease has ended, as in the original registry.
+/// How long an instance stays after its lease has ended, as in the original registry.
 const EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// With fewer leases, instances expire even if all of them do.
+/// The minimum number of leases for the protection against mass expiry to apply.
 const MIN_PROTECTED: usize = 6;
-/// The longest further lifetime of instances that expired together.
+/// The maximum extra lifetime of instances that expired together.
 const MAX_EXTENSION: Duration = Duration::from_secs(600);
-/// How many instances [`LeaseTable::expired`] returns: as many as one transaction should remove.
+/// The maximum number of instances that [`LeaseTable::expired`] returns, for removal in one
+/// transaction.
 pub(crate) const MAX_EXPIRED: usize = 1_000;
-/// How many leases [`LeaseTable::expired`] looks at, so that heartbeats do not wait for it.
+/// The maximum number of leases that [`LeaseTable::expired`] examines, so that it does not delay
+/// heartbeats.
 const MAX_SCANNED: usize = 20_000;
 
-/// The health check that an instance gets if it asks for `requested`.
+/// Applies defaults and minimums to the health check that an instance requested.
 pub(crate) fn effective_check(requested: Option<HealthCheck>) -> HealthCheck {
     let default = HealthCheck {
         mode: "push".to_owned(),
@@ -56,6 +58,7 @@ pub(crate) fn effective_check(requested: Option<HealthCheck>) -> HealthCheck {
         times: 3,
         ..HealthCheck::default()
     };
+
     match requested {
         None => default,
         Some(pull) if pull.mode == "pull" => HealthCheck {
@@ -71,7 +74,7 @@ pub(crate) fn effective_check(requested: Option<HealthCheck>) -> HealthCheck {
     }
 }
 
-/// How long an instance stays after a heartbeat.
+/// Returns how long an instance stays after a heartbeat.
 pub(crate) fn time_to_live(check: Option<HealthCheck>) -> Duration {
     let HealthCheck {
         interval, times, ..
@@ -83,15 +86,14 @@ pub(crate) fn time_to_live(check: Option<HealthCheck>) -> Duration {
     )
 }
 
-/// When each instance expires, by the key of its row. There may be many, so each key is in memory
-/// once.
+/// The leases of all instances, by row key. There may be many, so leases and timers share each key.
 #[derive(Debug, Clone, Default)]
 pub struct LeaseTable {
     leases: HashMap<Arc<[u8]>, InstanceLease>,
-    /// When to look at each lease again. A heartbeat only changes the lease: its timer then finds a
-    /// later end.
+    /// When to check each lease next. A heartbeat updates only the lease, and its timer is
+    /// rescheduled when it fires.
     timers: BTreeSet<(Duration, Arc<[u8]>)>,
-    /// Leases that are not in [`LeasePhase::Live`].
+    /// The number of leases that are not in [`LeasePhase::Live`].
     unresponsive_count: usize,
     /// The instances with the health mode `pull`.
     pulled: BTreeSet<Bytes>,
@@ -111,12 +113,12 @@ enum LeasePhase {
     Live,
     /// Half of the lifetime has passed without a heartbeat.
     Unresponsive,
-    /// At its next timer, the instance is to be removed.
+    /// The instance is to be removed when its timer next fires.
     Ending,
 }
 
 impl LeaseTable {
-    /// The table of a node that becomes the leader: every instance has its full time.
+    /// Builds the table for a new leader, giving every instance a full lease.
     pub fn from_store(store: &RowStore, now: Duration) -> Self {
         let mut table = Self::default();
         for row in store.scan(&[RegistryTable::Instance as u8]) {
@@ -125,7 +127,7 @@ impl LeaseTable {
         table
     }
 
-    /// How many instances have a lease.
+    /// The number of instances that have a lease.
     pub fn len(&self) -> usize {
         self.leases.len()
     }
@@ -135,11 +137,12 @@ impl LeaseTable {
         self.leases.is_empty()
     }
 
-    /// Begins or ends a lease, if the changed row is an instance that has come or gone.
+    /// Begins or ends a lease if the change adds or removes an instance.
     pub fn apply_change(&mut self, change: &RowChange, now: Duration) {
         if change.key.first() != Some(&(RegistryTable::Instance as u8)) {
             return;
         }
+
         match (&change.before, &change.after) {
             (None, Some(row)) => self.begin_row(&change.key, row.value(), now),
             (_, None) => self.end(&change.key),
@@ -198,14 +201,16 @@ impl LeaseTable {
         }
     }
 
-    /// Every instance has its full time again.
+    /// Gives every instance a full lease again.
     pub fn restart(&mut self, now: Duration) {
         self.leases.values_mut().for_each(|lease| lease.renew(now));
         self.unresponsive_count = 0;
     }
 
-    /// The instances to remove, at most `MAX_EXPIRED`. One that is not removed is returned again
-    /// after two seconds, unless a heartbeat comes.
+    /// Fires the due timers and returns the instances to remove, at most `MAX_EXPIRED`.
+    ///
+    /// An instance that is not removed is returned again after two seconds, unless a heartbeat
+    /// arrives.
     pub fn expired(&mut self, now: Duration) -> Vec<Bytes> {
         let mut expired = Vec::new();
         for _ in 0..MAX_SCANNED {
@@ -217,11 +222,13 @@ impl LeaseTable {
             let Some((due_at, key)) = self.timers.pop_first() else {
                 break;
             };
+
             let is_mass_expiry = self.leases.len() >= MIN_PROTECTED
                 && self.unresponsive_count * 5 >= self.leases.len() * 4;
             let Some(lease) = self.leases.get_mut(&key) else {
                 continue;
             };
+
             (lease.phase, lease.timer) = match lease.phase {
                 LeasePhase::Live if lease.unresponsive_at() > due_at => {
                     (LeasePhase::Live, lease.unresponsive_at())
@@ -246,6 +253,7 @@ impl LeaseTable {
             };
             self.timers.insert((lease.timer, key));
         }
+
         expired
     }
 }
@@ -256,7 +264,7 @@ impl InstanceLease {
         self.phase = LeasePhase::Live;
     }
 
-    /// When the instance is silent, unless a heartbeat comes before.
+    /// When the instance becomes unresponsive, unless a heartbeat arrives first.
     fn unresponsive_at(&self) -> Duration {
         self.expires_at.saturating_sub(self.time_to_live / 2)
     }
@@ -268,7 +276,8 @@ fn parse_health_check(row: &[u8]) -> Option<HealthCheck> {
     struct CheckedInstance {
         health_check: Option<HealthCheck>,
     }
-    // A row that cannot be read gets the usual time, so that it does not stay forever.
+
+    // A row that cannot be read gets the default lifetime, so that it does not stay forever.
     let instance: CheckedInstance = serde_json::from_slice(row).unwrap_or_default();
     instance.health_check
 }

@@ -8,7 +8,7 @@ use crate::model::MicroService;
 use crate::response::Failure;
 use crate::tenant::Tenant;
 
-/// The service of the path, or error 400012.
+/// Loads the service that the request path names, or fails with error 400012.
 pub fn require_service(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<MicroService, Failure> {
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
@@ -18,7 +18,8 @@ pub fn require_service(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<MicroSe
     })?)
 }
 
-/// Version and id of each service with this environment, application, and name or else alias.
+/// Returns the version and id of each service with this environment, application and name. If there
+/// is none, `name` is tried as an alias.
 pub fn find_versions(
     tenant: &Tenant,
     [environment, app_id, name]: [&str; 3],

@@ -1,4 +1,5 @@
-//! Where the registry itself calls an instance: to check its health, and to ask for its contract.
+//! Builds the URLs at which the registry calls an instance, to check its health or fetch its
+//! contract.
 //!
 //! The client that registers an instance chooses these addresses. So a check goes only to the host
 //! of the instance, and a request for a contract only to the path of a known document.
@@ -21,15 +22,19 @@ pub enum InstanceProbe {
 }
 
 impl InstanceProbe {
-    /// The check of the instance with this row key. `None`: it is gone, or has no address.
+    /// Returns the probe for the instance with this row key, or `None` if it is gone or has no
+    /// address.
     pub fn for_row(store: &RowStore, key: &Bytes) -> Option<Self> {
         Self::for_instance(&read::<MicroServiceInstance>(store.get(key)?.value()).ok()?)
     }
 
-    /// The host is that of the first endpoint, or else the host name. Of `healthCheck.url`, only
-    /// path and query count.
+    /// Builds the probe for an instance.
+    ///
+    /// The host is that of the first endpoint, or else the host name. Only the path and query of
+    /// `healthCheck.url` are used.
     fn for_instance(instance: &MicroServiceInstance) -> Option<Self> {
         let check = instance.health_check.as_ref()?;
+
         let as_rest_url =
             |endpoint: &String| endpoint_url(&format!("rest:{}", endpoint.split_once(':')?.1));
         let endpoints = || instance.endpoints.iter();
@@ -40,11 +45,13 @@ impl InstanceProbe {
             .unwrap_or_else(|| format!("http://{}", instance.host_name))
             .parse()
             .ok()?;
+
         let port = u16::try_from(check.port)
             .ok()
             .filter(|port| *port > 0)
             .or(url.port_u16())?;
         let origin = format!("{}://{}:{port}", url.scheme_str()?, url.host()?);
+
         let path = match check.url.split_once("://") {
             Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
             None if check.url.is_empty() => return Some(Self::Connect(origin)),
@@ -54,8 +61,8 @@ impl InstanceProbe {
     }
 }
 
-/// The URL to which the path of a document is appended. A prefix with `?` or `#` would cut that
-/// path off.
+/// Returns the URL to which a document's path is appended. A URL with `?` or `#` is rejected,
+/// because it would cut that path off.
 pub(crate) fn base_url(instance: &MicroServiceInstance) -> Option<String> {
     let url = instance
         .endpoints

@@ -17,7 +17,7 @@ use crate::model::MicroService;
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
-/// How many services one request deletes.
+/// The maximum number of services that one request deletes.
 const MAX_DELETED: usize = 1_000;
 
 /// `DELETE microservices/{id}?force=`
@@ -42,7 +42,7 @@ fn is_forced(call: &Call<'_>) -> Result<bool, RegistryError> {
 #[serde(rename_all = "camelCase", default)]
 struct DeleteBody {
     service_ids: BTreeSet<String>,
-    /// `None`: as the query says.
+    /// Overrides the `force` query parameter, if set.
     force: Option<bool>,
 }
 
@@ -54,7 +54,7 @@ struct DeleteResult {
     err_message: Option<String>,
 }
 
-/// `DELETE microservices`: several at once. The response has the result of each.
+/// `DELETE microservices`: deletes several services. The response has the result of each.
 pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let DeleteBody { service_ids, force } = input::parse_body(call, MAX_BODY)?;
     let force = force.unwrap_or(is_forced(call)?);
@@ -68,6 +68,7 @@ pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     service_ids
         .iter()
         .try_for_each(|service_id| validate::service_id(service_id))?;
+
     let mut results = Vec::new();
     for service_id in service_ids {
         let refusal = remove(&call.tenant, &service_id, force, draft)?.err();
@@ -76,6 +77,7 @@ pub(crate) fn delete_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             err_message: refusal.map(|error| error.to_string()),
         });
     }
+
     Ok(HandlerResponse::json(&BTreeMap::from([(
         "services", results,
     )])))
@@ -98,6 +100,7 @@ fn remove(
             "not allow to delete service center",
         );
     }
+
     if !force {
         if has_consumers(tenant, &service, draft)? {
             return refuse(
@@ -113,11 +116,12 @@ fn remove(
         }
         draft.expect_empty_prefix(&tenant.instances(service_id));
     }
+
     delete_service(tenant, &service, draft)?;
     Ok(Ok(()))
 }
 
-/// Deletes these versions of services. They had no instance when the leader looked. A version stays
+/// Deletes versions of services that had no instance at the leader's last scan. A version stays
 /// if an instance was registered since then.
 ///
 /// # Errors
@@ -163,11 +167,13 @@ pub(crate) fn restore_service(
         }
         draft.put(&tenant.instance_change(id), &());
     }
+
     draft.put(&tenant.service(id), service);
     draft.put(&name_key, id);
     Ok(())
 }
 
+/// Deletes a service and everything that belongs to it, without checking whether it is in use.
 pub(crate) fn delete_service(
     tenant: &Tenant,
     service: &MicroService,
@@ -214,8 +220,8 @@ fn has_consumers(
     Ok(false)
 }
 
-/// Deletes the dependencies of the service. Also those of other services on it, unless it has
-/// another version.
+/// Deletes the service's dependencies and, if it is the last version, those of other services on
+/// it.
 fn delete_dependencies(
     tenant: &Tenant,
     service: &MicroService,
@@ -228,12 +234,15 @@ fn delete_dependencies(
         }
     }
     draft.delete_prefix(&tenant.providers(service_id));
+
+    // Consumers depend on the name, so their rows stay while another version exists.
     let [environment, app_id, service_name] = name;
     for version_id in draft.scan(&tenant.versions_of_name(environment, app_id, service_name))? {
         if version_id != *service_id && draft.peek(&tenant.service(&version_id))?.is_some() {
             return Ok(());
         }
     }
+
     for (key_parts, ()) in draft.scan_with_keys(&tenant.consumers(name))? {
         if let Some(consumer) = key_parts.last() {
             draft.delete(&tenant.provider(consumer, name));

@@ -7,7 +7,7 @@ use super::{
 use crate::call::{Route, RunsAt};
 use crate::request::Verb;
 
-/// The methods of an endpoint. `None`: there is no such endpoint.
+/// Returns the routes of the endpoint at `path`, or `None` if there is no such endpoint.
 pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::{AnyNode, Leader};
     use Verb::{Delete, Get, Post, Put};
@@ -76,7 +76,7 @@ pub fn routes(path: &[&str]) -> Option<&'static [Route]> {
     })
 }
 
-/// As [`routes`], below `/v4/{project}/govern`.
+/// Returns the routes of an endpoint under `/v4/{project}/govern`.
 pub fn govern_routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::AnyNode;
     use Verb::Get;
@@ -90,7 +90,7 @@ pub fn govern_routes(path: &[&str]) -> Option<&'static [Route]> {
     })
 }
 
-/// As [`routes`], below `/v4/{project}/admin`.
+/// Returns the routes of an endpoint under `/v4/{project}/admin`.
 pub fn admin_routes(path: &[&str]) -> Option<&'static [Route]> {
     use RunsAt::AnyNode;
     use Verb::{Delete, Get};

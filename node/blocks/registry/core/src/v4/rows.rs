@@ -33,7 +33,7 @@ impl<'a> VersionKey<'a> {
         }
     }
 
-    /// The same with the alias, if the service has one.
+    /// Returns the key under the service's alias, if it has one.
     pub(crate) fn for_alias(service: &'a MicroService) -> Option<Self> {
         (!service.alias.is_empty()).then(|| Self {
             name: &service.alias,
@@ -51,7 +51,7 @@ impl Tenant {
         RowKey::new(table, &key_parts)
     }
 
-    /// Every service of the tenant.
+    /// The prefix of all services of the tenant.
     pub(crate) fn services(&self) -> RowKey<MicroService> {
         self.key(RegistryTable::Service, &[])
     }
@@ -60,7 +60,7 @@ impl Tenant {
         self.key(RegistryTable::Service, &[service_id])
     }
 
-    /// The id of the service with this name.
+    /// The row that maps a name and version to a service id.
     pub(crate) fn service_name(&self, key: VersionKey<'_>) -> RowKey<String> {
         self.key(
             RegistryTable::ServiceName,
@@ -68,7 +68,7 @@ impl Tenant {
         )
     }
 
-    /// The id of the service with this alias.
+    /// The row that maps an alias and version to a service id.
     pub(crate) fn service_alias(&self, key: VersionKey<'_>) -> RowKey<String> {
         self.key(
             RegistryTable::ServiceAlias,
@@ -76,7 +76,7 @@ impl Tenant {
         )
     }
 
-    /// The ids of all versions of a name.
+    /// The prefix of the ids of all versions of a name.
     pub(crate) fn versions_of_name(
         &self,
         environment: &str,
@@ -86,7 +86,7 @@ impl Tenant {
         self.key(RegistryTable::ServiceName, &[environment, app_id, name])
     }
 
-    /// The ids of all versions of an alias.
+    /// The prefix of the ids of all versions of an alias.
     pub(crate) fn versions_of_alias(
         &self,
         environment: &str,
@@ -96,12 +96,12 @@ impl Tenant {
         self.key(RegistryTable::ServiceAlias, &[environment, app_id, alias])
     }
 
-    /// Every instance of the tenant.
+    /// The prefix of all instances of the tenant.
     pub(crate) fn all_instances(&self) -> RowKey<MicroServiceInstance> {
         self.key(RegistryTable::Instance, &[])
     }
 
-    /// Every instance of a service.
+    /// The prefix of all instances of a service.
     pub(crate) fn instances(&self, service_id: &str) -> RowKey<MicroServiceInstance> {
         self.key(RegistryTable::Instance, &[service_id])
     }
@@ -114,17 +114,17 @@ impl Tenant {
         self.key(RegistryTable::Instance, &[service_id, instance_id])
     }
 
-    /// Its revision is the last change of the service's instances.
+    /// The marker row whose revision is the last change of the service's instances.
     pub(crate) fn instance_change(&self, service_id: &str) -> RowKey<()> {
         self.key(RegistryTable::InstanceChange, &[service_id])
     }
 
-    /// Every instance of the domain, of all its projects.
+    /// The prefix of all instances of the domain, across its projects.
     pub(crate) fn domain_instances(&self) -> RowKey<MicroServiceInstance> {
         RowKey::new(RegistryTable::Instance, &[&self.domain])
     }
 
-    /// Every contract of a service.
+    /// The prefix of all contracts of a service.
     pub(crate) fn schemas(&self, service_id: &str) -> RowKey<SchemaRecord> {
         self.key(RegistryTable::Schema, &[service_id])
     }
@@ -133,7 +133,7 @@ impl Tenant {
         self.key(RegistryTable::Schema, &[service_id, schema_id])
     }
 
-    /// The schema has the text with this digest.
+    /// The row that records that a schema uses the text with this digest.
     pub(crate) fn contract_user(
         &self,
         digest: &str,
@@ -150,7 +150,7 @@ impl Tenant {
         self.key(RegistryTable::Tags, &[service_id])
     }
 
-    /// Every access rule of a service.
+    /// The prefix of all access rules of a service.
     pub(crate) fn rules(&self, service_id: &str) -> RowKey<AccessRule> {
         self.key(RegistryTable::Rule, &[service_id])
     }
@@ -159,8 +159,8 @@ impl Tenant {
         self.key(RegistryTable::Rule, &[service_id, rule_id])
     }
 
-    /// The providers of a consumer. The texts after its id: environment, application and name of
-    /// each.
+    /// The prefix of a consumer's providers. Each key continues with environment, application and
+    /// name.
     pub(crate) fn providers(&self, consumer_id: &str) -> RowKey<()> {
         self.key(RegistryTable::Provider, &[consumer_id])
     }
@@ -176,7 +176,7 @@ impl Tenant {
         )
     }
 
-    /// The consumers of a provider. The last text of each key is the consumer's id.
+    /// The prefix of a provider's consumers. Each key ends with the consumer's id.
     pub(crate) fn consumers(&self, [environment, app_id, name]: [&str; 3]) -> RowKey<()> {
         self.key(RegistryTable::Consumer, &[environment, app_id, name])
     }
@@ -198,17 +198,17 @@ pub fn contract(digest: &str) -> RowKey<String> {
     RowKey::new(RegistryTable::Contract, &[digest])
 }
 
-/// Every schema that has the text with this digest.
+/// The prefix of all schemas that use the text with this digest.
 pub(crate) fn contract_users(digest: &str) -> RowKey<()> {
     RowKey::new(RegistryTable::ContractUser, &[digest])
 }
 
-/// Its revision is the last change of the text's users.
+/// The marker row whose revision is the last change of the schemas that use this text.
 pub(crate) fn contract_change(digest: &str) -> RowKey<()> {
     RowKey::new(RegistryTable::ContractChange, &[digest])
 }
 
-/// Every contract of a domain, of all its projects.
+/// The prefix of all contracts of a domain, across its projects.
 pub(crate) fn domain_schemas(domain: &str) -> RowKey<SchemaRecord> {
     RowKey::new(RegistryTable::Schema, &[domain])
 }

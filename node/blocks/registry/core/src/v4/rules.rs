@@ -1,8 +1,8 @@
-//! Which consumers may use a service: black and white rules.
+//! Access rules: black and white lists that decide which consumers may use a service.
 //!
-//! All rules of a service have one type. [`Tenant::instance_change`] is read and written with every
-//! change of a service's rules: so concurrent changes are in conflict, and cached finds become out
-//! of date.
+//! All rules of a service have the same type. Every change to them reads and writes
+//! [`Tenant::instance_change`], which makes concurrent changes conflict and invalidates cached
+//! discovery responses.
 //!
 //! [`Tenant::instance_change`]: crate::Tenant::instance_change
 
@@ -20,7 +20,7 @@ use crate::error::{ErrorCode, RegistryError};
 use crate::model::AccessRule;
 use crate::response::{Failure, Handled, HandlerResponse};
 
-/// The attributes that a rule can check besides tags. Upper and lower case are equal.
+/// The attributes that a rule can check besides tags. They are case-insensitive.
 const ATTRIBUTES: [&str; 7] = [
     "ServiceId",
     "AppId",
@@ -58,14 +58,16 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if rules.is_empty() {
         return Err(RegistryError::invalid("the body has no rules").into());
     }
+
     validate::service_id(call.parameter(1))?;
     if draft
         .get(&call.tenant.service(call.parameter(1)))?
         .is_none()
     {
-        // All other endpoints answer with error 400012.
+        // All other endpoints respond with error 400012.
         return Err(RegistryError::invalid("Service does not exist.").into());
     }
+
     Ok(HandlerResponse::json(&AddedRules {
         rule_ids: add(call, call.parameter(1), rules, draft)?,
     }))
@@ -83,6 +85,7 @@ pub fn add(
         return Err(RegistryError::invalid(format!("a service has at most {quota} rules")).into());
     }
     rules.iter().try_for_each(validate_rule)?;
+
     let mut stored_rules = draft.scan(&call.tenant.rules(service_id))?;
     let mut added_ids = Vec::new();
     for mut rule in rules {
@@ -100,6 +103,7 @@ pub fn add(
             let detail = format!("a service has at most {quota} rules");
             return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
         }
+
         rule.rule_id = draft.new_id();
         rule.timestamp = call.request.now.to_string();
         rule.mod_timestamp = rule.timestamp.clone();
@@ -107,6 +111,7 @@ pub fn add(
         added_ids.push(rule.rule_id.clone());
         stored_rules.push(rule);
     }
+
     if !added_ids.is_empty() {
         record_change(call, service_id, draft)?;
     }
@@ -117,6 +122,7 @@ pub fn add(
 pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let rule: AccessRule = input::parse_body(call, MAX_BODY)?;
     validate_rule(&rule)?;
+
     let service_id = require_service(call, draft)?.service_id;
     let stored_rules = draft.scan(&call.tenant.rules(&service_id))?;
     let (mut stored, others): (Vec<_>, Vec<_>) = stored_rules
@@ -125,6 +131,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let Some(stored) = stored.pop() else {
         return Err(rule_not_found(call.parameter(3)).into());
     };
+
     if stored.rule_type != rule.rule_type {
         let detail = format!("the rule's type is {}", stored.rule_type);
         return Err(RegistryError::new(ErrorCode::RuleTypeFixed, detail).into());
@@ -133,6 +140,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let detail = "another rule of the service has this attribute and pattern";
         return Err(RegistryError::new(ErrorCode::RuleExists, detail).into());
     }
+
     let AccessRule {
         rule_id, timestamp, ..
     } = stored;
@@ -147,26 +155,28 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// `DELETE microservices/{id}/rules/{ruleId},{ruleId}`: all of them, or none if the service lacks
-/// one.
+/// `DELETE microservices/{id}/rules/{ruleId},{ruleId}`: deletes all of them, or none if one is
+/// missing.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let rule_ids: BTreeSet<&str> = call.parameter(3).split(',').collect();
     let quota = call.settings.quotas.rules;
     if rule_ids.len() > quota {
         return Err(RegistryError::invalid(format!("a service has at most {quota} rules")).into());
     }
+
     let service_id = require_service(call, draft)?.service_id;
     for rule_id in rule_ids {
         let key = call.tenant.rule(&service_id, rule_id);
         draft.get(&key)?.ok_or_else(|| rule_not_found(rule_id))?;
         draft.delete(&key);
     }
+
     record_change(call, &service_id, draft)?;
     Ok(HandlerResponse::empty())
 }
 
-/// Makes cached finds out of date. The commit is refused if another request changes the rules
-/// meanwhile.
+/// Invalidates cached discovery responses, and makes the commit fail if another request changes the
+/// rules concurrently.
 fn record_change(call: &Call<'_>, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let change_key = call.tenant.instance_change(service_id);
     draft.get(&change_key)?;
@@ -194,6 +204,7 @@ fn validate_rule(rule: &AccessRule) -> Result<(), RegistryError> {
         description,
         ..
     } = rule;
+
     validate::one_of("ruleType", rule_type, &["WHITE", "BLACK"])?;
     if let Some(tag) = attribute.strip_prefix("tag_") {
         validate::non_empty("attribute", tag, 64)?;
@@ -204,6 +215,7 @@ fn validate_rule(rule: &AccessRule) -> Result<(), RegistryError> {
     {
         validate::one_of("attribute", attribute, &ATTRIBUTES)?;
     }
+
     validate::non_empty("pattern", pattern, 64)?;
     if let Err(error) = compile_pattern(pattern) {
         return Err(RegistryError::invalid(format!(

@@ -24,7 +24,7 @@ use crate::model::{MicroService, SchemaInfo, SchemaRecord};
 use crate::response::{Failure, Handled, HandlerResponse};
 use crate::tenant::Tenant;
 
-/// Bytes of the contracts in one response.
+/// The maximum total size of the contracts in one response.
 pub const MAX_CONTRACT_BYTES: usize = 32 << 20;
 pub const SUMMARY_HEADER: HeaderName = HeaderName::from_static("x-schema-summary");
 
@@ -49,6 +49,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             return Err(RegistryError::invalid("parameter withSchema must be 1 or 0").into());
         }
     };
+
     let service = require_service(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let size: usize = stored.values().map(|record| record.size).sum();
@@ -59,6 +60,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         );
         return Err(RegistryError::invalid(detail).into());
     }
+
     let texts = if with_texts {
         contracts::read_texts(stored.values(), draft)?
     } else {
@@ -69,7 +71,8 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
-/// All schemas that the service lists, with what is `stored` of them. `texts`: by digest.
+/// Describes all schemas that the service lists, from their `stored` records and their `texts` by
+/// digest.
 pub fn schema_infos(
     service: &MicroService,
     stored: &BTreeMap<String, SchemaRecord>,
@@ -88,7 +91,7 @@ pub fn schema_infos(
     service.schemas.iter().map(info).collect()
 }
 
-/// The schemas that have a text, by id.
+/// Loads the schemas that have a text, by id.
 pub fn stored_schemas(
     tenant: &Tenant,
     service_id: &str,
@@ -111,7 +114,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::json(&SchemaText { schema }).header(SUMMARY_HEADER, &record.summary))
 }
 
-/// The schema of the path, or error 400016.
+/// Loads the schema that the request path names, or fails with error 400016.
 fn require_schema(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<SchemaRecord, Failure> {
     validate_schema_id(call.parameter(3))?;
     let record = draft.get(&call.tenant.schema(call.parameter(1), call.parameter(3)))?;
@@ -124,10 +127,12 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut schema: SchemaInfo = input::parse_body(call, MAX_BODY)?;
     call.parameter(3).clone_into(&mut schema.schema_id);
     validate_schema(&schema)?;
+
     let mut service = require_service(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let record = stored.get(&schema.schema_id);
     let is_listed = service.schemas.contains(&schema.schema_id);
+
     if is_protected(call, &service) {
         refuse_unlisted(&service, &[&schema])?;
         // An equal text is no change: all instances of a new version upload the same contract.
@@ -139,6 +144,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             return Err(RegistryError::new(ErrorCode::SchemaLocked, detail).into());
         }
     }
+
     let quota = call.settings.quotas.schemas;
     let count = if is_listed {
         stored.len()
@@ -149,6 +155,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let detail = format!("a service has at most {quota} schemas");
         return Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail).into());
     }
+
     if store(&call.tenant, &service, &schema, record, draft)? {
         if !is_listed {
             service.schemas.push(schema.schema_id);
@@ -158,14 +165,16 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// `POST microservices/{id}/schemas`: the service has these schemas and no others. In production,
+/// `POST microservices/{id}/schemas`: replaces all schemas of the service. In production,
 /// the request only adds what is missing.
 pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let SchemaList { schemas } = input::parse_body(call, MAX_BODY)?;
     let requested = validate_schemas(&schemas, call.settings.quotas.schemas)?;
+
     let mut service = require_service(call, draft)?;
     let stored = stored_schemas(&call.tenant, &service.service_id, draft)?;
     let protected = is_protected(call, &service);
+
     let mut changed = false;
     if protected {
         refuse_unlisted(&service, &schemas.iter().collect::<Vec<_>>())?;
@@ -178,24 +187,28 @@ pub fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             changed = true;
         }
     }
+
     for schema in requested.into_values() {
         let record = stored.get(&schema.schema_id);
         if !(protected && record.is_some_and(is_final)) {
             changed |= store(&call.tenant, &service, schema, record, draft)?;
         }
     }
+
     let ids: Vec<String> = schemas.into_iter().map(|schema| schema.schema_id).collect();
     if service.schemas != ids && (!protected || service.schemas.is_empty()) {
         service.schemas = ids;
         changed = true;
     }
+
     if changed {
         put_service(call, service, draft);
     }
     Ok(HandlerResponse::empty())
 }
 
-/// `DELETE microservices/{id}/schemas/{schemaId}`: the service still lists the id.
+/// `DELETE microservices/{id}/schemas/{schemaId}`: deletes a schema. The service still lists the
+/// id.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service = require_service(call, draft)?;
     let record = require_schema(call, draft)?;
@@ -217,6 +230,7 @@ pub fn delete_all(tenant: &Tenant, service_id: &str, draft: &mut Draft<'_>) -> R
             &*record.digest,
         )
     });
+
     contracts::remove_users(users, draft)?;
     draft.delete_prefix(&tenant.schemas(service_id));
     Ok(())
@@ -234,6 +248,7 @@ pub fn delete_domain(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure>
             schemas.push((tenant, service_id, schema_id, record.digest));
         }
     }
+
     let users = schemas
         .iter()
         .map(|(tenant, service_id, schema_id, digest)| {
@@ -267,7 +282,7 @@ fn validate_schema(schema: &SchemaInfo) -> Result<(), RegistryError> {
     validate::charset("summary", &schema.summary, "", 128)
 }
 
-/// Checks the list of a request, and returns it by id.
+/// Validates the schemas of a request, and returns them by id.
 fn validate_schemas(
     schemas: &[SchemaInfo],
     quota: usize,
@@ -281,6 +296,7 @@ fn validate_schemas(
             "a service has 1 to {quota} schemas with different ids"
         )));
     }
+
     for schema in schemas {
         validate_schema(schema)?;
         validate::non_empty("summary", &schema.summary, 128)?;
@@ -299,8 +315,9 @@ fn is_final(record: &SchemaRecord) -> bool {
     !record.summary.is_empty()
 }
 
-/// A service in production lists its schemas when it is created, or else with the first ones that
-/// it gets.
+/// Refuses schemas that the service does not list, unless its list is still empty.
+///
+/// The list of a production service is fixed at its creation, or else by its first upload.
 fn refuse_unlisted(service: &MicroService, schemas: &[&SchemaInfo]) -> Result<(), RegistryError> {
     let unlisted = schemas
         .iter()
@@ -347,6 +364,7 @@ fn store(
     if stored == Some(&record) {
         return Ok(false);
     }
+
     let key = SchemaKey {
         tenant,
         service_id: &service.service_id,
@@ -358,6 +376,7 @@ fn store(
             contracts::remove_users([(key, &*stored.digest)], draft)?;
         }
     }
+
     draft.put(&tenant.schema(&service.service_id, schema_id), &record);
     Ok(true)
 }

@@ -18,7 +18,7 @@ use crate::model::{AccessRule, MicroService, MicroServiceInstance};
 use crate::response::{Failure, Handled, HandlerResponse, write_list};
 use crate::tenant::Tenant;
 
-/// A service may declare so many schemas, even if the quota is smaller.
+/// The number of schemas that a service may always declare, even if the quota is smaller.
 const MIN_SCHEMA_LIMIT: usize = 100;
 
 #[derive(Debug, Default, Deserialize)]
@@ -47,8 +47,8 @@ struct ListServicesBody {
     services: Vec<MicroService>,
 }
 
-/// `POST microservices`: a service, with tags, rules and instances if they are in the body. A
-/// service that exists keeps its content.
+/// `POST microservices`: creates a service, with tags, rules and instances if they are in the body.
+/// A service that exists keeps its content.
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let (
         mut service,
@@ -60,6 +60,7 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         },
     ) = parse_create_body(call)?;
     validate_service(&service, call.settings.quotas.schemas.max(MIN_SCHEMA_LIMIT))?;
+
     service.service_id = put_if_absent(call, service.clone(), draft)?;
     let service_id = &service.service_id;
     if !tags.is_empty() {
@@ -71,10 +72,11 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     if !instances.is_empty() {
         instances::add(call, &service, instances, draft)?;
     }
+
     Ok(HandlerResponse::json(&ServiceId { service_id }))
 }
 
-/// The service of `POST microservices` with its defaults, and the rest of the body.
+/// Parses the body of `POST microservices` into the service, with defaults applied, and the rest.
 pub fn parse_create_body(call: &Call<'_>) -> Result<(MicroService, CreateBody), RegistryError> {
     let mut body: CreateBody = input::parse_body(call, MAX_BODY)?;
     let service = body
@@ -95,6 +97,7 @@ pub fn put_if_absent(
         let detail = "ServiceID conflict or found the same service with different id.";
         RegistryError::new(ErrorCode::ServiceExists, detail)
     };
+
     let by_name = draft.get(&tenant.service_name(VersionKey::for_service(&service)))?;
     let by_alias = match VersionKey::for_alias(&service) {
         Some(alias) => draft.get(&tenant.service_alias(alias))?,
@@ -108,10 +111,12 @@ pub fn put_if_absent(
             Err(conflict().into())
         };
     }
+
     if !is_center(tenant, &service) {
         let count = draft.count(&tenant.service(&service.service_id));
         validate::quota("SERVICE", call.settings.quotas.services, count, 1)?;
     }
+
     if service.service_id.is_empty() {
         service.service_id = derive_id(tenant, VersionKey::for_service(&service));
     }
@@ -119,6 +124,7 @@ pub fn put_if_absent(
     if draft.get(&key)?.is_some() {
         return Err(conflict().into());
     }
+
     draft.put(
         &tenant.service_name(VersionKey::for_service(&service)),
         &service.service_id,
@@ -131,7 +137,7 @@ pub fn put_if_absent(
     Ok(service.service_id)
 }
 
-/// The id that the original registry gives such a service: clients rely on getting it again.
+/// Derives a service id as the original registry does. Clients rely on getting the same id again.
 pub fn derive_id(tenant: &Tenant, key: VersionKey<'_>) -> String {
     let VersionKey {
         environment,
@@ -145,8 +151,8 @@ pub fn derive_id(tenant: &Tenant, key: VersionKey<'_>) -> String {
     hex::encode(Sha1::digest(path))
 }
 
-/// Whether the service asks for an id that [`derive_id`] could give to another service. That service
-/// could then not register, and clients that know its id would find this one.
+/// Whether the service requests an id that [`derive_id`] could give to another service. That
+/// service could then not register, and clients that know its id would find this one.
 pub fn has_id_of_another(tenant: &Tenant, service: &MicroService) -> bool {
     let (requested, derived) = (
         &service.service_id,
@@ -157,6 +163,7 @@ pub fn has_id_of_another(tenant: &Tenant, service: &MicroService) -> bool {
         && requested.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
+/// Fills empty fields with their defaults, and sets both timestamps to `now`.
 pub fn with_defaults(mut service: MicroService, now: i64) -> MicroService {
     let set_default = |field: &mut String, value: &str| {
         if field.is_empty() {
@@ -167,6 +174,7 @@ pub fn with_defaults(mut service: MicroService, now: i64) -> MicroService {
     set_default(&mut service.version, "0.0.1");
     set_default(&mut service.level, "BACK");
     set_default(&mut service.status, "UP");
+
     service.timestamp = now.to_string();
     service.mod_timestamp = service.timestamp.clone();
     service
@@ -188,6 +196,7 @@ fn validate_service(service: &MicroService, max_schemas: usize) -> Result<(), Re
         &service.register_by,
         &["", "SDK", "SIDECAR", "PLATFORM", "UNKNOWN"],
     )?;
+
     if service.schemas.len() > max_schemas {
         return Err(RegistryError::invalid(format!(
             "a service has at most {max_schemas} schemas"
@@ -197,6 +206,7 @@ fn validate_service(service: &MicroService, max_schemas: usize) -> Result<(), Re
         validate::non_empty("schemas", schema, 160)?;
         validate::name("schemas", schema, 160)?;
     }
+
     for path in &service.paths {
         validate::charset("path", &path.path, ".,?'\\/+&;%$#=~_-@{}", usize::MAX)?;
     }
@@ -216,6 +226,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         access,
         ..
     } = call;
+
     if access.is_limited() {
         let mut services = draft.scan(&tenant.services())?;
         services.retain(|service| {
@@ -223,6 +234,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         });
         return Ok(HandlerResponse::json(&ListServicesBody { services }));
     }
+
     let hidden = if with_shared {
         Vec::new()
     } else {
@@ -232,6 +244,7 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let visible = draft
         .scan_raw(&prefix)
         .filter(|service| !hidden.iter().any(|row| row == service));
+
     let mut body = b"{".to_vec();
     write_list(&mut body, "services", &visible.collect::<Vec<_>>());
     body.push(b'}');

@@ -1,4 +1,4 @@
-//! Apps with nodes, as services of the registry.
+//! Builds the requests with which a node registers its app as a service.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::request::{RegistryRequest, Verb};
 use crate::response::HandlerResponse;
 use crate::tenant::Tenant;
 
-/// Apps have no version of their own.
+/// The version under which every app is registered, because apps have none of their own.
 const VERSION: &str = "1.0.0";
 
 /// The status of an instance that a node registers.
@@ -41,19 +41,19 @@ impl RegisteredStatus {
 pub struct SidecarApp {
     /// Domain and project of `--registry-scope`.
     pub tenant: Tenant,
-    /// Of `--registry-scope`. Empty: none.
+    /// The environment of `--registry-scope`, or empty if it has none.
     pub environment: String,
-    /// Of `--registry-scope`: `appId` in the API of ServiceComb.
+    /// The application of `--registry-scope`, which ServiceComb calls `appId`.
     pub application: String,
     /// The app id of the node, which is the name of the service.
     pub name: String,
-    /// The same each time the node starts.
+    /// The id of the instance, which is stable across restarts of the node.
     pub instance_id: String,
     /// The name of the node. The registry stores its first 64 characters.
     pub host_name: String,
-    /// For example `rest://10.0.0.1:8080`. `None`: only nodes call the app.
+    /// The app's address, such as `rest://10.0.0.1:8080`. `None` if only nodes call the app.
     pub endpoint: Option<String>,
-    /// `--app-metadata`.
+    /// The properties from `--app-metadata`.
     pub properties: BTreeMap<String, String>,
 }
 
@@ -67,8 +67,9 @@ impl SidecarApp {
         }
     }
 
-    /// The request that registers the app. It is also the app's heartbeat. `now`: in seconds since
-    /// the Unix epoch.
+    /// Builds the request that registers the app, which also serves as its heartbeat.
+    ///
+    /// `now` is in seconds since the Unix epoch.
     pub fn registration(&self, status: RegisteredStatus, now: i64) -> RegistryRequest {
         let body = json!({
             "service": {
@@ -81,6 +82,7 @@ impl SidecarApp {
                 "healthCheck": { "mode": "push", "interval": 30, "times": 3 },
             }],
         });
+
         let path = ["v4", &self.tenant.project, "registry", "microservices"];
         RegistryRequest::internal(
             Verb::Post,
@@ -101,7 +103,7 @@ pub struct SidecarContract {
 }
 
 impl SidecarContract {
-    /// `name`: of the app. The summary is the digest of `text`.
+    /// Creates the contract of the app `name`. Its summary is the digest of `text`.
     pub fn new(name: &str, text: String) -> Self {
         Self {
             name: name.to_owned(),
@@ -110,10 +112,11 @@ impl SidecarContract {
         }
     }
 
-    /// Asks for the service's contract of this name.
+    /// Builds the request that checks whether the service has a contract of this name.
     pub fn existence_request(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
         let path = ["v4", &tenant.project, "registry", "existence"];
         let mut request = RegistryRequest::internal(Verb::Get, &path, &tenant.domain, "", now);
+
         let query = [
             ("type", "schema"),
             ("serviceId", service),
@@ -125,7 +128,8 @@ impl SidecarContract {
         request
     }
 
-    /// Whether the response to [`SidecarContract::existence_request`] shows this text.
+    /// Whether the response to [`SidecarContract::existence_request`] shows that this text is
+    /// already stored.
     pub fn is_confirmed_by(&self, response: &HandlerResponse) -> bool {
         response.status.is_success()
             && response
@@ -134,7 +138,7 @@ impl SidecarContract {
                 .is_some_and(|summary| summary == &*self.summary)
     }
 
-    /// Gives the service this contract.
+    /// Builds the request that uploads this contract to the service.
     pub fn upload_request(&self, tenant: &Tenant, service: &str, now: i64) -> RegistryRequest {
         let path = [
             "v4",
@@ -150,7 +154,8 @@ impl SidecarContract {
     }
 }
 
-/// The request that sets the status of an instance. `now`: in seconds since the Unix epoch.
+/// Builds the request that sets the status of an instance. `now` is in seconds since the Unix
+/// epoch.
 pub fn change_status(
     tenant: &Tenant,
     [service, instance]: [&str; 2],
@@ -167,6 +172,7 @@ pub fn change_status(
         instance,
         "status",
     ];
+
     let mut request = RegistryRequest::internal(Verb::Put, &path, &tenant.domain, "", now);
     request
         .query
@@ -174,7 +180,8 @@ pub fn change_status(
     request
 }
 
-/// The request that removes an instance. Its service stays. `now`: in seconds since the Unix epoch.
+/// Builds the request that removes an instance but not its service. `now` is in seconds since the
+/// Unix epoch.
 pub fn unregister(tenant: &Tenant, [service, instance]: [&str; 2], now: i64) -> RegistryRequest {
     let path = [
         "v4",

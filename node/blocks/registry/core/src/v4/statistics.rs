@@ -1,4 +1,4 @@
-//! Numbers, applications and relations of a tenant's services.
+//! The `govern` endpoints for a tenant's statistics, applications and dependency graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ struct AppList {
     app_ids: BTreeSet<String>,
 }
 
-/// Which service uses which. Clients expect all fields, also those that are always empty.
+/// The dependency graph of services. Clients expect all fields, even those that are always empty.
 #[derive(Serialize)]
 struct RelationGraph {
     nodes: Vec<RelationNode>,
@@ -47,14 +47,14 @@ struct RelationNode {
 #[derive(Serialize)]
 struct RelationLine {
     from: RelationNode,
-    /// Has an id and a name only.
+    /// The provider, with only its id and name set.
     to: RelationNode,
     r#type: &'static str,
     color: &'static str,
     descriptor: &'static str,
 }
 
-/// The tenant's services, without those that every tenant finds.
+/// Loads the tenant's services, excluding those shared with all tenants.
 fn unshared_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroService>, Failure> {
     let mut services = draft.scan(&call.tenant.services())?;
     services.retain(|service| !is_shared(call.settings, &call.tenant, service));
@@ -68,6 +68,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }))
 }
 
+/// Counts the tenant's services, instances and applications.
 pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistics, Failure> {
     let (services, tenant) = (unshared_services(call, draft)?, &call.tenant);
     let mut instance_counts = BTreeMap::new();
@@ -83,6 +84,7 @@ pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistic
             .entry([environment, app_id, service_name])
             .or_default() += draft.scan_raw(&tenant.instances(service_id)).count();
     }
+
     let online_count = instance_counts.values().filter(|count| **count > 0).count();
     let count_by_domain = draft.scan_raw(&tenant.domain_instances()).count();
     let apps: BTreeSet<&String> = services.iter().map(|service| &service.app_id).collect();
@@ -103,6 +105,7 @@ pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistic
 pub fn apps(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let environment = call.request.query("env").unwrap_or_default();
     validate::environment(environment)?;
+
     let services = unshared_services(call, draft)?.into_iter();
     let matching = services.filter(|service| {
         ["", &*service.environment].contains(&environment) && call.access.may_see(service)
@@ -118,6 +121,7 @@ pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     for service in unshared_services(call, draft)? {
         let provider_ids = find_provider_ids(&call.tenant, &service.service_id, draft)?;
         let providers = load_services(&call.tenant, &provider_ids, draft)?;
+
         let MicroService {
             service_id: id,
             service_name: name,
@@ -149,6 +153,7 @@ pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         }));
         nodes.push(from);
     }
+
     Ok(HandlerResponse::json(&RelationGraph {
         nodes,
         lines,

@@ -1,4 +1,4 @@
-//! The tags of a service. Finds can ask for services that have a tag, and access rules can name
+//! The tags of a service. Discovery requests can filter by tag, and access rules can name
 //! tags of consumers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     );
     validate::tag(key)?;
     validate::tag(value)?;
+
     let service = require_service(call, draft)?;
     let mut tags = draft
         .get(&call.tenant.tags(&service.service_id))?
@@ -54,10 +55,11 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::empty())
 }
 
-/// `DELETE microservices/{id}/tags/{key},{key}`: all of them, or none if the service lacks one.
+/// `DELETE microservices/{id}/tags/{key},{key}`: deletes all of them, or none if one is missing.
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let keys: BTreeSet<&str> = call.parameter(3).split(',').collect();
     keys.iter().try_for_each(|key| validate::tag(key))?;
+
     let service = require_service(call, draft)?;
     let mut tags = draft
         .get(&call.tenant.tags(&service.service_id))?
@@ -65,6 +67,7 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     for key in keys {
         tags.remove(key).ok_or_else(|| tag_not_found(key))?;
     }
+
     replace(call, &service.service_id, &tags, draft)?;
     Ok(HandlerResponse::empty())
 }
@@ -76,7 +79,7 @@ fn tag_not_found(key: &str) -> RegistryError {
     )
 }
 
-/// Makes these the tags of a service.
+/// Validates `tags` and replaces all tags of the service with them.
 pub fn replace(
     call: &Call<'_>,
     service_id: &str,
@@ -90,16 +93,18 @@ pub fn replace(
     for text in tags.iter().flat_map(|(key, value)| [key, value]) {
         validate::tag(text)?;
     }
+
     let key = call.tenant.tags(service_id);
     if draft.get(&key)?.unwrap_or_default() == *tags {
         return Ok(());
     }
+
     if tags.is_empty() {
         draft.delete(&key);
     } else {
         draft.put(&key, tags);
     }
-    // Changes the revision of finds, so that clients do not use their cached answers.
+    // Bump the discovery revision, so that clients drop their cached responses.
     draft.put(&call.tenant.instance_change(service_id), &());
     Ok(())
 }

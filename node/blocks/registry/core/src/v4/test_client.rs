@@ -8,24 +8,25 @@ use crate::names::through_sidecar;
 use crate::store::RowChange;
 use crate::{HandlerResponse, RegistryRequest, SidecarCaller};
 
+/// An in-memory registry with a client that remembers the last response.
 #[derive(Default)]
 pub struct TestClient {
     pub registry: MemoryRegistry,
-    /// In seconds.
+    /// The time of the next request, in seconds.
     pub now: i64,
-    /// Of every request.
+    /// The headers sent with every request.
     pub headers: HeaderMap,
-    /// The app whose sidecar takes the requests.
+    /// The app whose sidecar receives the requests.
     pub app: Option<SidecarCaller>,
     pub last_response: Option<HandlerResponse>,
-    /// What the last request has changed.
+    /// The rows that the last request changed.
     pub changes: Vec<RowChange>,
     request_count: u64,
 }
 
 impl TestClient {
-    /// Sends a request such as `GET microservices`, and returns status and body. `body`: null for
-    /// none.
+    /// Sends a request such as `GET microservices`, and returns status and body. A null `body` is
+    /// sent as an empty one.
     pub fn send(&mut self, line: &str, body: &Value) -> (u16, Value) {
         self.send_text(
             line,
@@ -37,7 +38,7 @@ impl TestClient {
         )
     }
 
-    /// As [`TestClient::send`], with any text as body.
+    /// Sends a request like [`TestClient::send`], but with any text as its body.
     pub fn send_text(&mut self, line: &str, body: &str) -> (u16, Value) {
         let (method, path) = line.split_once(' ').unwrap();
         let path = if path.starts_with('/') {
@@ -45,6 +46,7 @@ impl TestClient {
         } else {
             format!("/v4/default/registry/{path}")
         };
+
         self.request_count += 1;
         let (method, uri) = (method.parse().unwrap(), path.parse().unwrap());
         let body = body.to_owned().into();
@@ -57,6 +59,7 @@ impl TestClient {
             self.request_count,
         );
         let request = self.app.iter().fold(request, through_sidecar);
+
         let (response, changes) = self.registry.run(&request);
         self.changes = changes;
         let body = serde_json::from_slice(&response.body).unwrap_or(Value::Null);
@@ -65,14 +68,14 @@ impl TestClient {
         (status, body)
     }
 
-    /// The body of a request that succeeds.
+    /// Sends a request that must succeed, and returns the response body.
     pub fn expect_ok(&mut self, line: &str, body: &Value) -> Value {
         let (status, response) = self.send(line, body);
         assert_eq!(status, 200, "{line}: {response}");
         response
     }
 
-    /// The error code of a request that is refused.
+    /// Sends a request that must be refused, and returns the error code.
     pub fn expect_refusal(&mut self, line: &str, body: &Value) -> String {
         let (_, response) = self.send(line, body);
         response["errorCode"]

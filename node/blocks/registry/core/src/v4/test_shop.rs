@@ -1,4 +1,4 @@
-//! Services and instances for tests of finds.
+//! Helpers that set up services and instances for tests of instance discovery.
 
 use http::HeaderValue;
 use serde_json::{Value, json};
@@ -31,6 +31,7 @@ impl TestClient {
             host_name,
             ..MicroServiceInstance::default()
         };
+
         self.changes = self.registry.write(|draft| {
             draft.put(
                 &tenant().instance(&instance.service_id, &instance.instance_id),
@@ -47,13 +48,13 @@ impl TestClient {
         });
     }
 
-    /// Sends the next requests in the name of this service; of none, if the id is empty.
+    /// Sends the next requests on behalf of this service, or anonymously if the id is empty.
     pub fn call_as(&mut self, consumer_id: &str) {
         self.headers
             .insert("x-consumerid", HeaderValue::from_str(consumer_id).unwrap());
     }
 
-    /// The ids of the instances in the response, in their order.
+    /// Sends a request, and returns the ids of the instances in the response, in order.
     pub fn find_instance_ids(&mut self, line: &str) -> Vec<String> {
         instance_ids(&self.expect_ok(line, &Value::Null))
     }

@@ -13,12 +13,12 @@ mod services;
 
 const NONE: Value = Value::Null;
 
-/// A text of this length.
+/// Returns a string of this length.
 fn filler(count: usize) -> String {
     "x".repeat(count)
 }
 
-/// The first object, with the fields of the second one.
+/// Returns `object` extended with `fields`.
 fn with_fields(mut object: Value, fields: Value) -> Value {
     let (Value::Object(all), Value::Object(fields)) = (&mut object, fields) else {
         panic!("both are objects")
@@ -28,7 +28,8 @@ fn with_fields(mut object: Value, fields: Value) -> Value {
 }
 
 impl TestClient {
-    /// Sends requests and compares their error codes. An empty code: the request succeeds.
+    /// Sends requests and compares their error codes. An empty code means that the request must
+    /// succeed.
     fn check<'c>(&mut self, cases: impl IntoIterator<Item = (&'c str, Value, &'c str)>) {
         for (line, body, code) in cases {
             let (status, response) = self.send(line, &body);

@@ -1,4 +1,4 @@
-//! Which values are valid. The rules are those of the original registry.
+//! Validates the fields of requests. The rules are those of the original registry.
 
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::ENVIRONMENTS;
@@ -18,7 +18,7 @@ fn ensure(valid: bool, field: &str, value: &str, rule: &str) -> ValidationResult
     }
 }
 
-/// At most `max` characters.
+/// Checks that `value` has at most `max` characters.
 pub(crate) fn max_length(field: &str, value: &str, max: usize) -> ValidationResult {
     ensure(
         value.chars().count() <= max,
@@ -28,7 +28,7 @@ pub(crate) fn max_length(field: &str, value: &str, max: usize) -> ValidationResu
     )
 }
 
-/// 1 to `max` characters.
+/// Checks that `value` has 1 to `max` characters.
 pub(crate) fn non_empty(field: &str, value: &str, max: usize) -> ValidationResult {
     ensure(!value.is_empty(), field, value, "it is empty")?;
     max_length(field, value, max)
@@ -43,8 +43,8 @@ pub(crate) fn one_of(field: &str, value: &str, values: &[&str]) -> ValidationRes
     )
 }
 
-/// Letters, digits and `punctuation`, beginning and ending with a letter or digit. An empty text is
-/// valid.
+/// Whether `value` consists of letters, digits and `punctuation`, and begins and ends with a letter
+/// or digit. An empty string is valid.
 fn is_name(value: &str, punctuation: &str) -> bool {
     let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
     value
@@ -54,7 +54,7 @@ fn is_name(value: &str, punctuation: &str) -> bool {
         && value.chars().next_back().is_none_or(is_alphanumeric)
 }
 
-/// A name of at most `max` characters: of an application, a service, a framework. It may be empty.
+/// Checks the name of an application, service or framework. It may be empty.
 pub(crate) fn name(field: &str, value: &str, max: usize) -> ValidationResult {
     ensure(
         is_name(value, "_-."),
@@ -65,7 +65,7 @@ pub(crate) fn name(field: &str, value: &str, max: usize) -> ValidationResult {
     max_length(field, value, max)
 }
 
-/// The name of a service with its alias, as requests look for it.
+/// Checks a service name or alias in a query.
 pub(crate) fn name_or_alias(field: &str, value: &str, max: usize) -> ValidationResult {
     ensure(
         is_name(value, "_-.:"),
@@ -76,7 +76,7 @@ pub(crate) fn name_or_alias(field: &str, value: &str, max: usize) -> ValidationR
     non_empty(field, value, max)
 }
 
-/// Characters other than white space, at most `max` of them. It may be empty.
+/// Checks that `value` has no whitespace and at most `max` characters. It may be empty.
 pub(crate) fn no_whitespace(field: &str, value: &str, max: usize) -> ValidationResult {
     ensure(
         !value.contains(char::is_whitespace),
@@ -87,7 +87,7 @@ pub(crate) fn no_whitespace(field: &str, value: &str, max: usize) -> ValidationR
     max_length(field, value, max)
 }
 
-/// `punctuation` and letters and digits, in any order.
+/// Checks that `value` has only letters, digits and `punctuation`, at most `max` in all.
 pub(crate) fn charset(field: &str, value: &str, punctuation: &str, max: usize) -> ValidationResult {
     let valid = value
         .chars()
@@ -101,7 +101,7 @@ pub(crate) fn charset(field: &str, value: &str, punctuation: &str, max: usize) -
     max_length(field, value, max)
 }
 
-/// One to four numbers up to 32767, with dots between them.
+/// Checks that `value` is one to four dot-separated numbers, each at most 32767.
 pub(crate) fn version(field: &str, value: &str) -> ValidationResult {
     let part = |part: &str| {
         part.bytes().all(|byte| byte.is_ascii_digit())
@@ -116,25 +116,25 @@ pub(crate) fn version(field: &str, value: &str) -> ValidationResult {
     )
 }
 
-/// The id of a service in a path.
+/// Checks the id of a service in a path.
 pub(crate) fn service_id(value: &str) -> ValidationResult {
     non_empty("serviceId", value, 64)?;
     no_whitespace("serviceId", value, 64)
 }
 
-/// The id of an instance in a path.
+/// Checks the id of an instance in a path.
 pub(crate) fn instance_id(value: &str) -> ValidationResult {
     non_empty("instanceId", value, 64)?;
     charset("instanceId", value, "_.-", 64)
 }
 
-/// 1 to `max` characters, not only white space.
+/// Checks that `value` has 1 to `max` characters and is not all whitespace.
 pub(crate) fn not_blank(field: &str, value: &str, max: usize) -> ValidationResult {
     ensure(!value.trim().is_empty(), field, value, "it is blank")?;
     max_length(field, value, max)
 }
 
-/// A number from `min` to `max`.
+/// Checks that `value` is in `min..=max`.
 pub(crate) fn number(field: &str, value: i64, min: i64, max: i64) -> ValidationResult {
     ensure(
         (min..=max).contains(&value),
@@ -144,7 +144,7 @@ pub(crate) fn number(field: &str, value: i64, min: i64, max: i64) -> ValidationR
     )
 }
 
-/// Refuses `additional` rows of a kind where `count` exist, if `max` are allowed.
+/// Checks that `count` existing and `additional` new rows do not exceed the quota `max`.
 pub(crate) fn quota(kind: &str, max: usize, count: usize, additional: usize) -> ValidationResult {
     if count.saturating_add(additional) <= max {
         return Ok(());
@@ -155,7 +155,7 @@ pub(crate) fn quota(kind: &str, max: usize, count: usize, additional: usize) -> 
     Err(RegistryError::new(ErrorCode::NotEnoughQuota, detail))
 }
 
-/// The key or the value of a tag.
+/// Checks the key or the value of a tag.
 pub(crate) fn tag(value: &str) -> ValidationResult {
     non_empty("tag", value, 64)?;
     let starts_with_letter = value.starts_with(|letter: char| letter.is_ascii_alphabetic());
@@ -172,12 +172,12 @@ pub fn environment(value: &str) -> ValidationResult {
     one_of("environment", value, &ENVIRONMENTS)
 }
 
-/// Characters of a host name (RFC 1035, section 2.3.4). The original allows 64.
+/// The maximum length of a host name (RFC 1035, section 2.3.4). The original registry allows 64.
 pub(crate) const MAX_HOST_NAME: usize = 255;
-/// Nodes keep to the limit of the original.
+/// The maximum length of a host name that a node registers, as in the original registry.
 const MAX_NODE_HOST_NAME: usize = 64;
 
-/// The host name of an instance that a node registers. Names of nodes may be longer.
+/// Truncates the name of a node to the host name that it registers.
 pub(crate) fn node_host_name(node_name: &str) -> String {
     node_name.chars().take(MAX_NODE_HOST_NAME).collect()
 }

@@ -1,4 +1,4 @@
-//! Which versions of a service a request asks for: `1.0.0`, `latest`, `1.0.0+` or `1.0.0-2.0.0`.
+//! Rules that select versions of a service: `1.0.0`, `latest`, `1.0.0+` or `1.0.0-2.0.0`.
 
 use std::cmp::Reverse;
 
@@ -6,8 +6,9 @@ const MAX_PARTS: usize = 4;
 const MAX_PART: u64 = 32_767;
 const MAX_RULE_LEN: usize = 129;
 
-/// The version as a number that sorts as versions do. `None`: the text is no version; it sorts
-/// before all others.
+/// Packs a version into a number that sorts in version order.
+///
+/// Returns `None`, which sorts first, if the version is invalid.
 pub fn version_number(version: &str) -> Option<u64> {
     let mut parts = version.split('.');
     let mut number = 0;
@@ -24,24 +25,26 @@ fn parse_part(part: &str) -> Option<u64> {
         .filter(|number| is_numeric && *number <= MAX_PART)
 }
 
+/// The versions of a service that a request selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionRule<'a> {
-    /// This text, not an equal number: `1.0` is not `1.0.0`.
+    /// Exactly this version, compared as text: `1.0` is not `1.0.0`.
     Exact(&'a str),
     Latest,
     From(u64),
-    /// The second one is excluded.
+    /// A range of versions, excluding its end.
     Between(u64, u64),
 }
 
 impl<'a> VersionRule<'a> {
     pub const ANY: Self = VersionRule::From(0);
 
-    /// `None`: the text is no rule.
+    /// Parses a rule, or returns `None` if it is invalid.
     pub fn parse(text: &'a str) -> Option<Self> {
         if text.len() > MAX_RULE_LEN {
             return None;
         }
+
         // In a query, an unescaped `+` arrives as a space. The Go client escapes it twice, so it
         // arrives as `%2B`.
         if let Some(lowest) = ["+", " ", "%2B"]
@@ -54,18 +57,20 @@ impl<'a> VersionRule<'a> {
             let (first, second) = (version_number(first)?, version_number(second)?);
             return Some(VersionRule::Between(first.min(second), first.max(second)));
         }
+
         match text {
             "latest" => Some(VersionRule::Latest),
             exact => version_number(exact).map(|_| VersionRule::Exact(exact)),
         }
     }
 
-    /// Keeps what the rule asks for, newest version first.
+    /// Returns the values whose versions match the rule, newest first.
     pub fn select<T>(self, mut versions: Vec<(String, T)>) -> Vec<T> {
         versions.sort_by_key(|(version, _)| Reverse(version_number(version)));
         if self == VersionRule::Latest {
             versions.truncate(1);
         }
+
         let is_match = |version: &str| {
             let number = version_number(version).unwrap_or_default();
             match self {

@@ -1,7 +1,8 @@
-//! The frames for watchers. `GET microservices/{id}/watcher` is a websocket that reports new,
-//! changed and removed instances of the service's providers.
+//! Builds the frames that are sent to watchers. `GET microservices/{id}/watcher` is a websocket
+//! that reports new, changed and removed instances of the service's providers.
 //!
-//! A consumer is told of a provider on which it has a stored dependency. A frame is a JSON text:
+//! A consumer is notified about each provider on which it has a stored dependency. A frame is a
+//! JSON text:
 //!
 //! | action | meaning |
 //! |---|---|
@@ -29,13 +30,13 @@ use crate::tenant::Tenant;
 /// The only frame for the watcher of a service that does not exist. The connection is closed after
 /// it.
 pub const UNKNOWN_SERVICE: &str = "service does not exist";
-/// How many frames of existing instances are made at once.
+/// The maximum number of frames in one page of existing instances.
 const MAX_PAGE_FRAMES: usize = 1_000;
 
 /// Whether this node has a watcher of the service with this id.
 pub type IsWatched<'a> = &'a dyn Fn(&Tenant, &str) -> bool;
 
-/// A text for the watchers of some services.
+/// A frame and the services whose watchers receive it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchFrame {
     /// The tenant of the consumers.
@@ -46,8 +47,10 @@ pub struct WatchFrame {
     pub text: Bytes,
 }
 
-/// `GET microservices/{id}/watcher` and `GET microservices/{id}/instances/{id}/heartbeat` are
-/// websockets. This is the response to requests that do not ask for one.
+/// Rejects a request to a websocket endpoint that does not request an upgrade.
+///
+/// These are `GET microservices/{id}/watcher` and
+/// `GET microservices/{id}/instances/{id}/heartbeat`.
 pub(crate) fn without_upgrade(_call: &Call<'_>, _draft: &mut Draft<'_>) -> Handled {
     Ok(HandlerResponse::text(
         StatusCode::BAD_REQUEST,
@@ -60,8 +63,8 @@ struct ProviderFrame {
     key: ServiceKey,
 }
 
-/// Whether the account that watches sees the provider in this frame. Otherwise it could read here
-/// what a find refuses.
+/// Whether the provider in this frame is visible to the watching account. Without this check, a
+/// watch would reveal what discovery refuses.
 pub fn is_frame_visible(frame: &[u8], access: &CallerAccess) -> bool {
     if !access.is_limited() {
         return true;
@@ -69,6 +72,7 @@ pub fn is_frame_visible(frame: &[u8], access: &CallerAccess) -> bool {
     let Ok(ProviderFrame { key }) = serde_json::from_slice(frame) else {
         return false;
     };
+
     let ServiceKey {
         environment,
         app_id,
@@ -83,17 +87,19 @@ pub fn is_frame_visible(frame: &[u8], access: &CallerAccess) -> bool {
     })
 }
 
-/// Frames of existing instances, in the order of their rows.
+/// One page of frames for existing instances, in row order.
 #[derive(Debug, Default)]
 pub struct FramePage {
     /// JSON texts, at most 1,000.
     pub frames: Vec<Bytes>,
-    /// The row with which the next piece begins. `None`: there are no more.
+    /// The key at which the next page begins, or `None` on the last page.
     pub next: Option<Box<[u8]>>,
 }
 
-/// The frames for a new watcher: the instances that its service may use, piece by piece. `from`:
-/// `next` of the piece before, or empty for the first one. `None`: there is no such service.
+/// Returns one page of frames for a new watcher: the instances that its service may use.
+///
+/// `from` is the `next` of the previous page, or empty for the first. Returns `None` if there is no
+/// such service.
 ///
 /// # Errors
 ///
@@ -107,6 +113,7 @@ pub fn initial_frames(
     existing_instance_frames(tenant, consumer_id, from, rows, |_provider| true)
 }
 
+/// Returns one page of frames for the existing instances of the providers that pass `filter`.
 fn existing_instance_frames(
     tenant: &Tenant,
     consumer_id: &str,
@@ -117,16 +124,19 @@ fn existing_instance_frames(
     let Some(consumer) = rows.peek(&tenant.service(consumer_id))? else {
         return Ok(None);
     };
+
     let mut page = FramePage::default();
     let mut providers =
         load_services(tenant, &find_provider_ids(tenant, consumer_id, rows)?, rows)?;
     providers.sort_by(|left, right| left.service_id.cmp(&right.service_id));
+
     for provider in providers.into_iter().filter(filter) {
         let instances = tenant.instances(&provider.service_id);
         let mut instances = rows.scan_from(&instances, from).peekable();
         if instances.peek().is_none() {
             continue;
         }
+
         let admitted = admission(tenant, &consumer, &provider, rows)?;
         if admitted.is_none() {
             page.frames
@@ -135,6 +145,7 @@ fn existing_instance_frames(
         if admitted != Some(true) {
             continue;
         }
+
         for (key, instance) in instances {
             if page.frames.len() >= MAX_PAGE_FRAMES {
                 page.next = Some(key.into());
@@ -147,7 +158,7 @@ fn existing_instance_frames(
     Ok(Some(page))
 }
 
-/// The frames that follow from the changes of one transaction. `rows` has the changes already.
+/// Returns the frames caused by one transaction, whose `changes` are already applied to `rows`.
 ///
 /// # Errors
 ///
@@ -159,6 +170,7 @@ pub fn frames_for_changes(
 ) -> Result<Vec<WatchFrame>, Failure> {
     let (removed, no_large_rows) = (removed_rows(changes), |_: &Bytes| None);
     let removed = Draft::new(&removed, &no_large_rows, 0);
+
     let mut frames = Vec::new();
     let implied = implied_instance_changes(changes, rows);
     for (provider, changes) in
@@ -184,6 +196,7 @@ pub fn frames_for_changes(
             .filter(|change| change.before.is_none())
             .map(|change| keys::decode_parts(&change.key))
             .collect();
+
         if !new_keys.is_empty() && is_watched(&tenant, &consumer_id) {
             let is_new = |provider: &MicroService| {
                 new_keys
@@ -192,6 +205,7 @@ pub fn frames_for_changes(
             };
             let page = existing_instance_frames(&tenant, &consumer_id, b"", rows, is_new)?
                 .unwrap_or_default();
+
             let frame = |text| WatchFrame {
                 tenant: tenant.clone(),
                 consumer_ids: vec![consumer_id.clone()],
@@ -213,6 +227,7 @@ pub fn frames_for_changes(
                 .and_then(|audience| audience.frame("EXPIRE", b"{}")),
         );
     }
+
     // Access rules of providers look at the tags of their consumers.
     for (tenant, consumer_id) in tags
         .into_keys()
@@ -225,17 +240,18 @@ pub fn frames_for_changes(
     Ok(frames)
 }
 
-/// The unchanged instances of services that have come or gone, as if they had come or gone, too.
+/// Synthesizes changes for the untouched instances of services that were added or removed.
 ///
-/// Only a node that copies the rows has such instances: it gets a service and its instances in
-/// different pieces. Changes of instances have no frames while their service is missing, since a
-/// frame names the service.
+/// This happens only while a node copies the rows, when a service and its instances can arrive in
+/// different chunks. A frame names the service, so instance changes produce no frames while it is
+/// missing.
 fn implied_instance_changes(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowChange> {
     let changed: BTreeSet<&[u8]> = changes
         .iter()
         .filter(|change| has_new_value(change))
         .map(|change| &*change.key)
         .collect();
+
     let mut instances = Vec::new();
     for ((tenant, service_id), changes) in group_by_service(RegistryTable::Service, changes) {
         let existed = changes
@@ -245,6 +261,7 @@ fn implied_instance_changes(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowC
         if existed == exists {
             continue;
         }
+
         let prefix = tenant.instances(&service_id);
         for (key, revision, value) in rows
             .scan_with_revisions(&prefix)
@@ -262,9 +279,9 @@ fn implied_instance_changes(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowC
     instances
 }
 
-/// Whether the consumer may use the provider. `None`: the rules are over the budget, so the
-/// consumer must find the provider again. That request has a larger budget, and does not run on a
-/// worker.
+/// Whether the consumer may use the provider. Returns `None` if the rules exceed the budget, in
+/// which case the consumer must find the provider again. That request has a larger budget, and does
+/// not run on a worker.
 fn admission(
     tenant: &Tenant,
     consumer: &MicroService,
@@ -277,7 +294,7 @@ fn admission(
     }
 }
 
-/// Tells a consumer to find its providers again.
+/// Returns the `EXPIRE` frames that make a consumer discover its providers again.
 fn expire_frames(
     tenant: &Tenant,
     consumer_id: &str,
@@ -303,7 +320,7 @@ fn expire_frames(
 /// Tenant and id of a service.
 type ServiceRef = (Tenant, String);
 
-/// The rows of a table whose value has changed, by the service to which they belong.
+/// Groups the changes that alter a value in `table` by the service to which they belong.
 fn group_by_service<'a>(
     table: RegistryTable,
     changes: impl IntoIterator<Item = &'a RowChange>,
@@ -335,8 +352,10 @@ fn is_in_table(table: RegistryTable, change: &RowChange) -> bool {
     change.key.first() == Some(&(table as u8))
 }
 
-/// Deleted services and dependencies. A service is deleted together with its instances, and its
-/// consumers must still be told about these instances.
+/// Collects the deleted services and dependencies.
+///
+/// A service is deleted together with its instances, and its consumers must still be notified of
+/// them.
 fn removed_rows(changes: &[RowChange]) -> RowStore {
     let mut removed = RowStore::default();
     for change in changes.iter().filter(|change| change.after.is_none()) {
@@ -357,7 +376,8 @@ struct Audience {
 }
 
 impl Audience {
-    /// `None`: there is no such provider in any of `sources`.
+    /// Finds the watched consumers of a provider. Returns `None` if the provider is in none of
+    /// `sources`.
     fn for_provider(
         (tenant, provider_id): &ServiceRef,
         sources: &[&Draft<'_>],
@@ -370,6 +390,7 @@ impl Audience {
         let Some(provider) = provider else {
             return Ok(None);
         };
+
         let mut consumer_ids = BTreeSet::new();
         for rows in sources {
             consumer_ids.extend(find_consumer_ids(tenant, &provider, rows)?);
@@ -378,6 +399,7 @@ impl Audience {
             .into_iter()
             .filter(|consumer_id| is_watched(tenant, consumer_id))
             .collect();
+
         Ok(Some(Self {
             tenant: tenant.clone(),
             provider,
@@ -385,8 +407,8 @@ impl Audience {
         }))
     }
 
-    /// Only the consumers that may use the provider. The frame is for those whose [`admission`] is
-    /// not known.
+    /// Keeps only the consumers that may use the provider. Also returns an `EXPIRE` frame for those
+    /// whose [`admission`] is undecided.
     fn retain_admitted(mut self, rows: &Draft<'_>) -> Result<(Self, Option<WatchFrame>), Failure> {
         let mut admitted = Vec::new();
         for consumer_id in std::mem::take(&mut self.consumer_ids) {
@@ -399,6 +421,7 @@ impl Audience {
                 None => self.consumer_ids.push(consumer_id),
             }
         }
+
         let expiry = self.frame("EXPIRE", b"{}");
         Ok((
             Self {
@@ -418,7 +441,7 @@ impl Audience {
         }
     }
 
-    /// `None`: there is no consumer to tell.
+    /// Builds a frame for this audience, or returns `None` if it is empty.
     fn frame(&self, action: &str, instance: &[u8]) -> Option<WatchFrame> {
         let Self {
             tenant,
@@ -433,7 +456,7 @@ impl Audience {
     }
 }
 
-/// Clients read the field `instance` of every frame, so it is there even if it is empty.
+/// Encodes a frame as JSON. Clients read `instance` in every frame, so it is present even if empty.
 fn frame_text(action: &str, tenant: &Tenant, provider: &MicroService, instance: &[u8]) -> Bytes {
     let MicroService {
         environment,
@@ -451,6 +474,7 @@ fn frame_text(action: &str, tenant: &Tenant, provider: &MicroService, instance: 
         alias,
         version
     });
+
     let head = format!("{{\"action\":\"{action}\",\"key\":{key},\"instance\":");
     [head.as_bytes(), instance, b"}"].concat().into()
 }

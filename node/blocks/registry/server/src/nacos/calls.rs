@@ -1,4 +1,4 @@
-//! Answers the requests of one connection.
+//! Handles the requests of one connection.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -18,15 +18,15 @@ use super::sessions::NacosSessions;
 use super::stream::COMPUTE_USER;
 use crate::context::RegistryAudience;
 
-/// Older clients do not wait until their stream is set up. So their first request waits for this
-/// long.
+/// How long a request waits for its stream to be set up. Older clients send their first request
+/// without waiting.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One TCP connection of a client of Nacos.
 pub struct NacosConnection {
     pub(super) sessions: Arc<NacosSessions>,
     pub(super) audience: RegistryAudience,
-    /// `None` before the first stream. The task of the stream owns the session.
+    /// The current session, or `None` before the first stream. The stream's task owns it.
     pub(super) session: watch::Sender<Option<Weak<NacosSession>>>,
 }
 
@@ -39,7 +39,7 @@ impl NacosConnection {
         }
     }
 
-    /// The fields of the response.
+    /// Handles a request, and returns the fields of its response.
     pub(super) async fn handle_message(
         &self,
         message: &NacosMessage,
@@ -51,6 +51,7 @@ impl NacosConnection {
                 .await?;
             Ok(operation.fields(&name, response, clock::wall()))
         };
+
         match self.parse(message).await? {
             NacosRequest::ServerCheck => {
                 // Clients use the id only in their logs.
@@ -72,7 +73,7 @@ impl NacosConnection {
             }
             NacosRequest::Subscribe(operation, name, interests) => {
                 let session = self.session().await?;
-                // First the subscription and then the read, so that no change falls between them.
+                // Subscribe before reading, so that no change is missed in between.
                 session.subscribe(&interests, login)?;
                 let fields = run(&session, operation, name).await?;
                 // A client that has connected again ignores this response, and waits for a push.
@@ -89,11 +90,12 @@ impl NacosConnection {
         }
     }
 
-    /// Reads a message: a large one in the compute pool.
+    /// Parses a message, in the compute pool if it is large.
     pub(super) async fn parse(&self, message: &NacosMessage) -> Result<NacosRequest, NacosRefusal> {
         if let Some(request) = WorkBudget::try_inline(|budget| message.read(budget)) {
             return request;
         }
+
         let message = message.clone();
         let pool = self.sessions.parts.context.tasks.compute();
         pool.run(COMPUTE_USER, REQUEST_STEPS, move |budget| {
@@ -102,13 +104,14 @@ impl NacosConnection {
         .await?
     }
 
-    /// The open session. The request is a sign of life.
+    /// Returns the open session, and resets its idle counter.
     async fn session(&self) -> Result<Arc<NacosSession>, NacosRefusal> {
         let _ = tokio::time::timeout(
             SESSION_TIMEOUT,
             self.session.subscribe().wait_for(Option::is_some),
         )
         .await;
+
         let session = self.session.borrow().as_ref().and_then(Weak::upgrade);
         let session = session
             .filter(|session| !session.dismissed.is_cancelled())

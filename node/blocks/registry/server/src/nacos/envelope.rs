@@ -11,7 +11,7 @@ use callboard_registry_core::nacos::NacosMessage;
 use http::HeaderValue;
 use prost::{Message, Name};
 
-/// The most bytes of the kind and the headers of a message.
+/// The maximum size of a message's kind and headers, in bytes.
 const MAX_METADATA: usize = 16 << 10;
 
 /// A message as gRPC carries it.
@@ -20,7 +20,7 @@ pub struct NacosEnvelope {
     /// An [`EnvelopeMetadata`], which is decoded when its size is known.
     #[prost(bytes = "bytes", tag = "2")]
     metadata: Bytes,
-    /// Its value is JSON.
+    /// The body, whose value is JSON.
     #[prost(message, optional, tag = "3")]
     body: Option<Any>,
 }
@@ -39,7 +39,7 @@ impl Name for NacosEnvelope {
 }
 
 impl NacosEnvelope {
-    /// The message, and the token of its sender.
+    /// Decodes the message and the token of its sender.
     ///
     /// # Errors
     ///
@@ -51,6 +51,7 @@ impl NacosEnvelope {
                 format!("headers have {MAX_METADATA} bytes at most"),
             ));
         }
+
         let EnvelopeMetadata { kind, headers } =
             EnvelopeMetadata::decode(self.metadata).map_err(frame::Error::from)?;
         let token = headers
@@ -63,7 +64,7 @@ impl NacosEnvelope {
         ))
     }
 
-    /// The frame of gRPC for a message. It counts as memory until it is sent.
+    /// Encodes a message as a gRPC frame. It counts against the memory limit until it is sent.
     pub(super) fn frame(message: NacosMessage) -> Result<Bytes, GrpcStatus> {
         let metadata = EnvelopeMetadata {
             kind: message.kind,
@@ -75,6 +76,7 @@ impl NacosEnvelope {
             type_url: String::new(),
             value: message.body.into(),
         });
+
         HeldResponse::try_hold(frame::encode(&Self { metadata, body }))
             .map_err(|full| GrpcStatus::new(Code::ResourceExhausted, full.to_string()))
     }

@@ -1,4 +1,4 @@
-//! The two methods of gRPC: one for all requests, and one for the stream.
+//! The two gRPC methods of Nacos: one for all requests, and one for the stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,9 +31,9 @@ const MAX_STREAMED: u64 = 32 << 10;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl NacosConnection {
-    /// Answers a call of gRPC. `client`: see
-    /// [`ServiceRegistry::client_key`](crate::ServiceRegistry::client_key). The body needs no limit,
-    /// because each message has one.
+    /// Handles a gRPC call. For `client`, see
+    /// [`ServiceRegistry::client_key`](crate::ServiceRegistry::client_key). The body needs no
+    /// limit, because each message has one.
     pub async fn handle(&self, client: String, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         if !head.headers.get(CONTENT_TYPE).is_some_and(is_grpc) {
@@ -42,6 +42,7 @@ impl NacosConnection {
                 "this port speaks gRPC with clients of Nacos\n",
             );
         }
+
         let result = match head.uri.path() {
             "/Request/request" => self.handle_unary(body).await,
             "/BiRequestStream/requestBiStream" => self.open_stream(client, body).await,
@@ -65,6 +66,7 @@ impl NacosConnection {
                 format!("a request has {MAX_REQUEST} bytes at most"),
             ));
         }
+
         let (envelope, _memory) = frame::decode::<NacosEnvelope>(request?)?;
         let (message, token) = envelope.open()?;
         let result = self
@@ -82,6 +84,8 @@ impl NacosConnection {
         ))
     }
 
+    /// Opens a session, which replaces the connection's previous one, and returns its stream of
+    /// pushes.
     async fn open_stream(&self, client: String, body: Body) -> Result<Body, GrpcStatus> {
         let parts = &self.sessions.parts;
         let mut messages = GrpcMessages::new(body, MAX_STREAMED);
@@ -97,12 +101,14 @@ impl NacosConnection {
         let ack = wants_ack
             .then(|| NacosEnvelope::frame(NacosMessage::setup_ack()))
             .transpose()?;
+
         parts
             .router
             .readiness
             .wait(false)
             .await
             .map_err(|reason| GrpcStatus::new(Code::Unavailable, reason))?;
+
         let too_many = || {
             GrpcStatus::new(
                 Code::ResourceExhausted,
@@ -131,6 +137,7 @@ impl NacosConnection {
                 sessions.parts.context.shutdown.run_until_cancelled(session.withdraw()).await;
             }
         });
+
         let frames = stream::iter(ack)
             .chain(stream::poll_fn(move |cx| pushed.poll_recv(cx)))
             .map(Frame::data);

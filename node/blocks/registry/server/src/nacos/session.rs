@@ -1,4 +1,4 @@
-//! What one client has registered and subscribed to.
+//! The session of one Nacos client: its registered instances and its subscriptions.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::rows::LocalRows;
 use crate::subscribers::{NacosSubscribers, NacosSubscription, PendingPushes, SharedHosts};
 use crate::watchers::WatcherTable;
 
-/// How many instances one session may have before it registers more, and how many subscriptions.
+/// The limit on the instances of one session, and on its subscriptions.
 const MAX_PER_SESSION: usize = 10_000;
-/// From how many services at a time the instances of a client are removed.
+/// The maximum number of services from which a client's instances are removed concurrently.
 const MAX_CONCURRENT_REMOVALS: usize = 16;
 
 /// The parts of the registry that sessions use.
@@ -36,9 +36,10 @@ pub struct SessionParts {
     pub subscribers: Arc<NacosSubscribers>,
 }
 
+/// The state of one client, which lasts as long as its stream.
 pub struct NacosSession {
     pub parts: Arc<SessionParts>,
-    /// Random. The rows of its instances have it.
+    /// A random id, which is stored in the rows of the session's instances.
     pub id: String,
     /// The address of the client.
     pub client: String,
@@ -56,8 +57,8 @@ pub struct NacosSession {
 
 #[derive(Default)]
 struct SessionHoldings {
-    /// Of the last registration or subscription. Like a websocket, a session outlives the time
-    /// limit of this token.
+    /// The login of the last registration or subscription. Like a websocket, a session outlives the
+    /// time limit of this token.
     login: NacosLogin,
     instances: HashMap<NacosName, Vec<LeaseName>>,
     subscriptions: HashMap<Arc<NacosInterest>, NacosSubscription>,
@@ -96,6 +97,7 @@ impl NacosSession {
         ) {
             return self.execute(request).await;
         }
+
         let _guard = self.registering.lock().await;
         if self.dismissed.is_cancelled() {
             return Err(NacosRefusal::no_session());
@@ -107,10 +109,12 @@ impl NacosSession {
                 "the connection has {MAX_PER_SESSION} instances already"
             )));
         }
+
         // After an error, the request may still have been committed. No node renews those
-        // instances, so they end.
+        // instances, so they expire.
         let response = self.execute(request).await?;
         let leases: Vec<LeaseName> = serde_json::from_slice(&response).unwrap_or_default();
+
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();
         match leases.is_empty() {
@@ -130,12 +134,14 @@ impl NacosSession {
             return Ok(());
         };
         let domain = self.admit(&read, name, login)?;
+
         let mut holdings = self.holdings.lock();
         holdings.login = login.clone();
         for interest in interests {
             if holdings.subscriptions.contains_key(interest) {
                 continue;
             }
+
             let subject = interest.subject(&domain);
             let interest = Arc::new(interest.clone());
             let subscription = (self.parts.subscribers)
@@ -163,7 +169,7 @@ impl NacosSession {
         }
     }
 
-    /// Asks for a push without a change, if the client still has this subscription.
+    /// Schedules a push even without a change, if the client still has this subscription.
     pub fn push_again(&self, interest: &NacosInterest) {
         if let Some((interest, _)) = self.holdings.lock().subscriptions.get_key_value(interest) {
             self.pending.mark(interest.clone(), SharedHosts::default());
@@ -174,7 +180,7 @@ impl NacosSession {
         self.holdings.lock().login.clone()
     }
 
-    /// The domain of the operation, if the client may run it.
+    /// Checks that the client may run the operation, and returns its domain.
     pub fn admit(
         &self,
         operation: &NacosOperation,
@@ -243,6 +249,7 @@ impl NacosSession {
                 })
                 .await;
         };
+
         stream::iter(self.services())
             .for_each_concurrent(MAX_CONCURRENT_REMOVALS, remove)
             .await;

@@ -1,5 +1,5 @@
-//! The sessions of this node. It renews the leases of their instances together, and that writes
-//! nothing to the log.
+//! Tracks the sessions of this node, and renews the leases of their instances in batches. Renewals
+//! write nothing to the log.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use super::session::{NacosSession, SessionParts};
 use crate::context::RegistryAudience;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(4);
-/// After so many failed renewals in a row, clients must try another node.
+/// The number of consecutive failed renewals after which clients must try another node.
 const MAX_FAILURES: u32 = 2;
 const LEASES_PER_REQUEST: usize = 1_000;
 
+/// The open sessions of this node, limited per client address.
 pub struct NacosSessions {
     pub(super) parts: Arc<SessionParts>,
     open: Mutex<HashMap<String, (Arc<NacosSession>, FairPermit)>>,
@@ -35,7 +36,7 @@ impl NacosSessions {
         })
     }
 
-    /// `None`: this address has its share of the sessions.
+    /// Opens a session, or returns `None` if this address has used up its share.
     pub(super) fn open(
         &self,
         client: String,
@@ -52,8 +53,9 @@ impl NacosSessions {
         Some(session)
     }
 
-    /// A stranger needs no account to open sessions. So a session that holds nothing gives way,
-    /// first one of this address.
+    /// Frees a permit by closing a session that holds nothing, preferably one of this address.
+    ///
+    /// This is needed because unauthenticated clients can open sessions.
     fn reclaim_permit(&self, client: &str) -> Option<FairPermit> {
         let unused = {
             let open = self.open.lock();
@@ -65,6 +67,7 @@ impl NacosSessions {
                 .max_by_key(|session| session.client == client)?
                 .clone()
         };
+
         self.close(&unused);
         self.permits.try_acquire(client)
     }
@@ -79,6 +82,7 @@ impl NacosSessions {
         let mut ticker = tokio::time::interval(RENEW_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failures = 0;
+
         loop {
             ticker.tick().await;
             let sessions: Vec<_> = self
@@ -92,6 +96,7 @@ impl NacosSessions {
             } else {
                 failures + 1
             };
+
             if failures == MAX_FAILURES {
                 tracing::warn!(
                     "the registry has no leader that can be reached: clients of Nacos must try \
@@ -105,8 +110,9 @@ impl NacosSessions {
         }
     }
 
-    /// Returns whether the leader has answered. A client that has lost an instance must register it
-    /// again.
+    /// Renews the leases of these sessions, and returns whether the leader responded.
+    ///
+    /// A session that has lost an instance is dismissed, so that its client registers again.
     async fn renew(&self, sessions: &[Arc<NacosSession>]) -> bool {
         // Several sessions may have the same instance.
         let leases: HashSet<LeaseName> = sessions
@@ -116,6 +122,7 @@ impl NacosSessions {
         if leases.is_empty() {
             return self.parts.router.leader.catch_up().await;
         }
+
         let mut gone = HashSet::new();
         for batch in Vec::from_iter(leases).chunks(LEASES_PER_REQUEST) {
             let response = self.parts.router.dispatch(renewal_request(batch)).await;
@@ -126,6 +133,7 @@ impl NacosSessions {
                 serde_json::from_slice::<Vec<LeaseName>>(&response.body).unwrap_or_default(),
             );
         }
+
         for session in sessions.iter().filter(|session| session.relies_on(&gone)) {
             tracing::info!(client = %session.client, "an instance of a client of Nacos is gone: it must register again");
             session.dismissed.cancel();

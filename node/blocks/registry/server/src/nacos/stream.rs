@@ -14,29 +14,31 @@ use super::session::NacosSession;
 use crate::context::RETRY_DELAY;
 use crate::subscribers::SharedHosts;
 
-/// Whose share of the compute pool large messages take.
+/// The compute pool user to which large messages are charged.
 pub const COMPUTE_USER: &str = "registry";
-/// A push waits for this long. So it has several changes, and arrives after the response to its
-/// subscription.
+/// The delay before a push, so that it combines several changes and arrives after the response to
+/// its subscription.
 const PUSH_DELAY: Duration = Duration::from_millis(100);
 /// How long a client may take to receive a push.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Checks are counted, and not the time, so that a pause of this node ends no session.
+/// The interval of liveness checks. Checks are counted instead of time, so that a pause of this
+/// node ends no session.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// After so many checks without a message, the node asks the client for one.
+/// The number of idle checks after which the node probes the client.
 const PROBE_AFTER_CHECKS: u32 = 3;
-/// After so many, the client is gone.
+/// The number of idle checks after which the client counts as gone.
 const MAX_IDLE_CHECKS: u32 = 5;
 
 /// Which side has ended a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionEnd {
-    /// The client has closed its stream, or is silent.
+    /// The client has closed its stream, or is unresponsive.
     Left,
     /// The client must connect again.
     Dismissed,
 }
 
+/// Drives the stream of one session until it ends.
 pub struct SessionStream<'s> {
     pub session: &'s NacosSession,
     pub frames: mpsc::Sender<Bytes>,
@@ -55,8 +57,10 @@ impl SessionStream<'_> {
         }
     }
 
-    /// A client only acknowledges pushes here. The node repeats none: a stream that loses one has
-    /// ended.
+    /// Reads the client's messages as signs of life.
+    ///
+    /// They only acknowledge pushes. The node never resends a push, because a stream that loses one
+    /// has ended.
     async fn read_all(&self, mut messages: GrpcMessages) {
         let pool = self.session.parts.context.tasks.compute();
         while let Ok(Some(_)) = messages.next::<NacosEnvelope>(pool, COMPUTE_USER).await {
@@ -116,6 +120,7 @@ impl SessionStream<'_> {
         self.session
             .admit(&read, name, &login)
             .map_err(|_| SessionEnd::Dismissed)?;
+
         let message = match interest {
             NacosInterest::Config(_) => NacosMessage::config_changed(name),
             NacosInterest::Service(..) => {

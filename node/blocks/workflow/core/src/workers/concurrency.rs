@@ -23,17 +23,17 @@ pub struct LimitClass(pub WorkKind, pub LimitScope);
 /// Which items of a kind a limit counts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LimitScope {
-    /// Those with this name, at all nodes.
+    /// The items with this name, at all nodes.
     Name(String),
-    /// Those of one node.
+    /// The items of one node.
     Node,
-    /// Those of all nodes.
+    /// The items of all nodes.
     App,
 }
 
 impl LimitClass {
-    /// The limits of an item. The narrowest comes first, so that an item that waits takes no place
-    /// from other ones.
+    /// Returns the limits that apply to an item. The narrowest comes first, so that a waiting item
+    /// takes no slot from other items.
     pub fn limits_for(
         settings: &WorkflowSettings,
         kind: WorkKind,
@@ -46,6 +46,7 @@ impl LimitClass {
             .map(|limit| (LimitScope::Name(name.to_owned()), *limit));
         let per_node = limits.per_node.map(|limit| (LimitScope::Node, limit));
         let per_app = limits.global.map(|limit| (LimitScope::App, limit));
+
         [per_name, per_node, per_app]
             .into_iter()
             .flatten()
@@ -54,7 +55,7 @@ impl LimitClass {
     }
 }
 
-/// A place in the order of all items of an app.
+/// A position in the order of all items of an app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LimitTicket {
     number: u64,
@@ -99,7 +100,7 @@ impl ConcurrencyLedger {
 
     /// How many items of this node come before a ticket of any node.
     pub fn count_ahead(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
-        // No number from outside makes the next ones overflow.
+        // The cap keeps a number from another node from overflowing the next ones.
         self.latest = self.latest.max(ticket.number.min(u64::MAX / 2));
         self.classes.get(class).map_or(0, |tickets| {
             tickets.running + tickets.waiting.range(..ticket).count()

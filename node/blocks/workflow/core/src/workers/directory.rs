@@ -1,4 +1,5 @@
-//! Which nodes have workers of which app. It is a hint: a node refuses work that it cannot take.
+//! Tracks which nodes have workers of which app. It is a hint: a node refuses work that it cannot
+//! take.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::keys::WorkflowApp;
 /// With more apps, those without workers are forgotten.
 const MAX_APPS: usize = 4_096;
 
-/// What a node tells the owners of instances about its workers. The settings are those of its app.
+/// A node's announcement of its workers to the owners of instances. The settings are those of its
+/// app.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerOffer {
     /// The namespace of the app.
@@ -23,7 +25,8 @@ pub struct WorkerOffer {
     pub app: String,
     /// The streams that take work, and whether each of them keeps histories.
     pub streams: BTreeMap<u64, bool>,
-    /// Rises when the node has given up activities. Their owners then ask which ones still run.
+    /// A counter that rises when the node has given up activities. Their owners then ask which ones
+    /// still run.
     pub losses: u64,
     /// The largest work item.
     pub max_bytes: usize,
@@ -42,8 +45,8 @@ pub struct WorkerAddress {
     pub stream: u64,
 }
 
-/// Changes whenever the workers of one app or their offers change, and never comes back while the
-/// app has workers.
+/// The version of an app's workers. It changes whenever they or their offers change, and never
+/// repeats while the app has workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WorkersVersion(u64);
 
@@ -63,7 +66,8 @@ struct AppWorkers {
 }
 
 impl WorkerDirectory {
-    /// The directory that follows this one. Each offer comes with the number of its node's start.
+    /// Builds the directory that follows this one. Each offer comes with the number of its node's
+    /// start.
     #[must_use]
     pub fn next(&self, offers: BTreeMap<NodeId, (u64, WorkerOffer)>, now: Timestamp) -> Self {
         let remembered = self.apps.keys().filter(|_| self.apps.len() <= MAX_APPS);
@@ -82,6 +86,7 @@ impl WorkerDirectory {
                     stream,
                 }));
         }
+
         for (app, workers) in apps
             .iter_mut()
             .filter(|(_, workers)| workers.streams.is_empty())
@@ -92,6 +97,7 @@ impl WorkerDirectory {
                 .and_then(|previous| previous.absent_since)
                 .or(Some(now));
         }
+
         let changes = self.changes + u64::from(offers != self.offers);
         let has_same_offer =
             |worker: &WorkerAddress| offers.get(&worker.node) == self.offers.get(&worker.node);
@@ -102,6 +108,7 @@ impl WorkerDirectory {
             workers.version =
                 unchanged.map_or(WorkersVersion(changes), |previous| previous.version);
         }
+
         Self {
             offers,
             apps,
@@ -109,7 +116,8 @@ impl WorkerDirectory {
         }
     }
 
-    /// Work that the app's workers cannot do is worth another attempt when this has changed.
+    /// Returns the version of an app's workers. Work that they could not do is worth another
+    /// attempt when it has changed.
     pub fn version(&self, namespace: &str, app: &str) -> WorkersVersion {
         self.app_workers(namespace, app)
             .map(|workers| workers.version)
@@ -153,7 +161,8 @@ impl WorkerDirectory {
             .filter_map(|worker| Some((*worker, &self.offers.get(&worker.node)?.1)))
     }
 
-    /// Changes when activities that ran at the node may have ended without a result.
+    /// Returns a value that changes when activities that ran at the node may have ended without a
+    /// result.
     pub fn loss_mark(&self, node: NodeId) -> Option<(u64, u64)> {
         self.offers
             .get(&node)

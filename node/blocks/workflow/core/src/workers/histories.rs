@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::directory::WorkerAddress;
 
-/// So many instances are remembered at least, and twice as many at most.
+/// The number of instances in each of the two generations of the cache.
 const GENERATION_SIZE: usize = 8_192;
 
 /// The past events that streams have got with the latest turns, by a digest of instance and
@@ -40,7 +40,7 @@ impl WarmHistories {
             .map_or(0, |sent| sent.events)
     }
 
-    /// Records that the worker has answered the request.
+    /// Records that the worker has responded to the request.
     pub fn record(&mut self, worker: WorkerAddress, request: &WorkflowRequest) {
         if self.recent.len() >= GENERATION_SIZE {
             self.older = std::mem::take(&mut self.recent);
@@ -51,7 +51,7 @@ impl WarmHistories {
         );
     }
 
-    /// The request without its first `cached` events.
+    /// Returns the request without its first `cached` past events.
     pub fn delta(request: &WorkflowRequest, cached: usize) -> WorkflowRequest {
         WorkflowRequest {
             instance_id: request.instance_id.clone(),

@@ -1,4 +1,4 @@
-//! What identifies a work item, and what kind of worker has opened a stream.
+//! The identifiers of work items, and the capabilities of a worker.
 
 use std::net::SocketAddr;
 
@@ -30,8 +30,8 @@ impl WorkKind {
     }
 }
 
-/// All that a response without a token says about its item. Items of two apps or two executions may
-/// share it.
+/// The part of an item's id that a response without a token carries. Items of two apps or two
+/// executions may share it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResponseKey {
     /// The id of the activity's task. `None` for a turn.
@@ -48,6 +48,7 @@ impl ResponseKey {
             .filter(|field| *field == (1, WireType::LengthDelimited))?;
         let length = usize::try_from(decode_varint(&mut head).ok()?).ok()?;
         let (instance, mut rest) = head.split_at_checked(length)?;
+
         let task = match (kind, decode_key(&mut rest)) {
             (WorkKind::Turn, _) => None,
             (WorkKind::Activity, Ok((2, WireType::Varint))) => {
@@ -56,6 +57,7 @@ impl ResponseKey {
             // Protobuf leaves a zero out.
             (WorkKind::Activity, _) => Some(0),
         };
+
         Some(Self {
             task,
             instance: str::from_utf8(instance).ok()?.to_owned(),
@@ -72,7 +74,8 @@ impl ResponseKey {
     }
 }
 
-/// Items with the same id ask for the same work, so the response to one fits the other.
+/// The id of a work item. Items with the same id request the same work, so the response to one fits
+/// the other.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkId {
     /// The instance and the task.
@@ -125,7 +128,7 @@ impl WorkId {
         )
     }
 
-    /// The inverse of [`token`](Self::token).
+    /// Parses a [`token`](Self::token).
     pub fn from_token(key: ResponseKey, token: &str) -> Option<Self> {
         let (_nonce, rest) = token.split_once(':')?;
         let (length, names) = rest.split_once(':')?;
@@ -138,21 +141,22 @@ impl WorkId {
     }
 }
 
-/// What a worker shows of itself when it opens its stream.
+/// The capabilities that a worker announces when it opens its stream.
 #[derive(Debug, Clone, Copy)]
 pub struct WorkerTraits {
-    /// It keeps histories, and takes deltas.
+    /// Whether it keeps histories, and takes deltas.
     pub keeps_histories: bool,
-    /// It understands health pings.
+    /// Whether it understands health pings.
     pub takes_pings: bool,
-    /// It is known to return completion tokens. All SDKs with capabilities do.
+    /// Whether it is known to return completion tokens. All SDKs with capabilities do.
     pub(super) returns_tokens: bool,
     pub(super) client: Option<SocketAddr>,
     is_javascript: bool,
 }
 
 impl WorkerTraits {
-    /// `client` is the remote address of the stream's connection.
+    /// Reads the traits from the request that opens a stream. `client` is the remote address of the
+    /// stream's connection.
     pub fn new(
         request: &GetWorkItemsRequest,
         user_agent: &str,
@@ -162,6 +166,7 @@ impl WorkerTraits {
         let keeps_histories = has(WorkerCapability::StatefulHistory);
         let takes_pings = has(WorkerCapability::HealthPing);
         let is_javascript = user_agent.contains("dapr-js-sdk");
+
         Self {
             keeps_histories,
             takes_pings,
@@ -171,10 +176,10 @@ impl WorkerTraits {
         }
     }
 
-    /// Most unanswered items of a kind.
+    /// The maximum number of items of a kind in flight.
     ///
     /// The JavaScript SDK runs 10 items of any kind, queues 100, and drops the rest. So one of its
-    /// 10 places stays free for turns. Its queue survives a reconnect, so the items of two streams
+    /// 10 slots stays free for turns. Its queue survives a reconnect, so the items of two streams
     /// must fit into it.
     pub(super) const fn capacity(&self, kind: WorkKind) -> usize {
         match (self.is_javascript, kind) {

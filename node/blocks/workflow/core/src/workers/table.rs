@@ -1,9 +1,9 @@
-//! The items that the workers of one node have got, and have not answered.
+//! The items that are in flight at the workers of one node.
 //!
-//! Some SDKs return no completion token. Their responses name only an [`ResponseKey`], so the
+//! Some SDKs return no completion token. Their responses name only a [`ResponseKey`], so the
 //! connection of such a worker never has two different items with one key. An item that is given
-//! up, after a timeout or with its stream, may still be answered. It therefore stays here for a
-//! while as *abandoned*, and takes that late answer.
+//! up, after a timeout or with its stream, may still get a response. It therefore stays here for a
+//! while as *abandoned*, and absorbs that late response.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,10 +15,11 @@ use super::identity::{ResponseKey, WorkId, WorkKind, WorkerTraits};
 
 /// A turn without a response is given out again after this time. An activity may take days.
 pub const TURN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an abandoned item waits for its late answer. It outlasts the timeout of the next
+/// How long an abandoned item waits for its late response. It outlasts the timeout of the next
 /// attempt, which renews it.
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(65);
-/// The same for a turn whose stream has ended. A replay is quick, and its instance waits meanwhile.
+/// How long a turn whose stream has ended waits for its late response. A replay is quick, and its
+/// instance waits meanwhile.
 const LATE_REPLAY_TIMEOUT: Duration = Duration::from_secs(2);
 /// With more keys, or more items of one key, abandoned items are not kept.
 const MAX_KEYS: usize = 65_536;
@@ -28,14 +29,14 @@ const MAX_ITEMS_PER_KEY: usize = 16;
 #[derive(Debug)]
 pub struct WorkTable<T> {
     streams: BTreeMap<u64, StreamLoad>,
-    /// Oldest first, and never empty.
+    /// The items of each key, oldest first. No list is empty.
     items: BTreeMap<ResponseKey, Vec<DispatchedItem<T>>>,
 }
 
 #[derive(Debug)]
 struct StreamLoad {
     traits: WorkerTraits,
-    /// By [`WorkKind`].
+    /// The number of items in flight, indexed by [`WorkKind`].
     in_flight: [usize; 2],
     total_activities: u64,
 }
@@ -48,14 +49,14 @@ struct DispatchedItem<T> {
     client: Option<SocketAddr>,
     /// When it is abandoned, or after that, forgotten.
     deadline: Instant,
-    /// `None`: it is abandoned.
+    /// The node's data for the item, or `None` once it is abandoned.
     open: Option<T>,
 }
 
-/// What a response belongs to.
+/// The item that a response belongs to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ResponseMatch<T> {
-    /// An open item of this stream. It keeps its place until [`WorkTable::release`].
+    /// An open item of this stream. It keeps its slot until [`WorkTable::release`].
     Open(WorkId, u64, T),
     /// Work that no stream of this node has any more. The result of an activity is still of use.
     Late(WorkId),
@@ -103,7 +104,7 @@ impl<T> WorkTable<T> {
         })
     }
 
-    /// Of the `candidates` that can take the item now, the one with the least work.
+    /// Chooses the least loaded of the `candidates` that can take the item now.
     pub fn choose(&self, id: &WorkId, candidates: impl Iterator<Item = u64>) -> Option<u64> {
         let kind = id.key.kind();
         let rivals = || {
@@ -113,6 +114,7 @@ impl<T> WorkTable<T> {
                 .flatten()
                 .filter(|item| item.id != *id)
         };
+
         candidates
             .filter_map(|stream| Some((stream, self.streams.get(&stream)?)))
             .filter(|(_, load)| load.in_flight[kind as usize] < load.traits.capacity(kind))
@@ -128,9 +130,11 @@ impl<T> WorkTable<T> {
         let Some(load) = self.streams.get_mut(&stream) else {
             return;
         };
+
         let kind = id.key.kind();
         load.in_flight[kind as usize] += 1;
         load.total_activities += u64::from(kind == WorkKind::Activity);
+
         let deadline = if kind == WorkKind::Turn {
             now.saturating_add(TURN_TIMEOUT)
         } else {
@@ -160,12 +164,14 @@ impl<T> WorkTable<T> {
             token => items.iter().position(|item| item.token == token),
         };
         let item = position.map(|position| items.remove(position));
+
         if let Some(load) = item
             .as_ref()
             .and_then(|item| self.streams.get_mut(&item.stream))
         {
             load.traits.returns_tokens |= !token.is_empty();
         }
+
         let late = |id: WorkId| {
             let is_open_again = items
                 .iter()
@@ -186,6 +192,7 @@ impl<T> WorkTable<T> {
             Some(DispatchedItem { id, open: None, .. }) => late(id),
             None => WorkId::from_token(key.clone(), token).map_or(ResponseMatch::Ignored, late),
         };
+
         if !items.is_empty() {
             self.items.insert(key, items);
         }
@@ -202,6 +209,7 @@ impl<T> WorkTable<T> {
             .items
             .range(first..)
             .take_while(|(key, _)| key.task == Some(task));
+
         let mut found =
             task_items.filter(|(_, items)| items.iter().any(|item| item.client == client));
         found
@@ -219,14 +227,14 @@ impl<T> WorkTable<T> {
             .collect()
     }
 
-    /// Frees the place of an answered item.
+    /// Frees the slot of an item that has got its response.
     pub fn release(&mut self, stream: u64, kind: WorkKind) {
         if let Some(load) = self.streams.get_mut(&stream) {
             load.in_flight[kind as usize] -= 1;
         }
     }
 
-    /// Whether all places are free.
+    /// Whether all slots are free.
     pub fn is_idle(&self) -> bool {
         self.streams.values().all(|load| load.in_flight == [0; 2])
     }
@@ -239,6 +247,7 @@ impl<T> WorkTable<T> {
     ) -> Vec<T> {
         let is_full = self.items.len() > MAX_KEYS;
         let mut abandoned = Vec::new();
+
         self.items.retain(|key, items| {
             let mut renewed = Instant::ZERO;
             for item in items.iter_mut().filter(|item| item.open.is_some()) {
@@ -250,10 +259,12 @@ impl<T> WorkTable<T> {
             for item in items.iter_mut().filter(|item| item.open.is_none()) {
                 item.deadline = item.deadline.max(renewed);
             }
+
             let has_capacity = !is_full && items.len() <= MAX_ITEMS_PER_KEY;
             items.retain(|item| item.open.is_some() || (has_capacity && item.deadline > now));
             !items.is_empty()
         });
+
         abandoned
             .iter()
             .for_each(|(stream, kind, _)| self.release(*stream, *kind));
@@ -261,8 +272,8 @@ impl<T> WorkTable<T> {
     }
 }
 
-/// The item of the response's connection. A worker may also answer over another connection: then the
-/// oldest one.
+/// Finds the item for a response without a token: that of the response's connection, or the oldest
+/// one if the worker responds over another connection.
 fn position_without_token<T>(
     items: &[DispatchedItem<T>],
     client: Option<SocketAddr>,

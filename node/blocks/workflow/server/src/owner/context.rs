@@ -1,4 +1,4 @@
-//! What all instances of a node share.
+//! The state that all instances of a node share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -15,12 +15,13 @@ use crate::suspects::SuspectsByEpoch;
 use crate::telemetry::{InstanceTelemetry, TelemetryForwarder};
 use crate::workers::Workers;
 
-/// Messages that the instances of one app have on their way, in each lane. A turn can send
+/// How many messages the instances of one app may have in flight, in each lane. A turn can send
 /// thousands, and each of those can cause a turn. Without this limit, the calls of all other apps
 /// would wait behind them.
 const MAX_MESSAGES_PER_APP: usize = 64;
 
-/// The starts of children wait for terminations. Results and events must not wait with them.
+/// The lane in which a message queues. The starts of children wait for terminations. Results and
+/// events must not wait with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MessageLane {
     Termination,

@@ -28,18 +28,21 @@ use crate::error::Error;
 use crate::protocol::WorkflowStateRead;
 use crate::workers::{ActivityStart, DispatchError};
 
-/// Messages of one instance that are on their way.
+/// The maximum number of messages that one instance has in flight.
 const MAX_MESSAGES: usize = 32;
-/// A slower message lets the next one of its app pass, since its target may have no owner.
+/// How long a message holds its lane's permit. A slower one lets the next pass, since its target
+/// may have no owner.
 const MAX_LANE_HOLD: Duration = Duration::from_secs(2);
-/// How much later a child starts while terminations of its parent's app are on their way.
+/// How much later a child starts while terminations of its parent's app are in flight.
 const CHILD_START_DELAY: Duration = Duration::from_millis(100);
 /// The memory of an activity in flight, besides its request.
 const ACTIVITY_BYTES: usize = 4 << 10;
-/// Further activities of the instance wait. Each of them may have a copy of the history.
+/// The memory of an instance's activities in flight above which further ones wait. Each may have a
+/// copy of the history.
 const MAX_ACTIVITY_BYTES: usize = 32 << 20;
 
-/// An outcome. The result of an activity is none: it comes as a request, maybe to a later owner.
+/// The outcome of work in flight. An activity's result is not among these: it arrives as a request,
+/// maybe at a later owner.
 pub(super) enum FlightEnd {
     Turn(
         Result<Box<WorkflowResponse>, DispatchError>,
@@ -60,6 +63,7 @@ enum WorkerJob {
     Activity(i32),
 }
 
+/// The work that one instance has in flight.
 pub(super) struct InstanceFlights {
     context: Arc<WorkflowContext>,
     key: InstanceKey,
@@ -82,7 +86,7 @@ struct ExecutionFlights {
 }
 
 impl InstanceFlights {
-    /// For an instance that has just been loaded.
+    /// Creates the empty set for an instance that has just been loaded.
     pub fn new(
         context: Arc<WorkflowContext>,
         key: InstanceKey,
@@ -97,6 +101,7 @@ impl InstanceFlights {
                 .collect(),
             ..ExecutionFlights::default()
         };
+
         Self {
             context,
             key,
@@ -117,7 +122,7 @@ impl InstanceFlights {
         self.work.running.values().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Gives up the turn and the activities. A worker goes on with an activity that it has.
+    /// Gives up the turn and the activities. A worker keeps running an activity that it has.
     pub fn drop_work(&mut self) {
         self.work.turn = None;
         self.work.activities.clear();
@@ -133,6 +138,7 @@ impl InstanceFlights {
                 ..ExecutionFlights::default()
             };
         }
+
         let Some(execution) = execution else { return };
         self.work.turn.take_if(|_| !execution.awaits_response());
         for (id, (activity, _)) in self
@@ -155,6 +161,7 @@ impl InstanceFlights {
         let Some(execution) = instance.execution() else {
             return;
         };
+
         let name = execution.name().to_owned();
         let fits = execution.version_check();
         let context = self.context.clone();
@@ -180,12 +187,14 @@ impl InstanceFlights {
             let Some(request) = execution.activity_request(id) else {
                 continue;
             };
+
             let bytes = ACTIVITY_BYTES + request.encoded_len();
             let start = if self.work.may_run.insert(id) {
                 ActivityStart::Fresh
             } else {
                 ActivityStart::MayRun
             };
+
             let context = self.context.clone();
             let key = self.key.clone();
             let app = app.to_owned();
@@ -203,6 +212,7 @@ impl InstanceFlights {
                     workers,
                 }
             };
+
             let (activity, handle) = abortable(activity.boxed());
             self.work.activities.push(activity);
             self.work.running.insert(id, (handle, bytes));
@@ -210,7 +220,7 @@ impl InstanceFlights {
         }
     }
 
-    /// Gives up the messages that are on their way, so that the starts of children leave with their
+    /// Gives up the messages that are in flight, so that the starts of children leave with their
     /// terminations.
     pub fn restart_messages(&mut self, instance: &mut WorkflowInstance) {
         self.messages.clear();
@@ -228,6 +238,7 @@ impl InstanceFlights {
                 let lane = (source.workflow_app(), MessageLane::for_change(&message.change));
                 let sent = context.message_lanes.run(lane, MAX_LANE_HOLD, send).await;
                 let outcome = sent.unwrap_or_else(outcome_for_error);
+
                 if let MessageOutcome::Refused(refusal) = &outcome
                     && (message.change.parent_execution.is_none() || refusal.kind() != InstanceRefusalKind::NotFound)
                 {
@@ -245,6 +256,7 @@ impl InstanceFlights {
             .activities
             .by_ref()
             .filter_map(|end| std::future::ready(end.ok()));
+
         tokio::select! {
             biased;
             Some(end) = activities.next() => end,
@@ -321,8 +333,8 @@ impl InstanceFlights {
         self.work.refused.insert(job, workers);
         match error {
             DispatchError::NoWorker => {}
-            // Dapr's protocol has no stall reason for a malformed answer. The description names the
-            // cause.
+            // Dapr's protocol has no stall reason for a malformed response. The description names
+            // the cause.
             DispatchError::TooLarge { .. } | DispatchError::Unreadable(_) => {
                 instance.stall_for_size(&error.to_string(), clock::wall())
             }
@@ -340,6 +352,7 @@ impl InstanceFlights {
     }
 }
 
+/// Delivers one message, after checking the access policy if its target is in another app.
 async fn deliver(
     context: &WorkflowContext,
     source: &InstanceKey,
@@ -351,6 +364,7 @@ async fn deliver(
         target.app.as_str(),
         target.id.as_str(),
     );
+
     if MessageLane::for_change(&change) == MessageLane::ChildStart {
         // Terminations go first, so that no tree grows faster than it ends.
         context
@@ -361,6 +375,7 @@ async fn deliver(
             )
             .await;
     }
+
     if let Some(operation) = required_permission(&change).filter(|_| target.app != source.app) {
         let name = if let Some(InstanceOperation::Start(start)) = &change.operation {
             start.event.name.clone()
@@ -372,6 +387,7 @@ async fn deliver(
                 .ok_or_else(InstanceRefusal::not_found)?
                 .name
         };
+
         if let Some(operation) = change.termination.as_deref().and_then(required_permission)
             && context
                 .access
@@ -381,6 +397,7 @@ async fn deliver(
         {
             change.termination = None;
         }
+
         match context
             .access
             .check(&source.app, &target, operation, &name)
@@ -398,6 +415,7 @@ async fn deliver(
             Err(AccessRefusal::NoNode { .. }) => return Ok(MessageOutcome::AppAbsent),
         }
     }
+
     context
         .client
         .change(&target, change)
@@ -406,7 +424,7 @@ async fn deliver(
 }
 
 fn outcome_for_error(error: Error) -> MessageOutcome {
-    // A damaged target may be restored, and then needs the message.
+    // A corrupt target may be restored, and then needs the message.
     let may_succeed_later = |kind| {
         matches!(
             kind,

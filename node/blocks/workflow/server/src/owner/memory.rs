@@ -1,8 +1,8 @@
-//! The memory of all instances of a node. An app may use a multiple of what is free, so it always
-//! leaves room for others.
+//! The memory budget of all instances of a node. An app may use a multiple of what is free, so it
+//! always leaves memory for others.
 //!
-//! An app loses its rights one after another. First its instances begin no work, and wait as rows.
-//! Then those that grow leave memory. Only a flood of requests is refused.
+//! An app is throttled in stages. First its instances begin no work, and wait as rows. Then those
+//! that grow leave memory. Only a flood of requests is refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use callboard_workflow_core::keys::WorkflowApp;
 use parking_lot::Mutex;
 
 const BUDGET_BYTES: usize = 256 << 20;
-/// The task and the mailbox of an instance. This limits their number, too.
+/// The memory of the task and the mailbox of an instance. This limits their number, too.
 const INSTANCE_BYTES: usize = 16 << 10;
 
 /// What an instance needs memory for. The number is how many times the free memory its app may
@@ -23,6 +23,7 @@ pub(super) enum MemoryPurpose {
     TakeRequest = 3,
 }
 
+/// Accounts for the memory of the node's instances, by app.
 #[derive(Default)]
 pub(crate) struct InstanceMemory(Mutex<InstanceMemoryUsage>);
 
@@ -58,6 +59,7 @@ impl InstanceMemory {
             .collect()
     }
 
+    /// Charges the base size of one more instance, unless its app is over its limit.
     pub(super) fn try_admit(self: &Arc<Self>, app: WorkflowApp) -> Option<InstanceCharge> {
         self.allows(&app, MemoryPurpose::TakeRequest).then(|| {
             let mut charge = InstanceCharge {
@@ -72,7 +74,7 @@ impl InstanceMemory {
 }
 
 impl InstanceCharge {
-    /// Counts the size of the instance. Returns whether it may go on with its work.
+    /// Counts the size of the instance. Returns whether it may continue its work.
     pub fn resize(&mut self, bytes: usize) -> bool {
         let previous = self.bytes;
         self.set(INSTANCE_BYTES + bytes);

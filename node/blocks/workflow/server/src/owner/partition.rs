@@ -3,7 +3,7 @@
 //! A wake-up stays due for as long as its work is open. While the instance is in memory, the
 //! wake-up is held. An instance leaves memory with open work for two reasons, and each fires the
 //! wake-ups again when it ends: the workers cannot do the work, or the work is postponed for lack
-//! of room or after an error. The wake-ups and the alarm of a damaged instance are held until an
+//! of memory or after an error. The wake-ups and the alarm of a corrupt instance are held until an
 //! import writes it.
 
 use std::collections::BTreeMap;
@@ -42,15 +42,17 @@ use super::waiters::StatusWaiters;
 use crate::load::InstanceLoad;
 use crate::protocol::{InstanceCall, InstanceReply, WorkflowOwnerRequest, WorkflowStateRead};
 
-/// Requests that wait for the task of one instance.
+/// How many requests may wait for the task of one instance.
 const MAILBOX_CAPACITY: usize = MAX_OPEN_TASKS + MAX_INBOX_EVENTS;
-/// After this time a waiter gets the state as it is, and asks again.
+/// After this time a waiter gets the state as it is, and polls again.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long postponed work waits at least.
 const POSTPONE_DELAY: Duration = Duration::from_secs(1);
 
+/// The workflow service of one partition in one epoch.
 struct PartitionWorkflows {
-    /// Weak, because it holds the actor runtime, which holds this.
+    /// The node's shared state. It is weak because it holds the actor runtime, which holds this
+    /// service.
     context: Weak<WorkflowContext>,
     shared: EpochInstances,
     residents: Mutex<BTreeMap<InstanceKey, ResidentInstance>>,
@@ -93,6 +95,7 @@ impl EpochService for PartitionWorkflows {
             .context
             .upgrade()
             .map(|context| context.workers.directory());
+
         Box::pin(async move {
             let _ends = ends;
             let Some(mut workers) = workers else { return };
@@ -103,6 +106,7 @@ impl EpochService for PartitionWorkflows {
                 self.shared.store.epoch.refire(|actor_type| {
                     WorkflowApp::from_wake_type(actor_type).is_some_and(has_workers)
                 });
+
                 tokio::select! {
                     biased;
                     Ok(()) = workers.changed() => {}
@@ -123,6 +127,7 @@ impl EpochService for PartitionWorkflows {
                 request,
             } = InstanceCall::decode(body).unwrap_or_default();
             let key = InstanceKey::new(namespace, app, id);
+
             let outcome =
                 match request.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
                     Some(WorkflowOwnerRequest::Change(change)) => {
@@ -185,6 +190,7 @@ impl PartitionWorkflows {
         {
             self.shared.store.epoch.check_disk_space()?;
         }
+
         let is_purge = matches!(change.operation, Some(InstanceOperation::Purge(_)));
         if is_purge
             && change.insistence() == Insistence::Forced
@@ -192,6 +198,7 @@ impl PartitionWorkflows {
         {
             return Ok(InstanceReply::default());
         }
+
         let (sender, reply) = oneshot::channel();
         if !self.post(key, InstanceMail::Change(change, sender)) {
             return Ok(busy());
@@ -230,6 +237,7 @@ impl PartitionWorkflows {
         })
     }
 
+    /// Reads the state of an instance, and long-polls if the request awaits a status.
     async fn state(
         &self,
         key: &InstanceKey,
@@ -237,6 +245,7 @@ impl PartitionWorkflows {
     ) -> Result<InstanceReply, InstanceFailure> {
         let waiter = read.awaited.map(|_| self.shared.waiters.join(key));
         let mut state = self.shared.store.state(key).await?.map(Box::new);
+
         if let Some(mut waiter) = waiter {
             let deadline = clock::runtime() + LONG_POLL_TIMEOUT;
             while !state
@@ -252,6 +261,7 @@ impl PartitionWorkflows {
                 let Some(waiter) = &mut waiter else {
                     return Ok(busy());
                 };
+
                 tokio::select! {
                     biased;
                     () = self.ended.cancelled() => return Err(self.shared.store.retry_error().into()),
@@ -260,6 +270,7 @@ impl PartitionWorkflows {
                 }
             }
         }
+
         if let Some(state) = state
             .as_mut()
             .filter(|_| read.payloads() == Payloads::Without)
@@ -280,7 +291,7 @@ impl PartitionWorkflows {
 
         match reply.await {
             Ok(Ok(InstanceReply { refusal: None, .. })) => FiringOutcome::Done,
-            // Only a damaged instance refuses its alarm.
+            // Only a corrupt instance refuses its alarm.
             Ok(Ok(InstanceReply {
                 refusal: Some(_), ..
             })) => FiringOutcome::Held,
@@ -288,6 +299,7 @@ impl PartitionWorkflows {
         }
     }
 
+    /// Passes a wake-up to its instance, unless there is no suitable worker or no memory.
     async fn fire_wake_up(
         self: Arc<Self>,
         key: InstanceKey,
@@ -300,6 +312,7 @@ impl PartitionWorkflows {
         }) else {
             return FiringOutcome::NoHost;
         };
+
         let app = key.workflow_app();
         let workers = context
             .workers
@@ -309,6 +322,7 @@ impl PartitionWorkflows {
         if app == worker_app && self.stalls.lock().has_tried(&key, workers) {
             return FiringOutcome::Held;
         }
+
         let has_memory = self.residents.lock().contains_key(&key)
             || context.memory.allows(&app, MemoryPurpose::BeginWork);
         if !has_memory && let Some(left_out) = self.shortage_log.record() {
@@ -318,7 +332,8 @@ impl PartitionWorkflows {
                 "workflows wait until others of their app have left memory"
             );
         }
-        // An app without room must not park the wake-ups of another one.
+
+        // An app without memory must not park the wake-ups of another one.
         let parks = !has_memory && app == worker_app;
         let (sender, outcome) = oneshot::channel();
         if has_memory
@@ -327,6 +342,7 @@ impl PartitionWorkflows {
         {
             return outcome;
         }
+
         self.shared.postpone(app);
         if parks {
             FiringOutcome::NoHost
@@ -335,13 +351,14 @@ impl PartitionWorkflows {
         }
     }
 
-    /// Waits until an app with postponed work has room.
+    /// Waits until an app with postponed work has memory again.
     async fn wait_for_postponed(&self) {
         let has_memory = |app: &WorkflowApp| {
             self.context
                 .upgrade()
                 .is_some_and(|node| node.memory.allows(app, MemoryPurpose::BeginWork))
         };
+
         let mut postponed = self.shared.postponed.subscribe();
         while postponed.wait_for(|apps| !apps.is_empty()).await.is_ok() {
             tokio::time::sleep(POSTPONE_DELAY).await;
@@ -356,7 +373,7 @@ impl PartitionWorkflows {
     }
 
     /// Gives mail to the task of an instance, and starts that if needed. Returns whether there is
-    /// room for both.
+    /// capacity for both.
     fn post(self: &Arc<Self>, key: InstanceKey, mail: InstanceMail) -> bool {
         match self.residents.lock().entry(key) {
             Entry::Occupied(resident) if !resident.get().mailbox.is_closed() => {
@@ -369,6 +386,7 @@ impl PartitionWorkflows {
                 let Some(charge) = context.memory.try_admit(entry.key().workflow_app()) else {
                     return false;
                 };
+
                 let (mailbox, mails) = mpsc::channel(MAILBOX_CAPACITY);
                 let is_sent = mailbox.try_send(mail).is_ok();
                 let evicted = self.ended.child_token();
@@ -382,6 +400,7 @@ impl PartitionWorkflows {
         }
     }
 
+    /// Runs the task of an instance. After a failure, it fails the requests that are still queued.
     async fn run_instance(
         self: Arc<Self>,
         key: InstanceKey,
@@ -403,6 +422,7 @@ impl PartitionWorkflows {
             }
             Some(Err(failure)) => failure,
         };
+
         if !matches!(failure, InstanceFailure::Owner(Error::NotServing(_)))
             && let Some(left_out) = self.failure_log.record()
         {
@@ -435,6 +455,7 @@ impl PartitionWorkflows {
             .ok_or_else(|| self.shared.store.retry_error())?;
         self.stalls.lock().forget(key);
         let mut runner = InstanceRunner::load(context, &self.shared, key.clone(), charge).await?;
+
         loop {
             runner.work(mails).await?;
             // Mail is posted under this lock, so none is lost.

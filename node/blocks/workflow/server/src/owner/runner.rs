@@ -2,7 +2,7 @@
 //!
 //! A start, a result or an event is not stored first. A worker replays with it at once, and one
 //! commit has the event and all that follows from it. If the replay is slow, the event is stored
-//! alone: a worker that waits for our answer to its result may have no slot for the replay.
+//! alone: a worker that waits for the response to its result may have no slot for the replay.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,12 +34,12 @@ use crate::protocol::InstanceReply;
 /// How long a change waits for a turn with which it can share its commit.
 const COMMIT_LINGER: Duration = Duration::from_millis(50);
 
-/// What the instances of one epoch share.
+/// The state that the instances of one epoch share.
 pub(super) struct EpochInstances {
     pub store: InstanceStore,
     pub waiters: StatusWaiters,
     /// Apps with instances that have left their work undone. Their wake-ups fire again when the app
-    /// has room.
+    /// has memory.
     pub postponed: watch::Sender<BTreeSet<WorkflowApp>>,
 }
 
@@ -52,10 +52,11 @@ impl EpochInstances {
 /// Takes the response to a change or an alarm. If it is dropped, the outcome is not known.
 pub(super) type ReplySender = oneshot::Sender<Result<InstanceReply, Error>>;
 
+/// A message to the task of an instance.
 pub(super) enum InstanceMail {
     Change(Box<InstanceChange>, ReplySender),
     Alarm(Timestamp, ReplySender),
-    /// For the workers of this app.
+    /// A wake-up for the workers of this app.
     WakeUp(Arc<str>, oneshot::Sender<FiringOutcome>),
 }
 
@@ -68,11 +69,11 @@ pub(super) struct InstanceRunner<'a> {
     instance: WorkflowInstance,
     flights: InstanceFlights,
     charge: InstanceCharge,
-    /// Whether the instance has room to send work to workers.
+    /// Whether the instance has the memory to send work to workers.
     is_admitted: bool,
-    /// The workers of its own app, when it last sent work.
+    /// The version of its app's workers when it last sent work.
     tried_workers: WorkersVersion,
-    /// Of the committed meta row.
+    /// The revision of the committed meta row.
     revision: Option<u64>,
     committed_status: Option<OrchestrationStatus>,
     /// The responses that wait for the next commit.
@@ -119,6 +120,7 @@ impl<'a> InstanceRunner<'a> {
             std::iter::from_fn(|| mailbox.try_recv().ok())
                 .take(waiting)
                 .for_each(|mail| self.on_mail(mail));
+
             self.end_stall();
             self.act()?;
             if self.is_commit_due() {
@@ -128,6 +130,7 @@ impl<'a> InstanceRunner<'a> {
             if self.commit_by.is_none() && self.flights.is_empty() {
                 return Ok(());
             }
+
             tokio::select! {
                 biased;
                 end = self.flights.next() => self.on_flight_end(end).await?,
@@ -137,8 +140,8 @@ impl<'a> InstanceRunner<'a> {
         }
     }
 
-    /// After [`Self::work`]: the workers of its own app that the instance has tried in vain, if it
-    /// is stalled.
+    /// Returns the version of the workers that a stalled instance has tried in vain. Call it after
+    /// [`Self::work`].
     pub fn stalled_with(&self) -> Option<WorkersVersion> {
         (self.is_admitted && self.committed_status == Some(OrchestrationStatus::Stalled))
             .then_some(self.tried_workers)
@@ -156,6 +159,7 @@ impl<'a> InstanceRunner<'a> {
                     },
                     Err(refusal) => refusal.into(),
                 };
+
                 if ends_tree && self.instance.uncommitted() == Uncommitted::Step {
                     self.flights.restart_messages(&mut self.instance);
                 }
@@ -220,12 +224,14 @@ impl<'a> InstanceRunner<'a> {
         }
     }
 
-    /// Sends what the instance has to send. The rule "act only after the commit" stands here:
-    /// before it, only a replay may begin.
+    /// Sends the instance's turn, activities, messages and responses.
+    ///
+    /// While a step is uncommitted, only a replay may begin. Everything else waits for the commit.
     fn act(&mut self) -> Result<(), Error> {
         self.shared.store.epoch.check()?;
         self.flights.drop_stale_work(self.instance.execution());
         self.check_memory();
+
         let workers = self.workers.borrow().clone();
         if self.is_admitted {
             self.tried_workers = workers.version(&self.key.namespace, &self.key.app);
@@ -234,17 +240,20 @@ impl<'a> InstanceRunner<'a> {
         if self.instance.uncommitted() == Uncommitted::Step {
             return Ok(());
         }
+
         if let Some(execution) = self.instance.execution().filter(|_| self.is_admitted) {
             self.flights.send_activities(execution, &workers);
             self.check_memory();
         }
         self.flights.send_messages(&mut self.instance);
+
         for (sender, reply) in self.replies.drain(..) {
             let _ = sender.send(Ok(reply));
         }
         Ok(())
     }
 
+    /// Updates the instance's memory charge, and postpones its work if its app is over its limit.
     fn check_memory(&mut self) {
         let may_begin = self.is_admitted
             || self
@@ -279,6 +288,7 @@ impl<'a> InstanceRunner<'a> {
             notes,
         } = self.instance.commit(clock::wall());
         self.commit_by = None;
+
         if let Err(error) =
             Box::pin(store.commit(&self.actor, self.revision, ops, companions)).await
         {
@@ -287,6 +297,7 @@ impl<'a> InstanceRunner<'a> {
             }
             return Err(error);
         }
+
         self.context.commits.fetch_add(1, Ordering::Relaxed);
         self.context.notes.report(self.key.workflow_app(), notes);
         let execution = self.instance.execution();
@@ -294,12 +305,13 @@ impl<'a> InstanceRunner<'a> {
         if std::mem::replace(&mut self.committed_status, status) != status {
             waiters.announce(&self.key, || execution.map(Execution::state));
         }
+
         self.revision = store.revision(&self.actor).await?;
         Ok(())
     }
 }
 
-/// The error of a read or a commit, for one more of the requests that it has failed.
+/// Clones the error of a read or a commit for each request that it has failed.
 pub(super) fn clone_error(error: &Error) -> Error {
     if let Error::NotServing(partition) = error {
         Error::NotServing(*partition)

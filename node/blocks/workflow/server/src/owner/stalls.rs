@@ -1,5 +1,5 @@
-//! Stalled instances that have left memory, each with the workers that it has tried. Only others
-//! are worth a replay.
+//! Stalled instances that have left memory, each with the workers that it has tried. Only different
+//! workers are worth a replay.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,11 @@ use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::workers::WorkersVersion;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Further stalled instances of a partition are replayed whenever their wake-ups fire.
+/// How many stalled instances a partition remembers. Further ones are replayed whenever their
+/// wake-ups fire.
 const MAX_STALLS: usize = 16_384;
 
-/// It keeps digests, because keys may be long.
+/// The workers that each stalled instance has tried, by a digest of its key, which may be long.
 #[derive(Default)]
 pub(super) struct KnownStalls(BTreeMap<u128, WorkersVersion>);
 
@@ -21,7 +22,7 @@ impl KnownStalls {
         }
     }
 
-    /// Call it whenever the rows of the instance may change.
+    /// Forgets a stall. Call it whenever the rows of the instance may change.
     pub fn forget(&mut self, key: &InstanceKey) {
         self.0.remove(&digest(key));
     }

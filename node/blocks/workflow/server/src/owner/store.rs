@@ -25,15 +25,15 @@ const MAX_INLINE_SIZE: RowLimit = RowLimit {
     rows: 64,
     bytes: 64 << 10,
 };
-/// Loads on blocking threads at one time.
+/// The maximum number of concurrent loads on blocking threads.
 const MAX_BLOCKING_LOADS: usize = 2;
-/// The pause before the log is asked again after an unknown outcome.
+/// The delay between attempts to settle an unknown outcome.
 const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Why the owner cannot serve an instance.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InstanceFailure {
-    /// Another attempt would fail in the same way.
+    /// The rows are corrupt, so another attempt would fail in the same way.
     #[error(transparent)]
     Corrupt(#[from] CorruptInstance),
     #[error(transparent)]
@@ -55,12 +55,12 @@ impl InstanceStore {
         }
     }
 
-    /// Nothing has happened, and the router tries again.
+    /// Returns the error that means that nothing has happened, so that the router retries.
     pub fn retry_error(&self) -> Error {
         Error::NotServing(self.epoch.partition())
     }
 
-    /// Reads and decodes all rows of an instance at one moment. A damaged one becomes a listed
+    /// Reads and decodes all rows of an instance at one moment. A corrupt one becomes a listed
     /// problem.
     pub async fn load(&self, key: &InstanceKey) -> Result<InstanceLoad, Error> {
         let actor = key.actor();
@@ -112,7 +112,7 @@ impl InstanceStore {
         }
 
         // The instance does not exist, a commit has replaced its rows between two reads, or they
-        // are damaged.
+        // are corrupt.
         let instance = Box::pin(self.load(key)).await?.instance?;
         Ok(instance.execution().map(Execution::state))
     }
@@ -148,6 +148,7 @@ impl InstanceStore {
                 }
             }
         }
+
         ops.insert(
             0,
             ActorOp::Expect {
@@ -176,6 +177,7 @@ impl InstanceStore {
         if let Ok(CacheLookup::Hit(row)) = self.epoch.reader().cached_state(actor, &key, now) {
             return self.epoch.check().map(|()| row);
         }
+
         let actor = actor.clone();
         self.epoch
             .read(move |rows| rows.state(&actor, &key, now))

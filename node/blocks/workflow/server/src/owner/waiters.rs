@@ -9,7 +9,7 @@ use callboard_workflow_core::keys::InstanceKey;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Waiters of one partition. Further ones ask again after a pause.
+/// The maximum number of waiters in one partition. Further ones retry after a delay.
 const MAX_WAITERS: usize = 16_384;
 
 pub(super) struct StatusWaiters {
@@ -20,7 +20,7 @@ pub(super) struct StatusWaiters {
 pub(super) struct StatusWaiter<'a> {
     all: &'a StatusWaiters,
     key: &'a InstanceKey,
-    /// `None` only while this is dropped.
+    /// The receiver of state changes. It is `None` only during the drop.
     states: Option<watch::Receiver<Option<Box<WorkflowState>>>>,
     _permit: FairPermit,
 }
@@ -33,8 +33,8 @@ impl StatusWaiters {
         }
     }
 
-    /// Call it before the first read, so that no change is missed. `None`: the app has too many
-    /// waiters.
+    /// Registers a waiter, or returns `None` if the app has too many. Call it before the first
+    /// read, so that no change is missed.
     pub fn join<'a>(&'a self, key: &'a InstanceKey) -> Option<StatusWaiter<'a>> {
         let _permit = self.permits.try_acquire(key.workflow_app())?;
         let states = Some(
@@ -44,6 +44,7 @@ impl StatusWaiters {
                 .or_default()
                 .subscribe(),
         );
+
         Some(StatusWaiter {
             all: self,
             key,

@@ -1,4 +1,4 @@
-//! Checks instances for damage, and makes their [marks](CorruptionMark) agree with the result.
+//! Checks instances for corruption, and makes their [marks](CorruptionMark) agree with the result.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub(super) struct CheckedRange {
 
 /// Returns the first instances of the partition that have a mark.
 ///
-/// It loads those that are not `known` to be damaged. A mark may come from a backup, or from
+/// It loads those that are not `known` to be corrupt. A mark may come from a backup, or from
 /// another replica's rows.
 pub(super) fn find_marked(
     scan: &mut InstanceScan<'_>,
@@ -80,13 +80,14 @@ pub(super) fn check_range(
             break;
         }
     }
+
     Ok(CheckedRange {
         unchecked,
         has_corruption,
     })
 }
 
-/// Loads an instance, and adds or deletes its mark. Returns the mark if it is damaged, and the
+/// Loads an instance, and adds or deletes its mark. Returns the mark if it is corrupt, and the
 /// bytes that were read.
 fn check(
     scan: &mut InstanceScan<'_>,

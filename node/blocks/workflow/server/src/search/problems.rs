@@ -1,7 +1,7 @@
-//! Lists damaged and stalled instances, and work without a worker or without memory, as problems.
+//! Reports workflow problems: corrupt or stalled instances, and work that lacks a worker or memory.
 //!
-//! All but the last are read from the rows, so they outlive a restart and follow their partition. A
-//! partition without open work is read once in its epoch.
+//! All but the lack of memory are derived from stored rows, so they survive a restart and move with
+//! their partition. A partition without pending work is scanned only once per epoch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use crate::owner::InstanceMemory;
 use crate::workers::Workers;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// A worker that reconnects within this time was no problem.
+/// How long an app may be without a worker before that is reported. It allows for a reconnect.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
-/// The kinds of problems that this module lists.
+/// The kinds of problems that this module reports.
 const KINDS: [ProblemKind; 4] = [
     ProblemKind::WorkflowDamaged,
     ProblemKind::WorkflowsStalled,
@@ -63,11 +63,12 @@ impl WorkflowProblems {
         }
     }
 
-    /// Keeps the problems of a partition current, until it is dropped.
+    /// Keeps the problems of a partition up to date until the future is dropped.
     pub(super) async fn watch(&self, scanner: &PartitionScanner, new_work: &Notify) {
         let epoch = &scanner.epoch;
         let _watched = WatchedEpoch(self, epoch);
         let mut marked = MarkedInstances::new();
+
         loop {
             clock::next_beat(CHECK_INTERVAL).await;
             let previous = marked.clone();
@@ -80,7 +81,8 @@ impl WorkflowProblems {
                     ))
                 })
                 .await;
-            // The other errors say that the partition moves, or is being restored.
+
+            // Any other error means that the partition is moving or being restored.
             if let Err(Error::Storage(error)) = &result
                 && let Some(left_out) = self.failure_log.record()
             {
@@ -108,6 +110,7 @@ impl WorkflowProblems {
             if !awaited.is_empty() {
                 problems.extend(self.memory.full_apps().iter().map(memory_problem));
             }
+
             self.report(epoch, problems);
 
             if marked.is_empty() && stalled.is_empty() && awaited.is_empty() {
@@ -116,6 +119,7 @@ impl WorkflowProblems {
         }
     }
 
+    /// Returns a problem if the app's work has waited for a worker for at least `RECONNECT_GRACE`.
     fn missing_worker_problem(
         &self,
         WorkflowApp { namespace, app }: &WorkflowApp,
@@ -128,6 +132,7 @@ impl WorkflowProblems {
         {
             return None;
         }
+
         let description =
             format!("workflows wait for a worker of the app {app} in the namespace {namespace}");
         let advice = "start the app with its workflow runtime, or terminate or purge them; \
@@ -139,10 +144,13 @@ impl WorkflowProblems {
         )
     }
 
+    /// Replaces the problems of one epoch, and publishes the oldest problem of each kind and
+    /// subject.
     fn report(&self, epoch: &OwnedEpoch, problems: Vec<Problem>) {
         let mut by_epoch = self.by_epoch.lock();
         by_epoch.insert((epoch.partition(), epoch.epoch()), problems);
         by_epoch.retain(|_, problems| !problems.is_empty());
+
         for kind in KINDS {
             let mut merged: Vec<_> = by_epoch
                 .values()
@@ -166,6 +174,7 @@ fn corruption_problem(
     );
     let purge =
         format!("callboard workflows purge ID --app-id {app} --namespace {namespace} --force");
+
     let advice =
         format!("restore it as `callboard help workflows` shows, or delete it with `{purge}`");
 

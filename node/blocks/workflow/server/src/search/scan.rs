@@ -1,4 +1,4 @@
-//! Reads the index and the wake-ups of one partition. It blocks on the disk.
+//! Scans the index and the wake-ups of one partition. Scans block on disk I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,15 +24,16 @@ use prost::Message;
 use crate::load::InstanceLoad;
 use crate::suspects::CorruptionSuspects;
 
-/// The most items of a page.
+/// The maximum number of items in a page.
 pub const MAX_PAGE: usize = 1_024;
-/// If fewer ids begin with a prefix, a search reads those instances instead of the index.
+/// A search reads instances directly, without the index, if fewer ids than this match its prefix.
 const DIRECT_READ_THRESHOLD: usize = 2_000;
-/// How many keys are read at a time. A problem takes its beginning from so many instances.
+/// The number of keys read at a time, and of instances sampled for the start time of a problem.
 pub const SCAN_BATCH_SIZE: usize = 128;
-/// How many companions one scan repairs.
+/// The maximum number of companions that one scan repairs.
 const MAX_REPAIRS: usize = 256;
-/// An instance with more rows or bytes keeps an outdated wake-up until that fires.
+/// The largest instance that is loaded to check its wake-up. A larger one keeps an outdated wake-up
+/// until it fires.
 const MAX_CHECKED_SIZE: RowLimit = RowLimit {
     rows: 256,
     bytes: 256 << 10,
@@ -55,7 +56,7 @@ pub struct InstanceScan<'a> {
     repairs: Vec<CompanionRepair>,
 }
 
-/// Changes a companion's row, if the `meta` row of its instance still has this revision.
+/// A change to a companion's row, applied only if the instance's `meta` row still has `revision`.
 struct CompanionRepair {
     instance: ActorKey,
     revision: Option<u64>,
@@ -74,7 +75,7 @@ impl PartitionScanner {
         Ok(output)
     }
 
-    /// Works like [`Self::scan`], but fails if a repair fails.
+    /// Runs `read` and commits the repairs. Unlike [`Self::scan`], it fails if a repair fails.
     pub async fn repair<R: Send + 'static>(
         &self,
         read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
@@ -127,7 +128,7 @@ impl PartitionScanner {
 }
 
 impl InstanceScan<'_> {
-    /// The first matches of the partition.
+    /// Returns the partition's first matches for `search`, ordered by position.
     pub fn search(&mut self, search: &WorkflowSearch) -> Result<Vec<WorkflowMatch>, Error> {
         let mut best = BestMatches::new();
         for app in self.apps(search)? {
@@ -163,16 +164,19 @@ impl InstanceScan<'_> {
                 }
             }
         }
+
         Ok(best.into_values().collect())
     }
 
-    /// The apps with stalled instances, and since when they have some.
+    /// Returns the apps that have stalled instances, each with the time of its earliest sampled
+    /// stall.
     pub fn stalled_apps(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
         let search = WorkflowSearch {
             statuses: vec![STALLED],
             limit: SCAN_BATCH_SIZE as u32,
             ..Default::default()
         };
+
         let mut stalled = Vec::new();
         for app in self.apps(&search)? {
             let mut best = BestMatches::new();
@@ -187,8 +191,8 @@ impl InstanceScan<'_> {
         Ok(stalled)
     }
 
-    /// The apps for whose workers there is work, and since when. Terminated and purged instances do
-    /// not count.
+    /// Returns the apps that have work pending for their workers, and since when. Terminated and
+    /// purged instances do not count.
     pub fn apps_with_work(&mut self) -> Result<Vec<(WorkflowApp, Timestamp)>, Error> {
         let mut awaited = Vec::new();
         let mut remaining = group_range(WAKE_TYPE_PREFIX);
@@ -197,6 +201,7 @@ impl InstanceScan<'_> {
             let Some(app) = WorkflowApp::from_wake_type(&first.actor_type) else {
                 continue;
             };
+
             let mut since = Timestamp::MAX;
             for companion in self
                 .reader
@@ -209,6 +214,7 @@ impl InstanceScan<'_> {
                 let Some(wake_up) = self.reader.reminder(&companion, WAKE_UP)? else {
                     continue;
                 };
+
                 let status = meta.map(|meta| meta.status());
                 if status.is_none_or(is_terminal) && self.has_no_work(&key, &app.app)? {
                     self.repair(&key, revision, key.delete_wake_up(&app.app));
@@ -218,11 +224,12 @@ impl InstanceScan<'_> {
             }
             awaited.push((app, since));
         }
+
         Ok(awaited)
     }
 
-    /// Whether the rows show that an instance has no work for an app. Messages and activities may
-    /// outlive its end.
+    /// Returns whether the stored rows prove that an instance has no work for `app`. Messages and
+    /// activities may outlive the end of the instance.
     fn has_no_work(&self, key: &InstanceKey, app: &str) -> Result<bool, Error> {
         let Some(rows) =
             self.reader
@@ -230,16 +237,18 @@ impl InstanceScan<'_> {
         else {
             return Ok(false);
         };
+
         Ok(InstanceLoad::from_rows(key, rows)
             .instance
             .is_ok_and(|instance| !instance.wake_ups().contains(app)))
     }
 
-    /// The apps that may have matches.
+    /// Returns the apps that may have matches.
     fn apps(&self, search: &WorkflowSearch) -> Result<BTreeSet<WorkflowApp>, Error> {
         if let (Some(namespace), Some(app)) = (search.namespace.as_deref(), search.app.as_deref()) {
             return Ok([WorkflowApp::new(namespace, app)].into());
         }
+
         let mut apps = BTreeSet::new();
         for status in selected_statuses(search) {
             let mut remaining = group_range(&status_prefix(status));
@@ -249,6 +258,7 @@ impl InstanceScan<'_> {
                 else {
                     continue;
                 };
+
                 remaining.start = remaining
                     .start
                     .max(group_range(&app_prefix(status, &app, None)).end);
@@ -259,11 +269,12 @@ impl InstanceScan<'_> {
                 }
             }
         }
+
         Ok(apps)
     }
 
-    /// The first instances whose ids begin with `prefix`, from the id `from` on. Each takes one
-    /// seek.
+    /// Returns up to `limit` instances whose ids start with `prefix`, beginning at the id `from`.
+    /// Each costs one seek.
     fn instances(
         &self,
         app: &WorkflowApp,
@@ -276,6 +287,7 @@ impl InstanceScan<'_> {
             end: key_after_type(&start),
             start,
         };
+
         let mut keys = Vec::new();
         while keys.len() < limit
             && let Some(actor) = self.reader.state_row_actors(&remaining, 1)?.pop()
@@ -291,9 +303,11 @@ impl InstanceScan<'_> {
                 keys.push(app.instance(actor.actor_id));
             }
         }
+
         Ok(keys)
     }
 
+    /// Adds the matching instances of one app to `best`.
     fn find_in_app(
         &mut self,
         search: &WorkflowSearch,
@@ -308,6 +322,7 @@ impl InstanceScan<'_> {
                     .try_for_each(|key| self.check_candidate(search, key, None, best));
             }
         }
+
         for status in selected_statuses(search) {
             let mut remaining = group_range(&app_prefix(status, app, search.name.as_deref()));
             while let Some(first) = self.reader.state_row_actors(&remaining, 1)?.pop() {
@@ -322,6 +337,7 @@ impl InstanceScan<'_> {
         Ok(())
     }
 
+    /// Adds the matches in one index group to `best`, and stops at the first entry beyond the page.
     fn find_in_group(
         &mut self,
         search: &WorkflowSearch,
@@ -341,6 +357,7 @@ impl InstanceScan<'_> {
                 {
                     return Ok(());
                 }
+
                 let [_, _, id] = entry.primary();
                 if id.starts_with(&search.id_prefix)
                     && let Some(key) = InstanceKey::from_actor(entry)
@@ -348,6 +365,7 @@ impl InstanceScan<'_> {
                     self.check_candidate(search, &key, Some(entry), best)?;
                 }
             }
+
             let Some(page_end) = entries.get(SCAN_BATCH_SIZE - 1) else {
                 return Ok(());
             };
@@ -355,7 +373,9 @@ impl InstanceScan<'_> {
         }
     }
 
-    /// Keeps the instance if it matches as it is now. `entry` has led to it.
+    /// Adds the instance to `best` if its current `meta` row matches.
+    ///
+    /// `entry` is the index entry that pointed to the instance. It is deleted if it is outdated.
     fn check_candidate(
         &mut self,
         search: &WorkflowSearch,
@@ -397,6 +417,7 @@ impl InstanceScan<'_> {
         else {
             return Ok(());
         };
+
         if matches_filter(search.name.as_deref(), &name)
             && selected_statuses(search).any(|selected| selected == status)
         {
@@ -420,8 +441,10 @@ impl InstanceScan<'_> {
         Ok(())
     }
 
-    /// The `meta` row and its revision. One that cannot be decoded must not hide the other
-    /// instances.
+    /// Reads an instance's `meta` row and its revision.
+    ///
+    /// A row that cannot be decoded marks the instance as a suspect. It does not fail the scan,
+    /// which would hide the other instances.
     fn read_meta(&self, key: &InstanceKey) -> Result<(Option<InstanceMeta>, Option<u64>), Error> {
         let Some(row) = self
             .reader
@@ -440,8 +463,8 @@ impl InstanceScan<'_> {
         Ok((meta, Some(row.revision)))
     }
 
-    /// Changes a companion after the scan, unless the `meta` row of its instance has another
-    /// revision by then.
+    /// Queues a change to a companion. It is committed after the scan, unless the revision of the
+    /// instance's `meta` row has changed by then.
     pub fn repair(
         &mut self,
         key: &InstanceKey,
@@ -458,6 +481,7 @@ impl InstanceScan<'_> {
     }
 }
 
+/// Inserts `candidate` if it lies in the search's range, and trims `best` to the page limit.
 fn insert_match(search: &WorkflowSearch, candidate: WorkflowMatch, best: &mut BestMatches) {
     if search.from <= candidate.position
         && search
@@ -467,6 +491,7 @@ fn insert_match(search: &WorkflowSearch, candidate: WorkflowMatch, best: &mut Be
     {
         best.insert(candidate.position.clone(), candidate);
     }
+
     if best.len() > page_limit(search) {
         best.pop_last();
     }
@@ -476,7 +501,9 @@ fn page_limit(search: &WorkflowSearch) -> usize {
     (search.limit as usize).clamp(1, MAX_PAGE + 1)
 }
 
-/// In the order of an instance's life, so that a scan misses none that starts or ends meanwhile.
+/// Returns the statuses that `search` selects.
+///
+/// They are in lifecycle order, so that a scan misses no instance that starts or ends during it.
 fn selected_statuses(search: &WorkflowSearch) -> impl Iterator<Item = i32> {
     use OrchestrationStatus::{
         Canceled, Completed, Failed, Pending, Running, Stalled, Suspended, Terminated,
@@ -493,12 +520,13 @@ fn matches_filter(filter: Option<&str>, name: &str) -> bool {
     filter.is_none_or(|filter| filter == name)
 }
 
-/// The companions whose groups begin with this text.
+/// Returns the key range of the companions whose group starts with `prefix`.
 pub fn group_range(prefix: &str) -> Range<ActorKey> {
     ActorKey::new(COMPANIONS_NAMESPACE, prefix, "")
         ..ActorKey::new(COMPANIONS_NAMESPACE, format!("{prefix}{}", char::MAX), "")
 }
 
+/// Returns the first key after all keys that have the actor type of `key`.
 pub fn key_after_type(key: &ActorKey) -> ActorKey {
     ActorKey::new(key.namespace.clone(), format!("{}\0", key.actor_type), "")
 }

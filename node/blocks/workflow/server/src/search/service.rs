@@ -1,4 +1,5 @@
-//! The search at the owner of a partition. It also keeps the problems of that partition current.
+//! Serves workflow searches at the owner of a partition, and keeps that partition's problems up to
+//! date.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,22 +19,23 @@ use super::problems::WorkflowProblems;
 use super::scan::PartitionScanner;
 use crate::suspects::SuspectsByEpoch;
 
-/// How long suspects wait for their check. It gathers those of an import, and is the backoff after
-/// an error.
+/// The delay before suspects are checked. It batches the suspects of an import, and serves as the
+/// backoff after an error.
 const CHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// What the partitions of a node share.
+/// The owner service for workflow searches. It holds the state that all partitions of a node share.
 pub struct SearchService {
     problems: Arc<WorkflowProblems>,
     suspects: Arc<SuspectsByEpoch>,
-    /// One permit, so that the check of a large restore takes one thread of the node.
+    /// A single permit, so that checking a large restore occupies only one thread of the node.
     checks: Arc<Semaphore>,
 }
 
+/// The search service of one partition in one epoch.
 struct PartitionSearch {
     scanner: PartitionScanner,
     problems: Arc<WorkflowProblems>,
-    /// Notified when an instance gets work for a worker, or is found damaged.
+    /// Notified when an instance gets work for a worker, or is found corrupt.
     new_work: Notify,
     checks: Arc<Semaphore>,
 }
@@ -63,7 +65,7 @@ impl OwnerService for SearchService {
 }
 
 impl PartitionSearch {
-    /// Checks all suspects for damage, until it is dropped.
+    /// Checks suspects for corruption until the future is dropped.
     async fn check_suspects(&self) {
         let suspects = &self.scanner.suspects;
         loop {
@@ -78,7 +80,9 @@ impl PartitionSearch {
         }
     }
 
-    /// Returns the rest of the range if a step fails, for example during a restore or on a full
+    /// Checks the instances in `range`, step by step.
+    ///
+    /// Returns the unchecked remainder if a step fails, for example during a restore or on a full
     /// disk.
     async fn check_range(&self, mut range: Range<ActorKey>) -> Result<(), Range<ActorKey>> {
         while !range.is_empty() {

@@ -1,5 +1,5 @@
-//! The activities that this node has: from the owner's call until their results are stored. None of
-//! them begins twice.
+//! Tracks this node's activities from the owner's call until their results are stored, so that none
+//! starts twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,31 +18,33 @@ impl NodeQuery for FindActivity {
     type Response = ActivityPresence;
 }
 
+/// The state of an activity on one node.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub enum ActivityPresence {
     Absent,
-    /// The call of an owner waits for room. The activity may still begin.
+    /// The call of an owner waits for capacity. The activity may still begin.
     Waiting,
     Running,
 }
 
-/// Clones share the table.
+/// The table of activities on this node. Clones share it.
 #[derive(Clone, Default)]
 pub struct ActivityClaims(Arc<Mutex<BTreeMap<WorkId, ActivityPresence>>>);
 
-/// The activity is absent again when this is dropped.
+/// An entry in the activity table. Dropping it removes the activity.
 pub struct ActivityClaim {
     claims: ActivityClaims,
     id: WorkId,
 }
 
 impl ActivityClaims {
-    /// `None`: the node already has the activity.
+    /// Claims an activity as waiting. Returns `None` if the node already has it.
     pub fn claim(&self, id: &WorkId) -> Option<ActivityClaim> {
         let mut claims = self.0.lock();
         if claims.contains_key(id) {
             return None;
         }
+
         claims.insert(id.clone(), ActivityPresence::Waiting);
         Some(ActivityClaim {
             claims: self.clone(),

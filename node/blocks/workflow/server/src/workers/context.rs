@@ -1,4 +1,4 @@
-//! What all parts of this module need of their node.
+//! The node services that all parts of the `workers` module depend on.
 
 use std::sync::Arc;
 
@@ -11,30 +11,30 @@ use callboard_resources::LiveResources;
 use callboard_types::NodeId;
 use tokio::sync::SetOnce;
 
-/// The node of the workers. Clones share it.
+/// Handles to the node that the workers connect to. Clones share them.
 #[derive(Clone)]
 pub struct WorkersContext {
     /// This node.
     pub node: NodeId,
-    /// Names the app of this node's workers.
+    /// The node's configuration, which names the app of its workers.
     pub config: Arc<Config>,
-    /// Has that app's limits and access policies.
+    /// The source of that app's limits and access policies.
     pub resources: Arc<LiveResources>,
-    /// Reaches the nodes of other workers.
+    /// The links to the nodes of other workers.
     pub links: Arc<dyn NodeClient>,
-    /// Empty until the node gossips.
+    /// The client for queries to other nodes. It is set once gossip starts.
     pub queries: Arc<SetOnce<NodeQueryClient>>,
     /// The tasks of the node, and its list of problems.
     pub tasks: Tasks,
 }
 
 impl WorkersContext {
-    /// The largest work item: as in Dapr, 95 % of `--max-body-size`.
+    /// Returns the maximum size of a work item: 95 % of `--max-body-size`, as in Dapr.
     pub(super) fn max_bytes(&self) -> usize {
         usize::try_from(self.config.http.max_body.saturating_mul(95) / 100).unwrap_or(usize::MAX)
     }
 
-    /// Lists what a worker of this node has done wrong.
+    /// Records a failure of a local worker as a problem.
     pub(super) fn report(&self, description: &str, advice: &str) {
         let app = &self.config.app_id;
         let problem = Problem::new(

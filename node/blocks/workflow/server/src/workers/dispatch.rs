@@ -29,25 +29,25 @@ use super::claims::{ActivityPresence, FindActivity};
 use super::intake::{WorkIntake, outcome};
 use crate::lanes::KeyedLanes;
 
-/// The bytes of the calls that one lane has under way. Each call counts as a 128th of this at
-/// least.
+/// The maximum bytes in flight per lane. Each call counts as at least 1/128 of this.
 const LANE_BYTES: usize = 8 << 20;
 const LANE_CALLS: usize = 128;
-/// So many workers are asked for room before the item waits at the first of them.
+/// The number of workers probed for capacity before the item waits at the first of them.
 const MAX_PROBES: usize = 3;
-/// The shortest time of a round without room. A node that is gone refuses at once.
+/// The minimum duration of a round that finds no capacity. It prevents a busy loop, since calls to
+/// a dead node fail immediately.
 const MIN_ROUND_TIME: Duration = Duration::from_millis(100);
-/// The pause after the loss of an item doubles up to this, since the item may be what ends its
+/// The cap on the exponential backoff after a lost item. The item itself may be what crashes its
 /// workers.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// How often the owner asks for a running activity, in case gossip does not tell of its loss.
+/// How often the owner polls a running activity, in case gossip does not report its loss.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = TURN_TIMEOUT.saturating_add(Duration::from_secs(10));
 
-/// What the owner knows of an activity without a result.
+/// Whether an activity without a result may have been dispatched before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActivityStart {
-    /// It has just been scheduled.
+    /// The activity has just been scheduled.
     Fresh,
     /// A worker may have it already.
     MayRun,
@@ -65,9 +65,9 @@ pub enum DispatchError {
          --max-body-size and restart to resume"
     )]
     TooLarge {
-        /// Its size.
+        /// The size of the item or response.
         bytes: usize,
-        /// The largest work item.
+        /// The maximum size of a work item.
         limit: usize,
     },
     /// The response to a turn has too many fields, or is malformed.
@@ -75,6 +75,7 @@ pub enum DispatchError {
     Unreadable(frame::Error),
 }
 
+/// Assigns the turns and activities of this node's owners to workers on any node.
 pub struct WorkDispatcher {
     intake: Arc<WorkIntake>,
     pub directory: watch::Sender<Arc<WorkerDirectory>>,
@@ -82,7 +83,8 @@ pub struct WorkDispatcher {
     lanes: KeyedLanes<WorkLane, LANE_BYTES>,
 }
 
-/// Items that wait for the same room. A name has a lane of its own if it has a limit of its own.
+/// The key of a queue of items that compete for the same capacity. A name with its own limit gets
+/// its own lane.
 type WorkLane = (WorkflowApp, WorkKind, Option<String>);
 
 /// An item on its way to a worker of `app`.
@@ -106,6 +108,8 @@ impl WorkDispatcher {
         })
     }
 
+    /// Dispatches a turn until a worker responds. If `fits` rejects the response, the other workers
+    /// are tried first.
     pub async fn run_turn(
         &self,
         key: &InstanceKey,
@@ -124,18 +128,21 @@ impl WorkDispatcher {
         let user = format!("workflows/{}/{}", key.namespace, key.app);
         let mut unfit = Vec::new();
         let mut losses = 0;
+
         loop {
             let lane = self.enter_lane(&item).await;
             let directory = self.directory.borrow().clone();
             let mut workers = item.eligible_workers(&directory)?;
             if workers.iter().all(|(worker, _)| unfit.contains(worker)) {
-                // Those that have not answered are gone.
+                // The remaining workers have all been tried and the untried ones are gone, so start
+                // over.
                 unfit.clear();
             }
             workers.retain(|(worker, _)| !unfit.contains(worker));
             // A response that would stall the instance counts only from the last worker.
             let has_others = workers.len() > 1;
             workers.sort_by_key(|(worker, _)| worker.rank(&key.id));
+
             let delta = |worker| {
                 let cached_events = self.histories.lock().cached_event_count(worker, request);
                 Request::WorkflowRequest(WarmHistories::delta(request, cached_events))
@@ -145,6 +152,7 @@ impl WorkDispatcher {
             // The lane also bounds the responses that wait for a thread.
             let decoded = frame::decode_in(pool, &user, reply.response).await;
             drop(lane);
+
             match (code, decoded) {
                 (Code::Taken, Ok((response, _memory))) if fits(&response) => {
                     if offer.streams.get(&worker.stream) == Some(&true) {
@@ -170,6 +178,8 @@ impl WorkDispatcher {
         }
     }
 
+    /// Dispatches an activity, and dispatches it again whenever it is lost. Returns `Ok` only if
+    /// access is denied.
     pub async fn run_activity(
         &self,
         key: &InstanceKey,
@@ -190,7 +200,8 @@ impl WorkDispatcher {
             let nodes = self.app_nodes(&item).await;
             self.wait_until_absent(&item, &query, nodes).await;
         }
-        // The tasks of one instance go to the workers in turn.
+
+        // Spread the tasks of one instance over the workers, round robin.
         let mut first =
             usize::from((xxh3_64(key.id.as_bytes()) as u16).wrapping_add(request.task_id as u16));
         let mut losses = 0;
@@ -202,6 +213,7 @@ impl WorkDispatcher {
             let ((worker, _), response) =
                 Box::pin(self.try_assign(&item, &workers, first, full_request)).await;
             drop(lane);
+
             match response.code() {
                 Code::Busy => {
                     first += MAX_PROBES;
@@ -211,14 +223,15 @@ impl WorkDispatcher {
                 Code::Taken => self.wait_for_possible_loss(worker.node, &directory).await,
                 Code::Lost | Code::TooLarge => {}
             }
+
             self.wait_until_absent(&item, &query, [worker.node].into())
                 .await;
             back_off_after_loss(&mut losses).await;
         }
     }
 
-    /// One round: offers the item to a few workers from the `first` one on, and then waits at that
-    /// one.
+    /// Offers the item to a few workers, starting at index `first`. If all are busy, waits for
+    /// capacity at the first one.
     async fn try_assign<'a>(
         &self,
         item: &PendingItem<'_>,
@@ -233,6 +246,7 @@ impl WorkDispatcher {
         } else {
             workers.len().min(MAX_PROBES)
         };
+
         for attempt in 0..=probes {
             let waits = attempt == probes;
             let choice @ (worker, _) = nth(if waits { 0 } else { attempt });
@@ -251,11 +265,13 @@ impl WorkDispatcher {
                 waits,
                 full_bytes: item.bytes as u64,
             };
+
             let response = self.send(worker.node, &work).await;
             if response.code() != Code::Busy {
                 return (choice, response);
             }
         }
+
         round.await;
         (nth(0), outcome(Code::Busy))
     }
@@ -275,7 +291,7 @@ impl WorkDispatcher {
             })
     }
 
-    /// Waits until each of the nodes has said that it does not have the activity, or is down.
+    /// Waits until each of `nodes` is down or has reported that it does not have the activity.
     async fn wait_until_absent(
         &self,
         item: &PendingItem<'_>,
@@ -288,6 +304,7 @@ impl WorkDispatcher {
             let directory = self.directory.borrow().clone();
             let responses = join_all(nodes.iter().map(|node| queries.query(*node, query))).await;
             drop(lane);
+
             let alive = self.app_nodes(item).await;
             let mut runner = None;
             for (node, response) in nodes.clone().into_iter().zip(responses) {
@@ -298,6 +315,7 @@ impl WorkDispatcher {
                     Some(ActivityPresence::Absent) | None => nodes.retain(|other| *other != node),
                 }
             }
+
             match runner {
                 Some(node) => self.wait_for_possible_loss(node, &directory).await,
                 None if nodes.is_empty() => return,
@@ -306,7 +324,8 @@ impl WorkDispatcher {
         }
     }
 
-    /// Waits until the node may have lost an activity that it had after the directory `before`.
+    /// Waits until `node` may have lost an activity since the snapshot `before`, or until the next
+    /// poll is due.
     async fn wait_for_possible_loss(&self, node: NodeId, before: &WorkerDirectory) {
         let mut directory = self.directory.subscribe();
         let _ = timeout(
@@ -316,8 +335,8 @@ impl WorkDispatcher {
         .await;
     }
 
-    /// All nodes that may have workers of the item's app, also those whose offers have not arrived
-    /// yet.
+    /// Returns all nodes that may have workers of the item's app, including those whose offers have
+    /// not arrived yet.
     async fn app_nodes(&self, item: &PendingItem<'_>) -> BTreeSet<NodeId> {
         self.intake
             .context
@@ -327,6 +346,7 @@ impl WorkDispatcher {
             .nodes_for_app(&item.key.namespace, item.app)
     }
 
+    /// Waits for capacity in the item's lane, and returns the permit.
     async fn enter_lane(&self, item: &PendingItem<'_>) -> Option<OwnedSemaphorePermit> {
         let has_limit = |(_, offer): WorkerChoice<'_>| {
             item.kind
@@ -340,6 +360,7 @@ impl WorkDispatcher {
             .workers(&item.key.namespace, item.app)
             .any(has_limit)
             .then(|| item.name.to_owned());
+
         let lane = self.lanes.lane((
             WorkflowApp::new(item.key.namespace.clone(), item.app),
             item.kind,
@@ -353,7 +374,7 @@ impl WorkDispatcher {
 }
 
 impl PendingItem<'_> {
-    /// The workers whose nodes take an item of this size; at least one.
+    /// Returns the workers whose nodes accept an item of this size. The list is never empty.
     fn eligible_workers<'a>(
         &self,
         directory: &'a WorkerDirectory,
@@ -369,13 +390,14 @@ impl PendingItem<'_> {
                 limit,
             });
         }
+
         Ok(all()
             .filter(|(_, offer)| self.bytes <= offer.max_bytes)
             .collect())
     }
 }
 
-/// Counts a loss. After the first one, the item is given out again at once.
+/// Counts a loss and backs off exponentially. The first loss is retried immediately.
 async fn back_off_after_loss(losses: &mut usize) {
     sleep(MAX_BACKOFF.min(MIN_ROUND_TIME * ((1 << (*losses).min(8)) - 1))).await;
     *losses += 1;

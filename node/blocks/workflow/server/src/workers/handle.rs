@@ -1,4 +1,4 @@
-//! What owners, the API and the start of the node use of this module.
+//! The interface of the `workers` module, used by owners, the API and node startup.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ use super::limits::CountAhead;
 use super::offers::{self, WorkersQuery};
 use super::streams::{OpenWork, ResponseWaiter, TooManyWorkers, WorkItems, WorkerStreams};
 
-/// The workers of this node, and the way to those of all nodes. Clones share it.
+/// A handle that serves this node's workers and dispatches to the workers of all nodes. Clones
+/// share their state.
 #[derive(Clone)]
 pub struct Workers {
     pub(super) intake: Arc<WorkIntake>,
@@ -45,10 +46,10 @@ pub struct ActivityResult {
     pub key: InstanceKey,
     /// The execution that has scheduled the activity.
     pub execution_id: String,
-    /// The app of the worker. A worker can make up a token, so the owner checks that the task was
+    /// The app of the worker. A worker can forge a token, so the owner checks that the task was
     /// meant for this app.
     pub sender_app: String,
-    /// What the worker has sent.
+    /// The worker's response.
     pub response: ActivityResponse,
 }
 
@@ -62,7 +63,7 @@ struct TurnResponseHead {
 }
 
 impl Workers {
-    /// It knows no worker until [`start`](Self::start).
+    /// Creates the handle. It discovers no workers until [`start`](Self::start) is called.
     pub fn new(context: WorkersContext) -> Self {
         let intake = WorkIntake::new(context);
         Self {
@@ -79,7 +80,7 @@ impl Workers {
         )
     }
 
-    /// Adds the questions about this node's workers.
+    /// Adds the handlers for queries about this node's workers.
     pub fn register_query_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
         let intake = self.intake.clone();
         let claims = intake.claims.clone();
@@ -90,10 +91,11 @@ impl Workers {
             .on(move |query: CountAhead| limiter.count_ahead(&query))
     }
 
-    /// Follows the workers of the cluster until the node's tasks stop.
+    /// Spawns the task that tracks the cluster's workers until the node stops.
     pub fn start(&self, gossip: GossipHandle, queries: NodeQueryClient) {
         let Self { intake, dispatcher } = self.clone();
         let _ = intake.context.queries.set(queries);
+
         self.intake
             .context
             .tasks
@@ -107,13 +109,13 @@ impl Workers {
             });
     }
 
-    /// Adds the metrics of activities to the page.
+    /// Registers the activity metrics.
     pub fn register_metrics(&self, metrics: &Metrics) {
         self.intake.metrics.register(metrics);
     }
 
-    /// Gives this node's workers nothing more, and waits at most for `grace` until they have
-    /// answered.
+    /// Stops assigning items to this node's workers, and waits up to `grace` for their outstanding
+    /// responses.
     pub async fn drain(&self, grace: Duration) {
         if tokio::time::timeout(grace, self.intake.streams.drain())
             .await
@@ -128,7 +130,7 @@ impl Workers {
         self.intake.streams.close_all();
     }
 
-    /// The workers of the cluster. Each change makes a new value.
+    /// Subscribes to the directory of the cluster's workers. Each change publishes a new snapshot.
     pub fn directory(&self) -> watch::Receiver<Arc<WorkerDirectory>> {
         self.dispatcher.directory.subscribe()
     }
@@ -141,7 +143,7 @@ impl Workers {
             .has_workers(namespace, app)
     }
 
-    /// Lets a worker of the instance's app answer a turn. `request` has the whole history.
+    /// Runs a turn on a worker of the instance's app. `request` has the whole history.
     ///
     /// Workers may run different versions of the app. A response that `fits` refuses is returned
     /// only if no worker has a better one.
@@ -164,7 +166,8 @@ impl Workers {
     /// Keeps an activity running at one worker of `target_app`. Returns a failure if the access
     /// policy refuses it.
     ///
-    /// The result takes another way. The owner drops this future before it acknowledges the result.
+    /// The result is delivered separately. The owner drops this future before it acknowledges the
+    /// result.
     ///
     /// # Errors
     ///
@@ -197,8 +200,8 @@ impl Workers {
             .open(WorkerTraits::new(request, user_agent, client))
     }
 
-    /// Ends the streams of a connection, so that their items are given out again. For a response
-    /// that was lost unread.
+    /// Ends the streams of a connection, so that their items are dispatched again. Used when a
+    /// response was lost before it could be read.
     pub fn disconnect(&self, client: Option<SocketAddr>) {
         self.intake.streams.disconnect(client);
     }
@@ -208,12 +211,12 @@ impl Workers {
         self.intake.streams.count()
     }
 
-    /// Takes an encoded [`WorkflowResponse`], which only the owner decodes. One without an open
-    /// turn is ignored.
+    /// Completes a turn with an encoded [`WorkflowResponse`], which only the owner decodes in full.
+    /// A response without an open turn is ignored.
     ///
     /// # Errors
     ///
-    /// It is no protobuf message.
+    /// `response` is not a valid protobuf message.
     pub fn complete_turn(
         &self,
         response: Bytes,
@@ -223,6 +226,7 @@ impl Workers {
             instance_id,
             completion_token,
         } = TurnResponseHead::decode(&*response)?;
+
         self.end_turn(
             instance_id,
             &completion_token,
@@ -235,8 +239,8 @@ impl Workers {
         Ok(())
     }
 
-    /// Takes the result of an activity, and lets `store` bring it to the instance. If that fails or
-    /// is cut off, the activity runs again.
+    /// Accepts the result of an activity, and calls `store` to deliver it to the instance. If that
+    /// fails or is cancelled, the activity runs again.
     pub(crate) async fn complete_activity<E, F: Future<Output = Result<(), E>>>(
         &self,
         response: ActivityResponse,
@@ -254,6 +258,7 @@ impl Workers {
                 ResponseMatch::Late(id) => return store(self.activity_result(id, response)).await,
                 ResponseMatch::Ignored => return Ok(()),
             };
+
         // It is declared before the claim, and so dropped after it.
         let mut slot = ActivitySlotGuard {
             streams,
@@ -264,6 +269,7 @@ impl Workers {
         let ResponseWaiter::Activity(_claim, mut meter) = work.waiter else {
             return Ok(());
         };
+
         meter.record_response(response.failure_details.as_ref());
         let result = store(self.activity_result(id, response)).await;
         meter.record_stored(&result);
@@ -271,8 +277,9 @@ impl Workers {
         result
     }
 
-    /// Takes the `head` of a response that is over the limit. A turn stalls. For an activity,
-    /// returns its failure.
+    /// Refuses an oversized response, identified by its first bytes in `head`.
+    ///
+    /// A turn stalls. For an activity, returns the failure to store in place of its result.
     pub(crate) fn refuse_response(
         &self,
         kind: WorkKind,
@@ -285,6 +292,7 @@ impl Workers {
             &description,
             "raise --max-body-size, or pass references instead of large values",
         );
+
         let ResponseKey { task, instance } = ResponseKey::from_head(kind, head)?;
         let Some(task_id) = task else {
             self.end_turn(
@@ -298,6 +306,7 @@ impl Workers {
             );
             return None;
         };
+
         let failure_details = Some(TaskFailureDetails {
             error_type: "ActivityResultRefused".to_owned(),
             error_message: format!("the result of {bytes} bytes exceeds --max-body-size"),
@@ -312,6 +321,7 @@ impl Workers {
         })
     }
 
+    /// Passes `response` to the owner that waits for the turn, if the turn is still open.
     fn end_turn(
         &self,
         instance: String,
@@ -337,7 +347,7 @@ impl Workers {
         ) = found
         {
             self.intake.streams.release(stream, WorkKind::Turn);
-            // The owner may have left.
+            // The owner may have stopped waiting.
             let _ = reply.send(response);
         }
     }
@@ -354,7 +364,7 @@ impl Workers {
     }
 }
 
-/// Keeps the place of an activity in its stream until the worker has got the response to its result.
+/// Holds an activity's slot in its stream until its result is acknowledged to the worker.
 struct ActivitySlotGuard<'a> {
     streams: &'a WorkerStreams,
     stream: u64,

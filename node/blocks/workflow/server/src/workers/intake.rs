@@ -1,7 +1,7 @@
-//! Takes the work that owners send to this node.
+//! Accepts the work that owners send to this node.
 //!
-//! An item waits for room only within its owner's call. So the node has no backlog: a worker that
-//! joins elsewhere gets its share, and the items of a terminated instance never begin.
+//! An item waits for capacity only within its owner's call. So the node has no backlog: a worker
+//! that joins elsewhere gets its share, and the items of a terminated instance never begin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +23,11 @@ use super::limits::ConcurrencyLimiter;
 use super::metrics::WorkerMetrics;
 use super::streams::{OpenWork, ResponseWaiter, WorkerStreams};
 
-/// After this time without room, the owner looks at the other workers again.
+/// How long an item waits for capacity before its owner tries the other workers again.
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Admits work items to this node's workers, subject to the access policy and the concurrency
+/// limits.
 pub struct WorkIntake {
     pub context: WorkersContext,
     pub claims: ActivityClaims,
@@ -45,10 +47,11 @@ impl WorkIntake {
         })
     }
 
-    /// Answers when a worker has answered the turn, or has got the activity.
+    /// Hands an item to a local worker. Returns once the worker has responded to the turn, or has
+    /// received the activity.
     pub async fn accept(&self, work: &AssignWork) -> WorkOutcome {
         let config = &self.context.config;
-        // The node may have restarted as that of another app.
+        // The node may have restarted with a different app.
         if work.namespace != config.namespace || work.target_app != config.app_id {
             return outcome(Code::Busy);
         }
@@ -58,6 +61,7 @@ impl WorkIntake {
             } else {
                 Duration::ZERO
             };
+
         let accepted = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
             Ok(Some(Request::WorkflowRequest(request))) => {
                 self.run_turn(work, request, deadline).await
@@ -77,6 +81,8 @@ impl WorkIntake {
         accepted.unwrap_or_else(|| outcome(Code::Busy))
     }
 
+    /// Runs a turn on the stream that the owner chose. Returns `None` if it cannot be assigned by
+    /// `deadline`.
     async fn run_turn(
         &self,
         work: &AssignWork,
@@ -88,6 +94,7 @@ impl WorkIntake {
             .limiter
             .acquire(WorkKind::Turn, &work.name, deadline)
             .await?;
+
         let (reply, response) = oneshot::channel();
         let open = OpenWork {
             permits,
@@ -101,9 +108,11 @@ impl WorkIntake {
             .await?;
         self.metrics
             .record_size(WorkKind::Turn, &work.name, work.full_bytes);
+
         Some(response.await.unwrap_or_else(|_| outcome(Code::Lost)))
     }
 
+    /// Starts an activity on any stream. Returns `None` if it cannot be assigned by `deadline`.
     async fn begin_activity(
         &self,
         work: &AssignWork,
@@ -122,6 +131,7 @@ impl WorkIntake {
             );
             return Some(Code::Denied);
         }
+
         let id = WorkId::for_activity(&work.source_app, &request);
         let Some(claim) = self.claims.claim(&id) else {
             return Some(Code::Lost);
@@ -130,6 +140,7 @@ impl WorkIntake {
             .limiter
             .acquire(WorkKind::Activity, &work.name, deadline)
             .await?;
+
         let begin = || {
             claim.mark_running();
             let waiter = ResponseWaiter::Activity(claim, self.metrics.begin(&mut request));
@@ -143,6 +154,7 @@ impl WorkIntake {
             )
         };
         self.streams.assign(id, None, deadline, begin).await?;
+
         self.metrics
             .record_size(WorkKind::Activity, &work.name, work.full_bytes);
         Some(Code::Taken)

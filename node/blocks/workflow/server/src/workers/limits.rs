@@ -1,7 +1,8 @@
-//! Waits until the app's limits let an item begin. [`ConcurrencyLedger`] has the rule.
+//! Delays an item until the app's concurrency limits allow it to start. [`ConcurrencyLedger`]
+//! defines the rule.
 //!
-//! The node asks every other node of the app. While one of them is silent and not yet known to be
-//! down, nothing begins.
+//! The node queries every other node of the app. While one of them is unresponsive but not yet
+//! known to be down, no item starts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::context::WorkersContext;
 
-/// How often an item that waits for other nodes asks them.
+/// How often a waiting item polls the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks a node how many of its items come before a ticket.
@@ -35,17 +36,19 @@ pub struct CountAhead {
 
 impl NodeQuery for CountAhead {
     const NAME: &'static str = "workflow-limit";
-    /// `None`: the node does not know the asking one yet, and so would not count that one's items.
+    /// The count, or `None` if the node does not know the sender yet and so would not count the
+    /// sender's items.
     type Response = Option<usize>;
 }
 
+/// Enforces the app's concurrency limits, together with the app's other nodes.
 pub struct ConcurrencyLimiter {
     context: WorkersContext,
     ledger: Mutex<ConcurrencyLedger>,
     freed: Notify,
 }
 
-/// The place of an item under one limit. It is free again when this is dropped.
+/// An item's slot under one limit. Dropping it frees the slot.
 pub struct LimitPermit {
     limiter: Arc<ConcurrencyLimiter>,
     class: LimitClass,
@@ -61,7 +64,8 @@ impl ConcurrencyLimiter {
         })
     }
 
-    /// The permits of all limits of an item. `None`: there was no room by the deadline.
+    /// Acquires a permit for each limit that applies to an item. Returns `None` if there is no
+    /// capacity by the deadline.
     pub async fn acquire(
         self: &Arc<Self>,
         kind: WorkKind,
@@ -73,6 +77,7 @@ impl ConcurrencyLimiter {
             kind,
             name,
         );
+
         let mut permits = Vec::new();
         for (class, limit) in limits {
             let ticket = self.ledger.lock().draw(&class, self.context.node);
@@ -87,11 +92,14 @@ impl ConcurrencyLimiter {
         Some(permits)
     }
 
+    /// Counts the local items ahead of another node's ticket. Returns `None` if that node is not
+    /// known yet.
     pub fn count_ahead(&self, query: &CountAhead) -> Option<usize> {
         let config = &self.context.config;
         if query.namespace != config.namespace || query.app != config.app_id {
             return Some(0);
         }
+
         let is_known = self
             .other_nodes(&query.class)
             .contains(&query.ticket.node());
@@ -111,6 +119,7 @@ impl ConcurrencyLimiter {
             if capacity > 0 && self.try_begin(permit, capacity).await {
                 return Some(());
             }
+
             let now = clock::runtime();
             if now >= deadline {
                 return None;
@@ -127,7 +136,7 @@ impl ConcurrencyLimiter {
         }
     }
 
-    /// Lets the item run if the other nodes have fewer than `capacity` items before it.
+    /// Starts the item if the other nodes have fewer than `capacity` items ahead of it.
     async fn try_begin(&self, permit: &LimitPermit, capacity: usize) -> bool {
         let config = &self.context.config;
         let queries = self.context.queries.wait().await;
@@ -137,12 +146,14 @@ impl ConcurrencyLimiter {
             class: permit.class.clone(),
             ticket: permit.ticket,
         };
+
         let peers = self.other_nodes(&permit.class);
         let counts = join_all(peers.iter().map(|node| queries.query(*node, &query))).await;
         let ahead = counts
             .into_iter()
             .map(|count| count.flatten().unwrap_or(capacity))
             .fold(0, usize::saturating_add);
+
         let mut ledger = self.ledger.lock();
         // A node that has joined meanwhile may have drawn an earlier ticket.
         let may_begin = ahead < capacity && self.other_nodes(&permit.class).is_subset(&peers);
@@ -152,7 +163,7 @@ impl ConcurrencyLimiter {
         may_begin
     }
 
-    /// The other nodes whose items count for a limit.
+    /// Returns the other nodes whose items count towards a limit.
     fn other_nodes(&self, LimitClass(_, scope): &LimitClass) -> BTreeSet<NodeId> {
         let WorkersContext {
             node,
@@ -162,6 +173,7 @@ impl ConcurrencyLimiter {
         } = &self.context;
         let app_nodes =
             |queries: &NodeQueryClient| queries.nodes_for_app(&config.namespace, &config.app_id);
+
         let mut nodes = queries
             .get()
             .filter(|_| *scope != LimitScope::Node)

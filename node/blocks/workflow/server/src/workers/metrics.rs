@@ -16,16 +16,17 @@ use http::{HeaderMap, HeaderValue};
 use prometheus::{HistogramOpts, HistogramVec};
 
 const SIZE_RATIO_BUCKETS: [f64; 8] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1.0];
-/// How much of an error a span has. Thousands of spans may wait for the collector.
+/// The maximum length of the error text in a span. Thousands of spans may be queued for the
+/// collector.
 const MAX_ERROR_CHARS: usize = 1_024;
 
 pub struct WorkerMetrics {
     config: Arc<Config>,
     workflow_names: BoundedLabel,
     activity_names: BoundedLabel,
-    /// Until the worker has answered.
+    /// The time from the start of an activity to the worker's response.
     executions: HistogramVec,
-    /// From then until the result is stored.
+    /// The time from the worker's response until the result is stored.
     operations: HistogramVec,
     turn_sizes: HistogramVec,
     activity_sizes: HistogramVec,
@@ -37,7 +38,7 @@ pub struct ActivityMeter {
     metrics: Arc<WorkerMetrics>,
     name: String,
     phase_start: Instant,
-    /// `None` after the response.
+    /// The activity's span, until the worker responds.
     span: Option<Span>,
 }
 
@@ -59,6 +60,7 @@ impl WorkerMetrics {
             )
             .expect("the names are valid")
         };
+
         Arc::new(Self {
             workflow_names: BoundedLabel::new(
                 &config.metrics,
@@ -90,6 +92,7 @@ impl WorkerMetrics {
         ] {
             metrics.register(Ok(histogram.clone()));
         }
+
         for (latency, count, help) in [
             (
                 &self.executions,
@@ -119,6 +122,7 @@ impl WorkerMetrics {
                     .bound(name.into(), LabelEvidence::Confirmed),
             ),
         };
+
         let ratio = bytes as f64 / self.config.http.max_body as f64;
         sizes
             .with_label_values(&[&*self.config.namespace, &name])
@@ -139,6 +143,7 @@ impl WorkerMetrics {
             context.trace_parent =
                 String::from_utf8_lossy(headers[TRACEPARENT].as_bytes()).into_owned();
         }
+
         let instance = request
             .workflow_instance
             .as_ref()
@@ -147,6 +152,7 @@ impl WorkerMetrics {
         span.set_attribute("durabletask.task.name", &request.name);
         span.set_attribute("durabletask.task.task_id", request.task_id);
         span.set_attribute("durabletask.task.instance_id", instance);
+
         let name = self
             .activity_names
             .bound(request.name.as_str().into(), LabelEvidence::Confirmed)
@@ -161,6 +167,7 @@ impl WorkerMetrics {
 }
 
 impl ActivityMeter {
+    /// Ends the span, records the execution latency, and starts timing the storage of the result.
     pub fn record_response(&mut self, failure: Option<&TaskFailureDetails>) {
         if let Some((mut span, failure)) = self.span.take().zip(failure) {
             span.set_error(&ellipsize(&failure.error_message, MAX_ERROR_CHARS));

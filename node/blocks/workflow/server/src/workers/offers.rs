@@ -1,5 +1,5 @@
-//! Tells the cluster of this node's workers, and follows those of all nodes. Gossip carries only a
-//! digest of an offer.
+//! Announces this node's workers to the cluster, and tracks those of all nodes. Gossip carries only
+//! a digest of an offer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl NodeQuery for WorkersQuery {
     type Response = Option<WorkerOffer>;
 }
 
-/// The offer of this node. `None`: it has never had a worker.
+/// Returns this node's offer, or `None` if it has never had a worker.
 pub fn local_offer(intake: &WorkIntake) -> Option<WorkerOffer> {
     let context = &intake.context;
     let stream_offer = intake.streams.offer().borrow().clone();
@@ -40,7 +40,7 @@ pub fn local_offer(intake: &WorkIntake) -> Option<WorkerOffer> {
     })
 }
 
-/// Keeps the digest of this node and the directory current, for ever.
+/// Keeps this node's gossiped digest and the worker directory up to date. Never returns.
 pub async fn follow(
     intake: &WorkIntake,
     gossip: &GossipHandle,
@@ -52,11 +52,13 @@ pub async fn follow(
     let mut streams = intake.streams.offer();
     let mut resource_changes = intake.context.resources.changes();
     let mut remote_offers = DigestCache::default();
+
     loop {
         let local = local_offer(intake);
         if let Some(local) = &local {
             gossip.publish(|announced| announced.workers = digest(local));
         }
+
         let view = views.borrow_and_update().clone();
         let digests: BTreeMap<NodeId, u64> = view
             .nodes()
@@ -69,6 +71,7 @@ pub async fn follow(
             .collect();
         remote_offers.retain(|node| digests.contains_key(&node));
         remote_offers.update(digests, |node| fetch_offer(queries.clone(), node));
+
         let others = remote_offers
             .iter()
             .filter_map(|(node, offer)| Some((node, (view.node(node)?.node_start, offer.clone()))));
@@ -81,6 +84,7 @@ pub async fn follow(
         if next != **directory.borrow() {
             directory.send_replace(Arc::new(next));
         }
+
         tokio::select! {
             biased;
             Ok(()) = streams.changed() => {}
@@ -103,6 +107,7 @@ fn fetch_offer(
     })
 }
 
+/// Hashes an offer. The digest is never 0, which means "no offer" in gossip.
 fn digest(offer: &WorkerOffer) -> u64 {
     xxh3_64(&serde_json::to_vec(offer).unwrap_or_default()).max(1)
 }

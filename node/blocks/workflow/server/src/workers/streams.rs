@@ -1,7 +1,7 @@
 //! The streams of this node's workers. [`WorkTable`] has the rules for their items.
 //!
 //! A stream always ends with the status OK, because the JavaScript SDK does not reconnect after any
-//! other. The HTTP server finds a connection that is half dead by its pings, and drops its streams.
+//! other. The HTTP server detects a half-open connection with pings, and drops its streams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -32,45 +32,49 @@ use super::limits::LimitPermit;
 use super::metrics::ActivityMeter;
 
 const MAX_STREAMS: usize = 128;
-/// A stream with more unread bytes gets no further item.
+/// The size of the unread backlog at which a stream receives no further items.
 const MAX_UNREAD_BYTES: usize = 1 << 20;
 /// A stream ends if its worker reads none of the waiting items for this long.
 const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A quiet stream gets a health ping, so that no proxy closes it.
+/// The idle time after which a stream gets a health ping, so that proxies keep it open.
 const PING_AFTER: Duration = Duration::from_secs(15);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a stream lasts that is opened at the very end of the node. The Java SDK reopens without
-/// a pause.
+/// The lifetime of a stream opened during shutdown. It slows down the Java SDK, which reconnects
+/// without a delay.
 const SHUTDOWN_STREAM_LIFETIME: Duration = Duration::from_millis(250);
-/// By default, a gRPC client cancels its stream when it gets a larger message.
+/// The default message size limit of gRPC clients. A larger message makes them cancel the stream.
 const DEFAULT_CLIENT_MESSAGE_LIMIT: usize = 4 << 20;
 
-/// The items for one worker. If it is dropped, all unanswered ones are given out again.
+/// The stream of items for one worker. Dropping it causes all outstanding items to be dispatched
+/// again.
 pub type WorkItems = BoxStream<'static, WorkItem>;
 
-/// The node takes no further stream.
+/// The node has reached its maximum number of streams.
 #[derive(Debug, thiserror::Error)]
 #[error("a node takes at most {MAX_STREAMS} workers")]
 pub struct TooManyWorkers;
 
-/// What the node keeps with an item until its response.
+/// The state that the node holds for an item until the worker responds.
 pub struct OpenWork {
     pub permits: Vec<LimitPermit>,
     pub bytes: usize,
     pub waiter: ResponseWaiter,
 }
 
+/// The recipient of a turn's response, or the bookkeeping of a running activity.
 pub enum ResponseWaiter {
     Turn(oneshot::Sender<WorkOutcome>),
     Activity(ActivityClaim, ActivityMeter),
 }
 
+/// The open worker streams of this node, and the items assigned to them.
 pub struct WorkerStreams {
     context: WorkersContext,
     state: Mutex<WorkerStreamsState>,
-    /// Notified when a stream may have got room.
+    /// Notified when a stream may have gained capacity.
     capacity_freed: Notify,
-    /// Without the settings. It is the default until the first stream.
+    /// This node's offer, without the settings. It has the default value until the first stream
+    /// opens.
     offer: watch::Sender<WorkerOffer>,
 }
 
@@ -83,11 +87,12 @@ struct WorkerStreamsState {
     is_closed: bool,
 }
 
+/// The queue of items that a worker has not read yet.
 #[derive(Default)]
 struct UnreadItems {
     items: VecDeque<(WorkItem, usize)>,
     bytes: usize,
-    /// When the worker has last read an item, or the queue has got its first one.
+    /// When the worker last read an item, or the queue last became non-empty.
     last_progress: Instant,
     takes_pings: bool,
     reader: AtomicWaker,
@@ -103,6 +108,7 @@ impl WorkerStreams {
         })
     }
 
+    /// Opens a stream for a worker, and offers it to owners unless the node is draining.
     pub fn open(self: &Arc<Self>, traits: WorkerTraits) -> Result<WorkItems, TooManyWorkers> {
         let mut state = self.state.lock();
         if state.is_closed {
@@ -113,6 +119,7 @@ impl WorkerStreams {
         if state.queues.len() >= MAX_STREAMS {
             return Err(TooManyWorkers);
         }
+
         state.last_stream_id += 1;
         let stream = state.last_stream_id;
         let queue = UnreadItems {
@@ -122,11 +129,13 @@ impl WorkerStreams {
         };
         state.queues.insert(stream, queue);
         state.table.open(stream, traits);
+
         if !state.is_draining {
             self.offer
                 .send_modify(|offer| offer.streams.extend([(stream, traits.keeps_histories)]));
         }
         self.capacity_freed.notify_waiters();
+
         tracing::info!(stream, "a worker of workflows has connected");
         Ok(ItemReader {
             streams: self.clone(),
@@ -143,7 +152,10 @@ impl WorkerStreams {
         self.offer.subscribe()
     }
 
-    /// Gives what `begin` makes to the `target` stream, or to any. `None`: there was no room by the
+    /// Queues the item that `begin` creates on the `target` stream, or on any stream if `target` is
+    /// `None`.
+    ///
+    /// Returns `None` if the node is draining, has no such stream, or has no capacity by the
     /// deadline.
     pub async fn assign(
         &self,
@@ -163,6 +175,7 @@ impl WorkerStreams {
                 if state.is_draining || candidates.clone().next().is_none() {
                     return None;
                 }
+
                 let keeping_up = candidates
                     .filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES)
                     .map(|(stream, _)| *stream);
@@ -180,12 +193,13 @@ impl WorkerStreams {
                     return Some(());
                 }
             }
+
             timeout_at(deadline, capacity_freed).await.ok()?;
         }
     }
 
-    /// Takes the item of a response. The caller must [`release`](Self::release) the place of an open
-    /// one.
+    /// Matches a response to its item, and removes the item. If it was open, the caller must
+    /// [`release`](Self::release) its slot.
     pub fn match_response(
         &self,
         mut key: ResponseKey,
@@ -203,6 +217,7 @@ impl WorkerStreams {
                 ),
             }
         }
+
         let matched = state.table.match_response(key, token, client);
         if !matches!(matched, ResponseMatch::Open(..)) {
             self.capacity_freed.notify_waiters();
@@ -215,17 +230,18 @@ impl WorkerStreams {
         self.capacity_freed.notify_waiters();
     }
 
-    /// Makes the owners ask which of their activities still run. The lost ones must have no claim
-    /// any more.
+    /// Prompts owners to check which of their activities still run. The claims of the lost ones
+    /// must already be dropped.
     pub fn announce_loss(&self) {
         self.offer.send_modify(|offer| offer.losses += 1);
     }
 
-    /// Takes no more items, and waits until those that the workers have are answered and stored.
+    /// Stops accepting items, and waits until the outstanding ones are completed and stored.
     pub async fn drain(&self) {
         self.state.lock().is_draining = true;
         self.offer.send_modify(|offer| offer.streams.clear());
         self.capacity_freed.notify_waiters();
+
         loop {
             let capacity_freed = self.capacity_freed.notified();
             if self.state.lock().table.is_idle() {
@@ -254,7 +270,7 @@ impl WorkerStreams {
         }
     }
 
-    /// Looks at the times of streams and turns for ever. Without a stream, no timer runs.
+    /// Sweeps streams and turns for timeouts, forever. No timer runs while there is no stream.
     pub async fn run_sweeper(&self) {
         let mut offer = self.offer();
         while offer
@@ -267,6 +283,7 @@ impl WorkerStreams {
         }
     }
 
+    /// Expires overdue turns, pings idle streams, and closes the streams of slow readers.
     pub(super) fn sweep(&self, now: Instant) {
         let mut state = self.state.lock();
         if !state.table.expire(now).is_empty() {
@@ -275,6 +292,7 @@ impl WorkerStreams {
             self.context
                 .report("has not answered a turn within a minute", advice);
         }
+
         let mut slow = Vec::new();
         for (stream, queue) in &mut state.queues {
             let idle_time = now.saturating_since(queue.last_progress);
@@ -289,6 +307,7 @@ impl WorkerStreams {
                 queue.push(ping, bytes);
             }
         }
+
         for stream in slow {
             self.context.report(
                 "has stopped reading, so its stream was ended",
@@ -299,11 +318,13 @@ impl WorkerStreams {
         self.capacity_freed.notify_waiters();
     }
 
+    /// Ends a stream, and announces the loss of its outstanding items.
     fn close(&self, state: &mut WorkerStreamsState, stream: u64) {
         let Some(queue) = state.queues.remove(&stream) else {
             return;
         };
         queue.reader.wake();
+
         let unanswered = state.table.close(stream, clock::monotonic());
         tracing::info!(
             stream,
@@ -320,6 +341,8 @@ impl WorkerStreams {
                 advice,
             );
         }
+
+        // Release the claims before the loss is announced.
         drop(unanswered);
         self.offer.send_modify(|offer| {
             offer.streams.remove(&stream);
@@ -340,6 +363,7 @@ impl UnreadItems {
     }
 }
 
+/// The reading end of a worker's queue. Dropping it closes the stream.
 struct ItemReader {
     streams: Arc<WorkerStreams>,
     stream: u64,
@@ -357,6 +381,7 @@ impl Stream for ItemReader {
             queue.reader.register(context.waker());
             return Poll::Pending;
         };
+
         if queue.bytes >= MAX_UNREAD_BYTES {
             self.streams.capacity_freed.notify_waiters();
         }

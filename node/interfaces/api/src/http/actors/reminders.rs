@@ -1,4 +1,4 @@
-//! Reminders as JSON.
+//! The HTTP handlers that read, list and delete reminders.
 
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json, no_content};
@@ -31,14 +31,16 @@ pub async fn delete(
     if !body.is_empty() {
         serde_json::from_slice::<&RawValue>(&body).map_err(ApiError::malformed)?;
     }
+
     api::delete(node, actor, source, name)
         .await
         .map(|()| no_content())
 }
 
-/// `{"reminders":[{"name":…, …as in GET}]}`
+/// Lists the reminders of an actor as `{"reminders":[{"name":…, …as in GET}]}`.
 pub async fn list(node: &NodeContext, actor: &ActorKey) -> Result<Response<Body>, ApiError> {
     let reminders = api::list_for_actor(node, actor).await?;
+
     let mut out = String::from("{\"reminders\":[");
     for (index, (name, reminder)) in reminders.iter().enumerate() {
         if index > 0 {

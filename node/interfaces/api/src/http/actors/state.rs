@@ -1,4 +1,4 @@
-//! The state of an actor: a transaction, or the value of one key.
+//! The HTTP handlers for the state of an actor: saving a transaction, and reading one key.
 
 use callboard_base::clock;
 use callboard_http::body::Body;
@@ -19,11 +19,13 @@ pub async fn save(
 ) -> Result<Response<Body>, ApiError> {
     let source = write_source(&request);
     let body = read_body(node, request).await?;
+
     let now = clock::wall();
     let ops = match transaction::parse_operations(&body, now) {
         Err(error) if error.is_malformed() => return Err(ApiError::malformed(error)),
         ops => ops,
     };
+
     api::state::save(node, actor, source, ops, now)
         .await
         .map(|()| no_content())
@@ -37,6 +39,7 @@ pub async fn get(
     let Some(value) = api::state::get(node, actor, key).await? else {
         return Ok(no_content());
     };
+
     let expires =
         api::state::expiry(&value).and_then(|expires| HeaderValue::try_from(expires).ok());
     let mut response = json(value.value);

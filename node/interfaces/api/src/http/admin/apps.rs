@@ -1,4 +1,5 @@
-//! One app: what its instances have loaded, and the values in its state stores.
+//! Handlers that describe apps: what their instances have loaded, and the values in their state
+//! stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,12 +23,14 @@ use crate::filtered_scan::{FilteredRows, StoreValueRows, walk};
 pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError> {
     let queries = &node.cluster.queries;
     let gathered = queries.query_all(&AppNameQuery).await;
+
     let mut apps = BTreeMap::<[String; 2], Vec<String>>::new();
     for (id, names) in gathered.responses {
         if let Some(names) = names.filter(|_| queries.process_node(id) == id) {
             apps.entry(names).or_default().push(queries.name(id));
         }
     }
+
     Ok(AppRoster {
         apps: apps
             .into_iter()
@@ -50,7 +53,8 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
     let gathered = queries
         .query_all(&AppInventoryQuery(request.id.clone()))
         .await;
-    // A shared store is no instance of the app in whose process it runs.
+
+    // A shared store is not an instance of the app in whose process it runs.
     let responses = gathered
         .responses
         .into_iter()
@@ -58,6 +62,7 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
     let mut instances: Vec<(String, AppInventory)> = responses
         .filter_map(|(id, response)| response.map(|inventory| (queries.name(id), inventory)))
         .collect();
+
     let namespaces: BTreeSet<String> = instances
         .iter()
         .map(|(_, instance)| instance.namespace.clone())
@@ -78,6 +83,7 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
             format!("no node of the app {} answers", request.id),
         ));
     }
+
     instances.sort_by(|instance, other| instance.0.cmp(&other.0));
     let components =
         nodes_by_line(&instances, |instance| instance.components.as_slice()).into_iter();
@@ -87,6 +93,7 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
     components.sort_by_key(|line| line.ignored.is_none());
     let subscriptions =
         nodes_by_line(&instances, |instance| instance.subscriptions.as_slice()).into_iter();
+
     Ok(AppDetails {
         namespace,
         namespaces: namespaces.into_iter().collect(),
@@ -103,7 +110,7 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
     })
 }
 
-/// Instances may differ, as during a rollout.
+/// Maps each line to the nodes whose inventory has it. Instances may differ, as during a rollout.
 fn nodes_by_line<L: Ord + Clone>(
     instances: &[(String, AppInventory)],
     lines: fn(&AppInventory) -> &[L],
@@ -134,6 +141,7 @@ pub async fn values(
             "store is not the name of a Component",
         ));
     }
+
     let namespace = choose_namespace(node, namespace.as_deref(), BTreeSet::new())?;
     let prefix = prefix.unwrap_or_default();
     let filter = StoreValueRows(StateBucket {
@@ -142,12 +150,14 @@ pub async fn values(
         prefix,
         partition_key: String::new(),
     });
+
     let after = decode_position(after.as_deref())?;
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit.0), position, read)
         .await
         .map_err(read_failed)?;
+
     let values = rows.iter().map(|row| StoreValueLine {
         line: state_line(row),
         partition_key: StateBucket::from_storage_key(&row.actor)

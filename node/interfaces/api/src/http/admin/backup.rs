@@ -1,4 +1,4 @@
-//! The calls of [`BackupSource`], for `callboard backup`. Requests and answers are its types as
+//! The calls of [`BackupSource`], for `callboard backup`. Requests and responses are its types as
 //! JSON.
 //!
 //! | status | error |
@@ -38,8 +38,8 @@ pub async fn changes(
     encode_response(node.backup_source.changes(&range).await).await
 }
 
-/// Encodes on a blocking thread. A page has thousands of rows, and calls of actors must not wait
-/// for them.
+/// Encodes a result as JSON on a blocking thread. A page has thousands of rows, and calls of actors
+/// must not wait for them.
 async fn encode_response<T: Serialize + Send + 'static>(
     result: Result<T, SourceError>,
 ) -> Result<RawJson, ApiError> {

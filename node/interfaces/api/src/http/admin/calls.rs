@@ -1,4 +1,4 @@
-//! What runs at this moment: turns, deliveries, waiting calls and active actors.
+//! Handlers that report current activity: turns, deliveries, waiting calls and active actors.
 //!
 //! The responses never have the span or the reentrancy id of a turn. With them, a reader could send
 //! calls that seem to come from that turn.
@@ -27,10 +27,12 @@ use crate::statistics::RunningDeliveriesQuery;
 /// How many waiting calls are listed with a turn.
 const MAX_WAITERS: usize = 10;
 
+/// Lists the running turns with their waiting calls, the wait cycles, and the oldest deliveries.
 pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCalls, ApiError> {
     let limit = request.limit.0;
     let namespace = request.namespace.as_deref();
     let actor_type = request.actor_type.as_deref();
+
     let queries = &node.cluster.queries;
     let query = RunningDeliveriesQuery { limit };
     let (survey, mut apps) = join(
@@ -38,6 +40,7 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
         queries.query_all(&query),
     )
     .await;
+
     let delivering: usize = apps.responses.values().map(|app| app.running).sum();
     apps.responses.retain(|_, app| {
         actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace)
@@ -47,10 +50,12 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
         namespace.is_none_or(|name| name == call.namespace)
             && actor_type.is_none_or(|name| name == call.actor_type)
     };
+
     let mut queues = BTreeMap::<_, Vec<&LiveCall>>::new();
     for call in calls.iter().filter(|call| call.waits) {
         queues.entry(call.mailbox()).or_default().push(call);
     }
+
     let turns = calls
         .iter()
         .filter(|call| !call.waits && matches_filter(call))
@@ -69,6 +74,7 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
                     .collect(),
             }
         });
+
     let cycles = survey.cycles.iter().filter(|cycle| {
         cycle
             .members
@@ -86,6 +92,7 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
             .collect(),
         age_ms: millis(cycle.age),
     });
+
     Ok(RunningCalls {
         turns: turns.collect(),
         cycles: cycles.collect(),
@@ -124,6 +131,7 @@ fn longest_deliveries(
             age_ms: delivery.age / 1_000,
         }));
     }
+
     lines.sort_by_key(|line| std::cmp::Reverse(line.age_ms));
     lines.truncate(limit);
     lines
@@ -142,6 +150,7 @@ pub async fn activations(
         None => Some((0, 0)),
     };
     let from = from.ok_or_else(invalid_cursor)?;
+
     let query = LiveActivationsQuery {
         namespace: request.namespace,
         actor_type: request.actor_type,
@@ -150,7 +159,8 @@ pub async fn activations(
         limit,
     };
     let gathered = node.cluster.queries.query_all(&query).await;
-    // The page ends where the first node has stopped. That node may have more actors behind that
+
+    // The page ends where the first node has stopped. That node may have more actors after that
     // position.
     let stopped_at = gathered
         .responses
@@ -167,6 +177,7 @@ pub async fn activations(
                 .map(|(position, actor)| (position, (owner, actor))),
         );
     }
+
     let end = stopped_at
         .into_iter()
         .chain(found.keys().nth(limit).copied())
@@ -177,9 +188,11 @@ pub async fn activations(
     let mut actors: Vec<_> = page
         .map(|(_, (owner, actor))| active_actor(node, owner, actor))
         .collect();
+    // Actors with a running turn come first.
     actors.sort_by_key(|actor| {
         std::cmp::Reverse(actor.method.is_some().then_some(actor.last_turn_ms))
     });
+
     let next = end.map(|(partition, slot)| {
         encode_cursor(&[partition.to_string().as_str(), slot.to_string().as_str()])
     });
@@ -198,10 +211,12 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
         id,
     } = request;
     let namespace = namespace.unwrap_or_else(|| node.actors.namespace().to_owned());
+
     let queries = &node.cluster.queries;
     let gathered = queries
         .query_all(&LiveActorQuery([namespace, actor_type, id]))
         .await;
+
     let has_calls = gathered
         .responses
         .values()
@@ -212,6 +227,7 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
         CallSurvey::default()
     };
     let in_cycles = cycle_members(&survey);
+
     let mut actor = LiveActor {
         silent: node_names(node, &gathered.unresponsive),
         ..LiveActor::default()
@@ -236,13 +252,15 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
             (actor.waiting, actor.running) = calls.partition::<Vec<_>, _>(|call| call.waits);
         }
     }
+
     actor
         .timers
         .sort_by(|left, right| left.name.cmp(&right.name));
     Ok(actor)
 }
 
-/// The calls that are part of a cycle. A certain cycle counts more than a suspected one.
+/// Returns the calls that are part of a cycle. A certain cycle takes precedence over a suspected
+/// one.
 fn cycle_members(survey: &CallSurvey) -> BTreeMap<LiveCallId, CycleCertainty> {
     let mut members = BTreeMap::new();
     for cycle in survey.cycles.iter().rev() {

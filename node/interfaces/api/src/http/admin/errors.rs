@@ -11,13 +11,14 @@ pub fn try_later(reason: impl std::fmt::Display) -> ApiError {
     ApiError::new(ApiCode::Unavailable, reason.to_string()).retry_after(TRANSIENT_RETRY_AFTER)
 }
 
-/// A read has failed.
+/// Converts the error of a failed read.
 pub fn read_failed(error: Error) -> ApiError {
     if let Error::Owner(OwnerError::NotServing(partition)) = error {
         return try_later(format_args!(
             "the owner of partition {partition} does not answer, so the list would be incomplete"
         ));
     }
+
     if let Error::Invalid(reason) = error {
         ApiError::bad_request(reason)
     } else {
@@ -25,7 +26,8 @@ pub fn read_failed(error: Error) -> ApiError {
     }
 }
 
-/// A write has failed. Dapr's API answers 500 to an invalid one, and this API answers 400.
+/// Converts the error of a failed write. An invalid write gets 400 here, whereas Dapr's API
+/// returns 500.
 pub fn write_failed(endpoint: EndpointErrors, error: &Error) -> ApiError {
     if let Error::Invalid(reason) = error {
         ApiError::bad_request(reason)

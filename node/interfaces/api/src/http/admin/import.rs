@@ -1,4 +1,4 @@
-//! Takes the rows that `callboard import` and `callboard restore` send.
+//! Imports the rows that `callboard import` and `callboard restore` send.
 //!
 //! The rows of one actor, or of one bucket of the state API, are committed together. Existing rows
 //! are kept, unless the request has `overwrite=true`. The response says how many rows were written.
@@ -26,6 +26,7 @@ pub async fn import(
 ) -> Result<RawJson, ApiError> {
     let terms = load_terms(node, request.overwrite, request.run)?;
     let LoadedActor { actor, ops } = LoadedActor::decode(&body).map_err(ApiError::bad_request)?;
+
     let imported = node
         .actors
         .import(&actor, ops, terms)
@@ -86,7 +87,8 @@ pub async fn raise_revisions(
     Ok(())
 }
 
-/// The floor after a source whose highest known revision is `highest`.
+/// Returns the revision floor to use after importing from a source whose highest known revision is
+/// `highest`.
 pub(super) fn floor_above(highest: u64) -> Result<u64, ApiError> {
     if highest > MAX_FLOOR {
         return Err(ApiError::bad_request(format_args!(
@@ -107,14 +109,17 @@ fn load_terms(
     Ok(LoadTerms { overwrite, run })
 }
 
-/// The partitions or the mark refuse such a run, too. But after the response of a partition the
-/// command would repeat its request for a minute.
+/// Refuses a restore run that the restore mark does not allow.
+///
+/// The partitions or the mark would refuse such a run later, too. But after a refusal by a
+/// partition, the command would retry for a minute.
 fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
     let mark = restore::mark(&node.registry.rows());
     // This node's copy of the mark may be behind.
     if run > mark.run {
         return Ok(());
     }
+
     let generation = node
         .cluster
         .joined

@@ -17,7 +17,7 @@ use callboard_ingress_server::traces::RequestTrace;
 
 use crate::context::NodeContext;
 
-/// How long a caller waits for a request, in seconds.
+/// The default time that a caller waits for a request to trace.
 const DEFAULT_WAIT_SECS: u64 = 30;
 const MAX_WAIT_SECS: u64 = 300;
 
@@ -47,12 +47,14 @@ pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer
             error: bundle.error.clone(),
         }
     });
+
     let environment = &served.environment.settings.name;
     let environment = if environment.is_empty() {
         DEFAULT_ENVIRONMENT
     } else {
         environment
     };
+
     Ok(ProxiesAnswer {
         port: node.ports.ingress,
         environment: environment.to_owned(),
@@ -60,8 +62,8 @@ pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer
     })
 }
 
-/// A reader gets no values: any of them may come from a map, also through a cache, a script or an
-/// encoding.
+/// Waits for the next request to a proxy, and returns its trace. A reader gets no values: any of
+/// them may come from a map, also through a cache, a script or an encoding.
 pub async fn trace(
     node: &NodeContext,
     request: TraceProxy,
@@ -75,10 +77,12 @@ pub async fn trace(
             format!("this node serves no proxy {name}; --app-id or --address asks another one"),
         ));
     }
+
     let wait = request.wait.unwrap_or(DEFAULT_WAIT_SECS).min(MAX_WAIT_SECS);
     let next = ingress.traces.subscribe_next(name);
     let next =
         next.ok_or_else(|| ApiError::new(ApiCode::Overloaded, "too many callers wait for traces"))?;
+
     match tokio::time::timeout(Duration::from_secs(wait), next).await {
         Ok(Ok(mut trace)) => {
             if role == Some(OperatorRole::Reader) {
@@ -126,6 +130,7 @@ fn trace_response(
             written,
         }
     });
+
     ProxyTraceAnswer {
         proxy,
         revision,
@@ -136,7 +141,7 @@ fn trace_response(
     }
 }
 
-/// Its errors have the format of the management API.
+/// Replaces the cluster's environment file. Errors have the format of the management API.
 pub async fn set_environment(
     node: &NodeContext,
     _: SetEnvironment,

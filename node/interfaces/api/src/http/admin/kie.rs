@@ -20,7 +20,7 @@ use super::errors::try_later;
 use super::pages::{cursor_from_parts, decode_cursor};
 use crate::context::NodeContext;
 
-/// How many values of one key a page has. Their long texts are read from a replica.
+/// The maximum number of values of one key on a page. Their long texts are read from a replica.
 const MAX_FULL_VALUES: usize = 30;
 
 /// The value that a request names.
@@ -60,6 +60,7 @@ impl NamedKieValue {
                 pair.ok_or_else(|| ApiError::bad_request("labels is name=value,name=value"))?;
             labels.insert(name.trim().to_owned(), value.trim().to_owned());
         }
+
         Ok(Self {
             id: value_id(&tenant, &key, &labels),
             tenant,
@@ -83,11 +84,13 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
         after: decode_cursor(request.after.as_deref())?,
         limit,
     };
+
     let page = node.registry.read_rows(|rows| listing.page(rows)).await;
     let page =
         page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?;
     let (values, next) =
         page.map_err(|_| ApiError::new(ApiCode::Error, "a stored value of kie cannot be read"))?;
+
     let mut items = Vec::new();
     for mut value in values {
         if key.is_some() && value.text.is_none() {
@@ -103,6 +106,7 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
         }
         items.push(setting_line(value));
     }
+
     Ok(SettingPage {
         items,
         next: next.map(cursor_from_parts),
@@ -115,7 +119,8 @@ pub async fn history(
 ) -> Result<SettingHistory, ApiError> {
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
-    // For a value that does not exist, kie's history answers 500.
+
+    // For a value that does not exist, kie's history returns 500.
     call_kie(node, &tenant, Verb::Get, &["kv", id.as_str()], Value::Null).await?;
     let history = call_kie(
         node,
@@ -125,6 +130,7 @@ pub async fn history(
         Value::Null,
     )
     .await?;
+
     let version = |past: &Value| SettingVersion {
         value: past["value"].as_str().map(str::to_owned),
         at: past["update_time"]
@@ -147,6 +153,7 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
         labels,
         id,
     } = NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
+
     if text.is_empty() {
         return Err(ApiError::bad_request(
             "kie ignores an empty text: delete the value instead",
@@ -161,6 +168,7 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
             "leave out the label: for clients of Nacos, DEFAULT_GROUP is the group without one",
         ));
     }
+
     let mut result = call_kie(
         node,
         &tenant,
@@ -209,6 +217,7 @@ async fn call_kie(
     };
     let request =
         RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
+
     let response = Box::pin(node.registry.handle_request(request)).await;
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let code = match response.status {

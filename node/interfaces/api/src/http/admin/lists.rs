@@ -33,6 +33,7 @@ pub async fn actors(node: &NodeContext, request: ListActors) -> Result<StoredAct
     let (rows, next) = actors_after(node, &request, after)
         .await
         .map_err(read_failed)?;
+
     let next =
         next.map(|actor| encode_cursor(&[&actor.actor_type, &actor.actor_id, &actor.namespace]));
     Ok(StoredActorPage {
@@ -41,9 +42,10 @@ pub async fn actors(node: &NodeContext, request: ListActors) -> Result<StoredAct
     })
 }
 
-/// One page of actors, and the key behind which the next page begins. Owners list the actors of one
-/// namespace, so this asks for one namespace after the other. A key without a type stands before
-/// all actors of its namespace.
+/// Returns one page of actors, and the key after which the next page begins.
+///
+/// Owners list the actors of one namespace, so this queries one namespace after the other. A key
+/// without a type sorts before all actors of its namespace.
 async fn actors_after(
     node: &NodeContext,
     request: &ListActors,
@@ -58,6 +60,7 @@ async fn actors_after(
         None if after.is_some() => after,
         None => next_namespace(node, before_actor("", "", "")).await?,
     };
+
     let mut rows: Vec<ActorRow> = Vec::new();
     for _ in 0..MAX_NAMESPACES_PER_PAGE {
         let is_full =
@@ -65,6 +68,7 @@ async fn actors_after(
         let Some(from) = next.clone().filter(|_| !is_full) else {
             break;
         };
+
         let filter = ActorFilter {
             namespace: from.namespace.as_ref().to_owned(),
             actor_type: request.actor_type.clone(),
@@ -76,6 +80,7 @@ async fn actors_after(
             .actors
             .scan_actors(filter, after, limit - rows.len())
             .await?;
+
         let last = found.last().filter(|_| more).map(|row| row.actor.clone());
         rows.extend(found);
         if last.is_some() || only.is_some() {
@@ -83,16 +88,18 @@ async fn actors_after(
         }
         next = next_namespace(node, namespace_end).await?;
     }
+
     Ok((rows, next))
 }
 
-/// The beginning of the first namespace that has state or reminders behind a position.
+/// Returns the start of the first namespace after a position that has state or reminders.
 async fn next_namespace(
     node: &NodeContext,
     after: ScanPosition,
 ) -> Result<Option<ActorKey>, Error> {
     let state = node.actors.scan_state(Some(after.clone()), 1).await?.rows;
     let reminders = node.actors.scan_reminders(Some(after), 1).await?.rows;
+
     let first = state
         .into_iter()
         .map(|row| row.actor)
@@ -111,6 +118,7 @@ pub async fn reminders(
     let actor_type = request.actor_type.as_deref();
     let id = request.id.as_deref();
     let only = request.namespace.as_deref();
+
     let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| {
         evaluate_from_start(
             &ActorRows {
@@ -125,6 +133,7 @@ pub async fn reminders(
     let filter = NamespaceRows { only, evaluate_in };
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
+
     // Read one more than `limit`, to find out whether there is another page.
     let FilteredRows { mut rows, more } = walk(&filter, after, bounds(limit + 1), position, read)
         .await
@@ -135,6 +144,7 @@ pub async fn reminders(
     } else {
         more.as_ref().map(encode_position)
     };
+
     let mut dropped = Vec::new();
     if is_first_page {
         let matches_filter = |firing: &DroppedFiring| {
@@ -151,6 +161,7 @@ pub async fn reminders(
             .await
             .map_err(read_failed)?;
     }
+
     Ok(RemindersAnswer {
         reminders: rows.into_iter().map(reminder_line).collect(),
         next,

@@ -23,6 +23,7 @@ pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer,
         names::list(rows, request.namespace.as_deref(), after, limit)
     })
     .await?;
+
     let last = lines.last().filter(|_| lines.len() == limit);
     let next = last.map(|line| encode_cursor(&[&line.namespace, &line.kind, &line.name]));
     Ok(NamesAnswer {
@@ -56,6 +57,7 @@ pub async fn transfer(node: &NodeContext, request: MoveName) -> Result<NameOwner
 
 pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership, ApiError> {
     let (namespace, name) = resolve_name(node, request.namespace, &request.kind, &request.name)?;
+
     // The next user of a group would get the events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
         let filter = TopicFilter {
@@ -75,6 +77,7 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
             return Err(ApiError::new(ApiCode::Conflict, message));
         }
     }
+
     commit(
         node,
         names::free_request(&namespace, &name, clock::wall().as_secs()),
@@ -82,7 +85,7 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
     .await
 }
 
-/// The namespace and the name in a request.
+/// Resolves the namespace and the name that a request refers to.
 fn resolve_name(
     node: &NodeContext,
     namespace: Option<String>,
@@ -114,6 +117,7 @@ fn ownership(
         OwnerReason::Component => "component",
         OwnerReason::FirstUse => "first-use",
     };
+
     NameOwnership {
         namespace,
         kind,
@@ -123,9 +127,11 @@ fn ownership(
     }
 }
 
+/// Sends a change of owners to the registry, and returns the resulting ownership.
 async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<NameOwnership, ApiError> {
     let response = node.registry.handle_request(request).await;
     let text = String::from_utf8_lossy(&response.body).into_owned();
+
     match response.status {
         StatusCode::OK => serde_json::from_str(&text)
             .map(ownership)

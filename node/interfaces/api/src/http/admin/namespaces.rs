@@ -1,4 +1,4 @@
-//! Finds the namespace that a request means. `named` is its parameter `namespace`.
+//! Resolves the namespace of a request. `requested` is its parameter `namespace`.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use callboard_types::bucket::is_bucket_namespace;
 
 use crate::context::NodeContext;
 
-/// The namespace that a request about an actor type means. No such request reaches workflows.
+/// Resolves the namespace of a request about an actor type. Refuses the types that are reserved for
+/// workflows.
 pub fn namespace_for_type(
     node: &NodeContext,
     requested: Option<&str>,
@@ -22,6 +23,7 @@ pub fn namespace_for_type(
             "this actor type is reserved for workflows: use `callboard workflows`",
         ));
     }
+
     let meta = node.actors.meta().borrow().clone();
     let with_type = meta
         .types
@@ -31,8 +33,10 @@ pub fn namespace_for_type(
     choose_namespace(node, requested, with_type.collect())
 }
 
-/// The namespace that the request names. Else that of this node, unless only others have what the
-/// request is about.
+/// Returns the requested namespace, or chooses one.
+///
+/// `candidates` are the namespaces that have the subject of the request. The namespace of this node
+/// is chosen unless only others have it.
 pub fn choose_namespace(
     node: &NodeContext,
     requested: Option<&str>,

@@ -1,7 +1,7 @@
 //! Requests about the cluster itself: its nodes and partitions, and the removal of nodes.
 //!
-//! Each node can answer for the whole cluster. The response names the nodes that are up but did not
-//! answer.
+//! Each node can respond for the whole cluster. The response names the nodes that are up but
+//! unresponsive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,7 @@ use callboard_util::human::rfc3339;
 use super::errors::try_later;
 use crate::context::{NodeContext, NodePhase};
 
-/// How long `ready` tries before it answers 503.
+/// How long `ready` tries before it returns 503.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, ApiError> {
@@ -51,6 +51,7 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         .collect();
     let problems = problems(node, &survey).await;
     let settings = survey.state.settings.as_ref();
+
     Ok(StatusAnswer {
         cluster: survey.state.cluster.map(|id| id.to_string()),
         name: settings.map(|settings| settings.name.clone()),
@@ -104,6 +105,7 @@ async fn problems(node: &NodeContext, survey: &ClusterSurvey) -> Vec<ListedProbl
         since: problem.since.map(rfc3339).unwrap_or_default(),
         count: problem.count,
     };
+
     node.cluster
         .problems(survey)
         .await
@@ -135,6 +137,7 @@ pub async fn nodes(node: &NodeContext, request: ListNodes) -> Result<NodesAnswer
         }
     };
     let (survey, sizes) = futures_util::future::join(node.cluster.survey(), sizes).await;
+
     let summary = survey.summary();
     let lines: Vec<_> = survey
         .nodes()
@@ -142,6 +145,7 @@ pub async fn nodes(node: &NodeContext, request: ListNodes) -> Result<NodesAnswer
         .map(|line| listed_node(&survey, line, &sizes))
         .collect();
     let problems = problems(node, &survey).await;
+
     Ok(NodesAnswer {
         nodes: lines,
         storage_nodes: summary.storage,
@@ -167,6 +171,7 @@ pub async fn partitions(
         .collect();
     let meta = listed_group(&survey, &survey.meta());
     let registry = survey.registry().map(|line| listed_group(&survey, &line));
+
     Ok(PartitionsAnswer {
         partitions: lines,
         meta,
@@ -209,7 +214,8 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
         NodePhase::Draining => return Err(try_later("the node is stopping")),
         NodePhase::Outbound | NodePhase::Ready => {}
     }
-    // With the shared store, this node is a gateway, and the copies of this process belong to the
+
+    // With the shared store, this node is a gateway, and the replicas of this process belong to the
     // store's node.
     let unready = async {
         match &node.shared {
@@ -226,6 +232,7 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
             .groups()
             .current_sync()
     };
+
     match futures_util::future::join(unready, node.actors.prove(READY_TIMEOUT)).await {
         (Some(message), _) => Err(try_later(message)),
         (None, Ok(_)) => Ok(()),
@@ -242,13 +249,16 @@ pub async fn drain(node: &NodeContext, request: DrainNode) -> Result<DepartureAn
     if let Some(other) = request.node.filter(|id| id.as_str() != local_id) {
         return drain_other(node, other.as_str()).await;
     }
+
     give_up_store(node, wait).await?;
     node.cluster.begin_drain().await.map_err(departure_error)?;
     let remaining = node.cluster.wait_until_drained(wait).await;
     Ok(departure_response(&remaining, remaining.is_empty()))
 }
 
-/// Only its own process can give up a shared store, so such a node is refused.
+/// Begins to drain another node.
+///
+/// Refuses a node with a shared store, because only its own process can give up that store.
 async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, ApiError> {
     let survey = node.cluster.survey().await;
     let line = survey
@@ -257,12 +267,14 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
         .find(|line| line.node.to_string() == id);
     let line = line
         .ok_or_else(|| ApiError::new(ApiCode::NotFound, "the cluster has no node with this id"))?;
+
     let is_shared = line.has_shared_store || line.name == SHARED_STORE;
     if is_shared || line.role != StoredRole::Storage || line.state == NodeState::Down {
         let message = "only a storage node that is up and has a store of its own can be drained from \
                    another node";
         return Err(ApiError::new(ApiCode::Conflict, message));
     }
+
     node.cluster
         .begin_remote_drain(line.node)
         .await
@@ -297,6 +309,7 @@ pub async fn leave(node: &NodeContext, request: LeaveCluster) -> Result<Departur
                    a dead one, use remove";
         return Err(ApiError::new(ApiCode::Conflict, message));
     }
+
     give_up_store(node, wait).await?;
     node.cluster
         .begin_leave(node.shutdown().graceful.clone())
@@ -319,6 +332,7 @@ pub async fn remove(node: &NodeContext, request: RemoveNode) -> Result<Departure
         .copied()
         .find(|member| member.to_string() == id);
     let unknown = || ApiError::new(ApiCode::NotFound, "the cluster has no node with this id");
+
     let remaining = node.cluster.remove(dead.ok_or_else(unknown)?, wait).await;
     let remaining = remaining.map_err(|error| {
         if matches!(error, Error::Unregistered) {
@@ -356,6 +370,7 @@ pub async fn set_replicas(
              accept=one-copy",
         ));
     }
+
     replica_count::set(&node.cluster, count)
         .await
         .map_err(|error| match error {
@@ -387,6 +402,7 @@ pub async fn recover(
         cluster.losses().await
     };
     let losses = losses.map_err(recovery_error)?;
+
     let state = cluster.joined.meta.state();
     let recovery_node = |id: &NodeId| {
         let record = state.nodes.get(id);
@@ -400,6 +416,7 @@ pub async fn recover(
         partition: group_label(*group),
         node: recovery_node(id),
     });
+
     Ok(RecoveryAnswer {
         begun: accepted,
         generation: losses.recovery_generation,
@@ -490,7 +507,7 @@ fn node_mention(survey: &ClusterSurvey, node: NodeId) -> NodeMention {
     }
 }
 
-/// A partition is shown as its number.
+/// Returns the label of a group: the number of an actor partition, or else the group's name.
 fn group_label(group: GroupId) -> GroupLabel {
     match group {
         GroupId::Meta => GroupLabel::Name(group_name(group)),
@@ -501,7 +518,8 @@ fn group_label(group: GroupId) -> GroupLabel {
     }
 }
 
-/// The disk with the replicas of a node. With a shared store, that is the disk of the store.
+/// Describes the disk with the replicas of a node. With a shared store, that is the disk of the
+/// store.
 fn listed_disk(
     survey: &ClusterSurvey,
     line: &NodeLine,
@@ -514,6 +532,7 @@ fn listed_disk(
     } else {
         line.node
     };
+
     let sync = survey
         .reports
         .get(&store)
@@ -523,6 +542,7 @@ fn listed_disk(
         .view
         .node(store)
         .is_some_and(|report| report.disk_short);
+
     Some(ListedNodeDisk {
         nearly_full,
         slow: sync >= SLOW_SYNC,
@@ -578,6 +598,7 @@ fn listed_group(survey: &ClusterSurvey, line: &GroupLine) -> ListedGroup {
             applied: replica.applied,
         }
     };
+
     ListedGroup {
         partition: group_label(line.group),
         owner: line.owner.map(|node| node_mention(survey, node)),
@@ -601,6 +622,7 @@ fn listed_move(survey: &ClusterSurvey, line: &MoveLine) -> ListedMove {
             seat: seat_name(*replica_seat).to_owned(),
         }
     };
+
     ListedMove {
         partition: group_label(line.group),
         version: line.version,
@@ -638,6 +660,7 @@ fn transfers(survey: &ClusterSurvey) -> Vec<ListedTransfer> {
             .map(|left| left.as_secs_f64().ceil() as u64),
         restarts: progress.restarts.map_or(0, |(count, _)| count),
     };
+
     survey.transfers().into_iter().map(to_listed).collect()
 }
 

@@ -48,12 +48,13 @@ pub fn invalid_cursor() -> ApiError {
     ApiError::bad_request("after is not a cursor of this listing")
 }
 
-/// The opposite of [`decode_cursor`].
+/// Encodes owned parts as a cursor. This is the inverse of `decode_cursor`.
 pub fn cursor_from_parts<const N: usize>(parts: [String; N]) -> String {
     encode_cursor(&parts.each_ref().map(String::as_str))
 }
 
-/// The cursor for a position. The fourth part says whether it is in a bucket of the state API.
+/// Encodes a scan position as a cursor. The fourth part says whether it is in a bucket of the state
+/// API.
 pub fn encode_position((actor, key): &ScanPosition) -> String {
     let is_in_store = is_bucket_namespace(&actor.namespace) && !actor.is_companion();
     let kind = if is_in_store { "store" } else { "actor" };
@@ -62,6 +63,7 @@ pub fn encode_position((actor, key): &ScanPosition) -> String {
     } else {
         &actor.namespace
     };
+
     encode_cursor(&[
         &*actor.actor_type,
         &*actor.actor_id,
@@ -71,7 +73,7 @@ pub fn encode_position((actor, key): &ScanPosition) -> String {
     ])
 }
 
-/// The opposite of [`encode_position`].
+/// Decodes a cursor that `encode_position` has created.
 pub fn decode_position(after: Option<&str>) -> Result<Option<ScanPosition>, ApiError> {
     let Some([actor_type, id, key, kind, namespace]) = decode_cursor::<5>(after)? else {
         return Ok(None);

@@ -21,7 +21,7 @@ use super::errors::try_later;
 use super::pages::{cursor_from_parts, decode_cursor};
 use crate::context::NodeContext;
 
-/// A page of methods ends with the contract at which it has read this many bytes.
+/// The size limit of a page of methods. The contract that reaches it is the last one of the page.
 const MAX_METHOD_PAGE_BYTES: usize = 1 << 20;
 
 pub async fn services(
@@ -42,6 +42,7 @@ pub async fn services(
         after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
+
     let ListingPage { rows, next } = read_rows(node, |rows| listing.services(rows)).await?;
     let rows = rows.into_iter().map(|row| RegisteredService {
         service: label(row.service),
@@ -50,6 +51,7 @@ pub async fn services(
         registered_by: row.registered_by,
         catalogue_app_id: row.catalogue_app_id,
     });
+
     Ok(ServicesAnswer {
         services: rows.collect(),
         next: next.map(cursor_from_parts),
@@ -74,6 +76,7 @@ pub async fn instances(
         after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
+
     let ListingPage { rows, next } = read_rows(node, |rows| listing.instances(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceInstanceRow {
         service: label(row.service),
@@ -82,6 +85,7 @@ pub async fn instances(
         status: row.status,
         endpoints: row.endpoints,
     });
+
     Ok(InstancesAnswer {
         instances: rows.collect(),
         next: next.map(cursor_from_parts),
@@ -103,6 +107,7 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
         after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
+
     let ListingPage { rows, next } = read_rows(node, |rows| listing.schemas(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceSchemaRow {
         service: label(row.service),
@@ -110,6 +115,7 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
         size: row.size,
         summary: row.summary,
     });
+
     Ok(SchemasAnswer {
         schemas: rows.collect(),
         next: next.map(cursor_from_parts),
@@ -131,6 +137,7 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
         after: decode_cursor(after.as_deref())?,
         limit: limit.0,
     };
+
     let ListingPage { rows, mut next } = read_rows(node, |rows| listing.schemas(rows)).await?;
     let mut methods = Vec::new();
     let mut bytes = 0;
@@ -145,6 +152,7 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
         let LargeRow::Found { value, .. } = row else {
             continue;
         };
+
         methods.extend(method_rows(contract, &value)?);
         bytes += value.len();
         if bytes >= MAX_METHOD_PAGE_BYTES {
@@ -152,6 +160,7 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
             break;
         }
     }
+
     Ok(MethodsAnswer {
         methods,
         next: next.map(cursor_from_parts),
@@ -179,7 +188,7 @@ fn label(service: ServiceIdentity) -> ServiceLabel {
     }
 }
 
-/// `row`: the row with the methods of the contract.
+/// Decodes the methods of a contract from the `row` that stores them.
 fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMethodRow>, ApiError> {
     let methods = SchemaOverview::decode_methods(row).map_err(unreadable_row)?;
     let rows = methods.into_iter().map(|method| CatalogueMethodRow {
@@ -218,7 +227,7 @@ pub async fn set_root_password(
         })
 }
 
-/// What `read` finds in the rows of this node.
+/// Runs `read` on this node's rows of the registry.
 pub async fn read_rows<T>(
     node: &NodeContext,
     read: impl FnOnce(&RowStore) -> Result<T, Failure>,

@@ -31,6 +31,7 @@ pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJs
     let cluster = state.cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = find_existing_data(node).await?.map(str::to_owned);
     let open = restore::mark(&node.registry.rows()).open;
+
     RawJson::from_value(&RestoreTarget {
         cluster,
         data,
@@ -40,6 +41,7 @@ pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJs
     .map_err(unencodable)
 }
 
+/// Begins or resumes a restore: opens its mark, holds the partitions, and raises the revisions.
 pub async fn begin(
     node: &NodeContext,
     _: BeginRestore,
@@ -47,6 +49,7 @@ pub async fn begin(
 ) -> Result<RawJson, ApiError> {
     let request: RestoreRequest = body.parse().map_err(ApiError::bad_request)?;
     let floor = floor_above(request.highest)?;
+
     let mut mark = change_mark(node, MarkChange::Begin(Box::new(request.clone()))).await?;
     let phase = mark.open.as_ref().map(|open| open.phase);
     if phase != Some(RestorePhase::Completing) {
@@ -62,11 +65,13 @@ pub async fn begin(
     if phase == Some(RestorePhase::Checking) {
         mark = check_cluster(node, mark.run, &request).await?;
     }
+
     node.actors
         .raise_revisions(floor)
         .await
         .map_err(try_later)?;
     call_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await?;
+
     RawJson::from_value(&mark).map_err(unencodable)
 }
 
@@ -111,7 +116,7 @@ pub fn check_hold(node: &NodeContext) -> Result<(), ApiError> {
     }
 }
 
-/// Looks at the cluster's data under the hold, so no write can come between this check and the
+/// Checks the cluster's data under the hold, so no write can come between this check and the
 /// first row.
 async fn check_cluster(
     node: &NodeContext,
@@ -122,6 +127,7 @@ async fn check_cluster(
         end(node, MarkChange::Of(run, RunStep::Refuse)).await?;
         return Err(ApiError::bad_request(refusal));
     }
+
     // Older events and cursors would replace events that wait.
     let keeps_topics = request.plan.is_whole() && has_topics(node).await?;
     change_mark(node, MarkChange::Of(run, RunStep::Accept { keeps_topics })).await
@@ -136,6 +142,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
         .map_or(HoldScope::Released, |next| next.plan.scope());
     let releases_topics =
         scope != HoldScope::Whole && mark.open.as_ref().is_some_and(|open| open.plan.is_whole());
+
     if releases_topics {
         node.subscriber.aliases().invalidate_all().await;
     }
@@ -153,6 +160,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
             .await
             .map_err(try_later)?;
     }
+
     change_mark(node, MarkChange::Of(mark.run, RunStep::Close)).await?;
     if let Some(open) = &mark.open {
         let is_complete = open.phase == RestorePhase::Completing;
@@ -161,11 +169,13 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
     Ok(mark)
 }
 
-/// One kind of data that the cluster has. This node has the latest rows of the registry afterwards.
+/// Returns one kind of data that the cluster already has, if any. This node has the latest rows of
+/// the registry afterwards.
 async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
     if !node.registry.catch_up().await {
         return Err(try_later("the registry has no leader that can be reached"));
     }
+
     Ok(if has_topics(node).await? {
         Some("events")
     } else if has_state(node).await? {
@@ -177,7 +187,9 @@ async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, 
     })
 }
 
-/// The rows of shards do not count: an app registers its consumer groups when it starts, also in a
+/// Whether the cluster has any state.
+///
+/// The rows of shards do not count: an app registers its consumer groups when it starts, even in a
 /// new cluster.
 async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
     let mut first = node
@@ -200,10 +212,14 @@ async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
             .rows
             .pop();
     }
+
     Ok(first.is_some())
 }
 
-/// The jobs of cron bindings do not count: a node makes them when it starts, also in a new cluster.
+/// Whether the cluster has any reminders or jobs.
+///
+/// The jobs of cron bindings do not count: a node creates them when it starts, even in a new
+/// cluster.
 async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = None;
     while let Some((actor, name, _)) = node
@@ -254,7 +270,9 @@ async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMa
     serde_json::from_slice(&body).map_err(try_later)
 }
 
-/// A refusal is not 409, because the commands repeat a request that gets 409.
+/// Sends a request to the registry, and returns the body of its response.
+///
+/// A refusal becomes 400 rather than 409, because the commands retry on 409.
 async fn call_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
     let response = Box::pin(node.registry.handle_request(request)).await;
     let text = String::from_utf8_lossy(&response.body);

@@ -35,9 +35,10 @@ use crate::filtered_scan::{
 };
 use crate::http::state::to_embedded_json;
 
-/// The fourth part of a cursor that is among the reminders of a list of lines.
+/// The fourth part of a cursor that points into the reminders of an export.
 const REMINDER_CURSOR: &str = "reminder";
 
+/// Returns one stored value, or a page of lines if the request has a prefix.
 pub async fn state(
     node: &NodeContext,
     request: GetState,
@@ -46,6 +47,7 @@ pub async fn state(
     if let Some(prefix) = request.prefix.as_deref() {
         return state_lines(node, prefix, &request, role).await;
     }
+
     let key = request
         .key
         .as_deref()
@@ -65,18 +67,21 @@ pub async fn state(
             return Err(ApiError::bad_request("type and id go together"));
         }
     };
+
     let meta = node.actors.meta().borrow().clone();
     let only = request.namespace.as_deref();
     let local_namespace = node.actors.namespace();
     if only.is_some_and(callboard_types::is_topic_namespace) {
         return Err(ApiError::bad_request("namespace must not have a NUL"));
     }
+
     let mut namespaces = vec![only.unwrap_or(local_namespace)];
     for (namespace, registered) in meta.types.keys() {
         if only.is_none() && registered == kind && namespace != local_namespace {
             namespaces.push(namespace.as_str());
         }
     }
+
     let mut found_in = Vec::new();
     let mut row = None;
     for namespace in namespaces {
@@ -92,12 +97,14 @@ pub async fn state(
         let Some(value) = node.actors.state(&actor, key).await.map_err(read_failed)? else {
             continue;
         };
+
         found_in.push(namespace);
         row = Some(listing(&apps, &actor, key, &value, None, role));
         if namespace == local_namespace {
             break;
         }
     }
+
     if found_in.len() > 1 {
         let message = format!(
             "the namespaces {} have that key; name one with --namespace",
@@ -131,8 +138,8 @@ async fn state_lines(
             namespace,
             local_app,
         };
-        // No app registers the type of its workflows. `exported` checks whether they are of the app
-        // that the prefix names.
+        // No app registers the type of its workflows. `export_filter` checks whether they belong to
+        // the app that the prefix names.
         let prefix_app = prefix.split('|').next().unwrap_or_default();
         let app_for_type = |kind: &str| {
             if parse_app(namespace, kind).is_some_and(|app| app.starts_with(prefix_app)) {
@@ -157,11 +164,13 @@ async fn state_lines(
         prefix,
         request,
     );
+
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
         .await
         .map_err(read_failed)?;
+
     let mut lines = JsonLines::default();
     for row in &rows {
         let namespace = if row.actor.is_companion() {
@@ -184,6 +193,7 @@ async fn state_lines(
         );
         lines.push(&line).map_err(unencodable)?;
     }
+
     // A full page continues at the cursor of its last line. A page that ended early needs an extra
     // line.
     let reminders = request
@@ -198,8 +208,9 @@ async fn state_lines(
     )
 }
 
-/// An export has all rows of a workflow instance or none. An instance cannot go on without its
-/// reminders.
+/// Extends `filter` so that an export has either all rows of a workflow instance or none.
+///
+/// An instance cannot continue without its reminders.
 fn export_filter(filter: impl RowFilter, prefix: &str, request: &GetState) -> impl RowFilter {
     let has_instance = move |actor: &ActorKey| {
         InstanceKey::from_actor(actor).is_some_and(|key| {
@@ -211,6 +222,7 @@ fn export_filter(filter: impl RowFilter, prefix: &str, request: &GetState) -> im
                     .starts_with(prefix)
         })
     };
+
     ExportedRows {
         filter,
         has_instance: request.reminders.then_some(has_instance),
@@ -252,12 +264,14 @@ async fn reminder_lines(
         prefix,
         request,
     );
+
     let limit = request.limit.0;
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
         .await
         .map_err(read_failed)?;
+
     let meta = node.actors.meta().borrow().clone();
     let mut lines = JsonLines::default();
     let mut count = 0;
@@ -275,6 +289,7 @@ async fn reminder_lines(
         {
             continue;
         }
+
         let cursor = reminder_cursor(&(actor.clone(), name.clone()));
         let record = BackupRecord::Reminder {
             actor,
@@ -286,6 +301,7 @@ async fn reminder_lines(
             .map_err(unencodable)?;
         count += 1;
     }
+
     lines_response(
         lines,
         more.as_ref().map(reminder_cursor).filter(|_| count < limit),
@@ -302,7 +318,8 @@ fn reminder_cursor((actor, name): &ScanPosition) -> String {
     ])
 }
 
-/// `more` is the cursor of the next page, if this one has ended early.
+/// Builds the response for a page of lines. `more` is the cursor of the next page, if this one has
+/// ended early.
 fn lines_response(mut lines: JsonLines, more: Option<String>) -> Result<StateResponse, ApiError> {
     if let Some(cursor) = more {
         lines
@@ -347,6 +364,8 @@ impl<'a> TypeApps<'a> {
     }
 }
 
+/// Describes a stored value.
+///
 /// In place of a secret value, a reader gets `null` and `"hidden":true`.
 fn listing(
     apps: &TypeApps<'_>,
@@ -363,6 +382,7 @@ fn listing(
     if value.get().contains(['\n', '\r']) {
         value = to_embedded_json(value.get().replace(['\n', '\r'], " ").as_bytes());
     }
+
     let bucket = StateBucket::from_storage_key(actor);
     StateListing {
         key: bucket

@@ -70,8 +70,10 @@ impl ScheduleFilter {
         self
     }
 
-    /// A missing parameter means "all". So a change refuses each parameter that it would ignore:
-    /// the caller has meant fewer reminders.
+    /// Validates the filter for a request that fires or deletes.
+    ///
+    /// A missing parameter means "all". So a change refuses each parameter that it would ignore,
+    /// because the caller meant fewer reminders.
     fn for_change(self, app: Option<String>) -> Result<Self, ApiError> {
         if self.actor_type.is_some() && app.is_some() {
             return Err(ApiError::bad_request("give type or app, not both"));
@@ -111,6 +113,7 @@ impl ScheduleFilter {
         if occurrence.is_some() && !dropped {
             return Err(ApiError::bad_request("occurrence needs dropped=true"));
         }
+
         Self {
             namespace,
             actor_type,
@@ -120,12 +123,13 @@ impl ScheduleFilter {
         .for_change(app)
     }
 
-    /// A change is about one type in one namespace.
+    /// Resolves the namespace, because a change applies to one type in one namespace.
     fn in_one_namespace(self, node: &NodeContext) -> Result<Self, ApiError> {
         let actor_type = self
             .actor_type
             .as_deref()
             .ok_or_else(|| ApiError::bad_request("type or app is missing"))?;
+
         let requested = self.namespace.as_deref();
         let namespace = match job::parse_app_id(actor_type) {
             Some(app_id) => {
@@ -138,6 +142,7 @@ impl ScheduleFilter {
             }
             None => namespace_for_type(node, requested, actor_type)?,
         };
+
         Ok(Self {
             namespace: Some(namespace),
             ..self
@@ -158,7 +163,7 @@ impl ScheduleFilter {
             && self.name.as_deref().is_none_or(|only| only == name)
     }
 
-    /// One page of the reminders of a change, ordered by actor and name.
+    /// Reads one page of the reminders of a change, ordered by actor and name.
     async fn page(
         &self,
         node: &NodeContext,
@@ -179,6 +184,7 @@ impl ScheduleFilter {
                 Err(error) => Err(read_failed(error)),
             };
         }
+
         let mut found = find_reminders(node, after, &rows, limit).await?;
         found
             .rows
@@ -187,7 +193,8 @@ impl ScheduleFilter {
     }
 }
 
-/// Lists from the due-time index, so the number of stored reminders does not matter.
+/// Lists the next firings from the due-time index, so the number of stored reminders does not
+/// matter.
 pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<SchedulePage, ApiError> {
     let ListFirings {
         namespace,
@@ -205,6 +212,7 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
         name,
     }
     .with_app(app);
+
     let after = decode_time_cursor(after.as_deref())?;
     let is_filtered =
         filter.namespace.is_some() || filter.actor_type.is_some() || filter.id.is_some();
@@ -218,12 +226,14 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
         .scan_due(after, visited)
         .await
         .map_err(read_failed)?;
+
     let mut page = SchedulePage::default();
     for (index, row) in rows.iter().enumerate() {
         let (actor, name, reminder) = row;
         if filter.matches(actor, name) {
             page.rows.push(schedule_line(node, actor, name, reminder));
         }
+
         let is_last = index + 1 == rows.len();
         if is_last || page.rows.len() == limit {
             page.next = (more || !is_last).then(|| encode_time_cursor(&due_cursor(row)));
@@ -251,6 +261,7 @@ pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage,
         only: request.namespace.as_deref(),
         evaluate_in,
     };
+
     let FilteredRows { rows, more } =
         find_reminders(node, request.after.as_deref(), &filter, request.limit.0).await?;
     let rows = rows
@@ -263,7 +274,7 @@ pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage,
     })
 }
 
-/// The types of all jobs begin with the same text, so they follow each other.
+/// Matches the rows of all jobs. Their types begin with the same text, so they are adjacent.
 fn evaluate_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
     let first = job::actor_type_for("");
     match job::parse_app_id(&actor.actor_type) {
@@ -296,6 +307,7 @@ pub async fn dropped(
         name,
     }
     .with_app(app);
+
     let (rows, next) = dropped_page(node, after.as_deref(), &filter, occurrence, limit.0).await?;
     Ok(DroppedPage {
         rows: rows.iter().map(dropped_line).collect(),
@@ -314,6 +326,7 @@ pub async fn delete(
     Box::pin(delete_rows(node, WriteSource::Node, &rows))
         .await
         .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
+
     Ok(ScheduleChanges {
         done: rows.len() as u64,
         failed: Vec::new(),
@@ -324,12 +337,14 @@ pub async fn delete(
 pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<ScheduleChanges, ApiError> {
     let filter = ScheduleFilter::for_firing(&request)?.in_one_namespace(node)?;
     let after = request.after.as_deref();
+
     let (outcomes, next) = if request.dropped {
         let (rows, next) =
             dropped_page(node, after, &filter, request.occurrence, FIRE_BATCH_SIZE).await?;
         if rows.is_empty() && filter.name.is_some() && after.is_none() {
             return Err(not_found());
         }
+
         let mut firings = Vec::new();
         for firing in rows {
             firings.push(fire_again(node, firing));
@@ -351,6 +366,7 @@ pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<Schedule
         }
         (join_all(firings).await, more.as_ref().map(encode_position))
     };
+
     let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
     Ok(ScheduleChanges {
         done,
@@ -359,8 +375,8 @@ pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<Schedule
     })
 }
 
-/// Fires with the data that the firing had. If that was not kept, the same version of the reminder
-/// may still have it.
+/// Repeats a dropped firing with its original data. If that was not kept, the same version of the
+/// reminder may still have it.
 async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), String> {
     let DroppedFiring {
         actor,
@@ -384,6 +400,7 @@ async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), Str
             Err(error) => return Err(format!("{}: {error}", describe(&actor, &name))),
         },
     };
+
     let step = Some(FiringStep {
         due,
         number: occurrence,
@@ -410,6 +427,7 @@ async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String>
     if response.status().is_success() {
         return Ok(());
     }
+
     let text: String = String::from_utf8_lossy(response.body())
         .chars()
         .take(MAX_REASON_CHARS)
@@ -420,7 +438,7 @@ async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String>
     ))
 }
 
-/// One page of reminders, ordered by actor and name.
+/// Reads one page of reminders, ordered by actor and name.
 async fn find_reminders(
     node: &NodeContext,
     after: Option<&str>,
@@ -440,7 +458,7 @@ async fn find_reminders(
     .map_err(read_failed)
 }
 
-/// One page of dropped firings, the latest first, and the cursor of the next page.
+/// Returns one page of dropped firings, the latest first, and the cursor of the next page.
 async fn dropped_page(
     node: &NodeContext,
     after: Option<&str>,
@@ -462,10 +480,12 @@ async fn dropped_page(
         .scan_dropped(matches_filter, limit + 1)
         .await
         .map_err(read_failed)?;
+
     // A reminder that was registered again may have dropped a firing of the same number before.
     let is_single_firing = occurrence.is_some() && filter.id.is_some() && filter.name.is_some();
     let more = rows.len() > limit && !is_single_firing;
     rows.truncate(if is_single_firing { 1 } else { limit });
+
     let last = rows.last().filter(|_| more);
     let last = last.map(|last| DueCursor {
         due: last.dropped_at,
@@ -475,7 +495,7 @@ async fn dropped_page(
     Ok((rows, last.as_ref().map(encode_time_cursor)))
 }
 
-/// The cursor of a list that is ordered by a time, then by actor and name.
+/// Encodes the cursor of a list that is ordered by a time, then by actor and name.
 fn encode_time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
     let micros = due.as_micros().to_string();
     encode_cursor(&[
@@ -499,7 +519,7 @@ fn decode_time_cursor(after: Option<&str>) -> Result<Option<DueCursor>, ApiError
     }))
 }
 
-/// A reminder or job without its data, which a reader's token does not show.
+/// Describes a reminder or job without its data, which a reader must not see.
 pub fn schedule_line(
     node: &NodeContext,
     actor: &ActorKey,

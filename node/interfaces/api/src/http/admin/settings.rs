@@ -1,8 +1,8 @@
 //! The items of Dapr's configuration stores, for operators.
 //!
-//! Items are rows of the built-in store, so each node can read and write them. It asks the other
-//! nodes which stores there are. Only a node with the Component has the key of an encrypted store,
-//! and it opens that only for operators.
+//! Items are rows of the built-in store, so each node can read and write them. It queries the other
+//! nodes for their stores. Only a node with the Component has the key of an encrypted store, and it
+//! decrypts items only for operators.
 //!
 //! The history of an item is one row in a second bucket of its store. It has the changes that were
 //! made here. A value that an app has written over the state API enters the history when an
@@ -38,10 +38,11 @@ use crate::configuration_stores::{DefinedStore, DefinedStoresQuery};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::common_error;
 
-/// The most texts in the history of one item, and their most bytes.
+/// The maximum number of versions in the history of one item.
 const MAX_HISTORY_VERSIONS: usize = 100;
+/// The maximum total size of the values in the history of one item.
 const MAX_HISTORY_BYTES: usize = 512 << 10;
-/// How often a history is written if another change comes between its read and its write.
+/// The maximum number of attempts to write a history that is changed concurrently.
 const MAX_ATTEMPTS: usize = 5;
 /// How many stores are read for one page.
 const MAX_STORES_PER_PAGE: usize = 20;
@@ -49,8 +50,8 @@ const MAX_STORES_PER_PAGE: usize = 20;
 /// A configuration store, as this node and this caller can use it.
 struct ItemStore {
     defined: DefinedStore,
-    /// The Component with the key of an encrypted store. `None`: it has no key, or the key is not
-    /// for this request.
+    /// The Component with the key of an encrypted store. `None` if there is no key, or this request
+    /// may not use it.
     key_component: Option<Arc<StateComponent>>,
 }
 
@@ -63,14 +64,15 @@ impl ItemStore {
             .configurations
             .iter()
             .find(|component| component.name == defined.name && component.encryption.is_some());
+
         Self {
             key_component: component.filter(|_| may_decrypt).cloned(),
             defined,
         }
     }
 
-    /// The store of a request about one item. It need not be defined yet: items may be set before
-    /// their app starts.
+    /// Resolves the store of a request about one item. It need not be defined yet: items may be set
+    /// before their app starts.
     async fn resolve(
         node: &NodeContext,
         namespace: Option<&str>,
@@ -94,6 +96,7 @@ impl ItemStore {
                 )));
             }
         };
+
         let namespace = choose_namespace(
             node,
             namespace,
@@ -105,6 +108,7 @@ impl ItemStore {
         let is_encrypted = stores
             .iter()
             .any(|store| store.namespace == namespace && store.is_encrypted);
+
         let store = Self::new(
             node,
             DefinedStore {
@@ -123,6 +127,7 @@ impl ItemStore {
         Ok(store)
     }
 
+    /// Whether the store is encrypted with a key that this request cannot use.
     fn is_locked(&self) -> bool {
         self.defined.is_encrypted && self.key_component.is_none()
     }
@@ -149,7 +154,7 @@ impl ItemStore {
         }
     }
 
-    /// `None`: this request cannot decrypt the value.
+    /// Returns the plaintext of a value, or `None` if this request cannot decrypt it.
     fn open(&self, stored: &StateValue) -> Option<Bytes> {
         match self
             .key_component
@@ -161,7 +166,8 @@ impl ItemStore {
         }
     }
 
-    /// The text that apps get: a JSON string without its quotes, and anything else as it is.
+    /// Returns the text that apps get: a JSON string without its quotes, and anything else as it
+    /// is.
     fn text(&self, stored: &StateValue) -> Option<String> {
         let plain = self.open(stored)?;
         Some(
@@ -192,7 +198,7 @@ impl ItemStore {
             .and_then(|stored| self.text(&stored)))
     }
 
-    /// The recorded versions of an item, and the revision of their row.
+    /// Reads the recorded versions of an item, and the revision of their row.
     async fn read_history(
         &self,
         node: &NodeContext,
@@ -225,6 +231,7 @@ impl ItemStore {
         };
         let written = Box::pin(node.actors.write(&self.bucket(""), vec![op], now)).await;
         written.map_err(|error| common_error(&error).unwrap_or_else(|| read_failed(error)))?;
+
         let version = SettingVersion {
             value,
             at: Some(rfc3339(now)),
@@ -235,6 +242,7 @@ impl ItemStore {
         Ok(())
     }
 
+    /// Adds `version` to the history of an item, retrying if the history changes concurrently.
     async fn record(
         &self,
         node: &NodeContext,
@@ -248,6 +256,7 @@ impl ItemStore {
             let (recorded, revision) = self.read_history(node, key).await?;
             let versions = with_version(with_current(recorded, previous.clone()), version.clone());
             let value = self.seal(serde_json::to_vec(&versions).unwrap_or_default());
+
             let ops = vec![
                 ActorOp::Expect {
                     key: key.to_owned(),
@@ -304,9 +313,11 @@ pub async fn items(
             .defined,
         );
     }
+
     if let Some([namespace, name, _]) = &after {
         stores.retain(|store| (&store.namespace, &store.name) >= (namespace, name));
     }
+
     let mut page = SettingPage::default();
     for (visited, defined) in stores.into_iter().enumerate() {
         let cursor_for = |key: &str| {
@@ -320,6 +331,7 @@ pub async fn items(
             page.next = cursor_for("");
             break;
         }
+
         let store = ItemStore::new(node, defined.clone(), role);
         let bucket = store.bucket("");
         if let Some(key) = request.key.as_deref() {
@@ -328,6 +340,7 @@ pub async fn items(
                 .extend(found.map(|stored| store.line(key, &stored)));
             continue;
         }
+
         let store_cursor = after
             .as_ref()
             .filter(|after| after[0] == defined.namespace && after[1] == defined.name);
@@ -337,6 +350,7 @@ pub async fn items(
             .state_page(&bucket, after_key)
             .await
             .map_err(read_failed)?;
+
         let capacity = limit - page.items.len();
         let more = more || rows.len() > capacity;
         rows.truncate(capacity);
@@ -349,6 +363,7 @@ pub async fn items(
             break;
         }
     }
+
     Ok(page)
 }
 
@@ -365,6 +380,7 @@ pub async fn history(
         role,
     )
     .await?;
+
     let (recorded, _) = store.read_history(node, key).await.map_err(read_failed)?;
     let versions = with_current(
         recorded,
@@ -383,6 +399,7 @@ pub async fn set(node: &NodeContext, request: SetSetting, text: String) -> Resul
     if key.contains("||") {
         return Err(ApiError::bad_request("a key must not contain ||"));
     }
+
     let store = ItemStore::resolve(
         node,
         request.namespace.as_deref(),
@@ -405,8 +422,8 @@ pub async fn delete(node: &NodeContext, request: DeleteSetting) -> Result<(), Ap
     store.change(node, key, None).await
 }
 
-/// The stores of running nodes that the request selects, in order. A store is encrypted if one node
-/// says so.
+/// Returns the stores of running nodes that the request selects, in order. A store is encrypted if
+/// one node says so.
 async fn defined_stores(
     node: &NodeContext,
     namespace: Option<&str>,
@@ -423,6 +440,8 @@ async fn defined_stores(
         namespace.is_none_or(|only| only == store.namespace)
             && name.is_none_or(|only| only == store.name)
     });
+
+    // Encrypted definitions sort first, so they survive the deduplication.
     stores.sort_by(|a, b| {
         (&a.namespace, &a.name, !a.is_encrypted).cmp(&(&b.namespace, &b.name, !b.is_encrypted))
     });
@@ -439,7 +458,7 @@ fn truncate_value(line: SettingLine) -> SettingLine {
     }
 }
 
-/// The history with the present value, if an app has changed that since the last record.
+/// Adds the current value to the history, if an app has changed it since the last record.
 fn with_current(versions: Vec<SettingVersion>, current: Option<String>) -> Vec<SettingVersion> {
     let is_recorded = versions.first().and_then(|last| last.value.as_ref()) == current.as_ref();
     if is_recorded {
@@ -455,9 +474,10 @@ fn with_current(versions: Vec<SettingVersion>, current: Option<String>) -> Vec<S
     }
 }
 
-/// The history with one more version, and without the oldest ones that are then too many.
+/// Adds a version to the history, and drops the oldest ones that exceed the limits.
 fn with_version(mut versions: Vec<SettingVersion>, latest: SettingVersion) -> Vec<SettingVersion> {
     versions.insert(0, latest);
+
     let mut bytes = 0;
     let retained = versions
         .iter()

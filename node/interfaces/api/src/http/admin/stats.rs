@@ -1,4 +1,5 @@
-//! Statistics, last turns, and slow and failed calls: asks all nodes, and joins their responses.
+//! Statistics, last turns, and slow and failed calls: queries all nodes, and merges their
+//! responses.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,9 +28,9 @@ use crate::statistics::{
 
 /// How many rows a list of statistics has at most.
 const MAX_ROWS: usize = 500;
-/// How many traces deep a waterfall follows calls that have a trace of their own, and how many
-/// steps it has at most.
+/// The maximum depth to which a waterfall follows calls that have their own trace.
 const MAX_LINK_DEPTH: usize = 4;
+/// The maximum number of steps in a waterfall.
 const MAX_STEPS: usize = 1_000;
 
 pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats, ApiError> {
@@ -42,12 +43,14 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
     let gathered = queries
         .query_all(&CallCountsQuery { filter, seconds })
         .await;
+
     let mut sums = StatsSums::default();
     for (id, counts) in &gathered.responses {
         sums.add(queries.process_node(*id), counts, |name| {
             serving_app(node, name)
         });
     }
+
     let stats = sums.into_stats(clock::wall(), |id| queries.name(id));
     Ok(ClusterStats {
         seconds,
@@ -56,7 +59,7 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
     })
 }
 
-/// The namespace and the id of the app that has served the calls.
+/// Returns the namespace and the id of the app that has served the calls.
 fn serving_app(node: &NodeContext, name: &SeriesName<String>) -> (String, String) {
     let view = node.cluster.gossip.view().borrow().clone();
     let (namespace, callee) = (name.namespace.clone(), name.callee.clone());
@@ -91,7 +94,8 @@ fn serving_app(node: &NodeContext, name: &SeriesName<String>) -> (String, String
     }
 }
 
-/// Calls of several nodes. Each node has counted for a time of its own, so their rates are added.
+/// The sum of the calls of several nodes. Each node counts over its own period, so their rates are
+/// added.
 #[derive(Clone, Default)]
 struct CallSum {
     counts: CallCounts,
@@ -126,7 +130,7 @@ type EdgeNames = ([String; 3], Option<String>, Option<String>);
 #[derive(Default)]
 struct StatsSums {
     total: CallSum,
-    /// The latest slot first.
+    /// The sum for each time slot, the latest first.
     history: [CallSum; SLOTS],
     nodes: BTreeMap<NodeId, CallSum>,
     apps: BTreeMap<[String; 2], CallSum>,
@@ -146,11 +150,13 @@ impl StatsSums {
         for (sum, (counts, seconds)) in self.history.iter_mut().zip(&report.history) {
             sum.add(counts, *seconds);
         }
+
         let node_sum = self.nodes.entry(node).or_default();
         for (name, counts) in &report.series {
             let (namespace, app) = resolve_app(name);
             let actor_type = (name.kind == CalleeKind::Actor).then(|| name.callee.clone());
             let add = |sum: &mut CallSum| sum.add(counts, report.seconds);
+
             add(&mut self.total);
             add(&mut *node_sum);
             if !app.is_empty() {
@@ -251,7 +257,7 @@ impl StatsSums {
     }
 }
 
-/// The rows with the most calls.
+/// Returns the rows with the most calls.
 fn top_rows<K, R>(sums: BTreeMap<K, CallSum>, row: impl Fn(K, CallFigures) -> R) -> Vec<R> {
     let mut all: Vec<_> = sums
         .into_iter()
@@ -278,6 +284,7 @@ pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, 
         id,
     };
     let gathered = node.cluster.queries.query_all(&query).await;
+
     let mut turns: Vec<ReportedTurn> = gathered.responses.into_values().flatten().collect();
     turns.sort_by_key(|turn| Reverse(turn.arrived));
     let turns = turns
@@ -291,7 +298,7 @@ pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, 
     })
 }
 
-/// This node's namespace, and the others in which the type is registered.
+/// Returns this node's namespace, and the others in which the type is registered.
 fn namespaces_for_type(node: &NodeContext, actor_type: &str) -> Vec<String> {
     let (meta, local) = (node.cluster.joined.meta.state(), node.actors.namespace());
     let others = meta
@@ -326,6 +333,7 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
         namespace: request.namespace,
         actor_type: request.actor_type,
     };
+
     let gathered = node
         .cluster
         .queries
@@ -340,6 +348,7 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
                 .map(|call| (id, call)),
         );
     }
+
     // Several calls of one trace may be listed. The longest one has made the others.
     calls.sort_by_key(|(_, call)| {
         (
@@ -372,11 +381,14 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
     })
 }
 
+/// Collects the steps of a trace and its linked traces from all nodes, and arranges them as a
+/// waterfall.
 pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfall, ApiError> {
     let trace = u128::from_str_radix(&request.trace, 16)
         .map_err(|_| ApiError::bad_request("a trace has 32 hexadecimal digits"))?;
     let (mut steps, mut silent, mut truncated) = (Vec::<NodeStep>::new(), BTreeSet::new(), false);
     let (mut traces, mut queried) = (vec![trace], BTreeSet::from([trace]));
+
     for _ in 0..MAX_LINK_DEPTH {
         let query = TraceStepsQuery {
             traces: std::mem::take(&mut traces),
@@ -394,11 +406,13 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
                 steps.push((id, step));
             }
         }
+
         truncated |= traces.len() > MAX_QUERY_ITEMS;
         if traces.is_empty() || steps.len() > MAX_STEPS {
             break;
         }
     }
+
     truncated |= !traces.is_empty() || steps.len() > MAX_STEPS;
     steps.truncate(MAX_STEPS);
     remove_originals(&mut steps);
@@ -408,6 +422,7 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
             "no node has a step of that trace any more",
         ));
     };
+
     let bar = |(at, depth): (usize, usize)| {
         let (id, step) = &steps[at];
         WaterfallStep {
@@ -440,7 +455,9 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
     })
 }
 
-/// A call with a trace of its own is in that trace, and as a copy in that of its turn. Only the
+/// Removes the steps that also appear as a linked copy.
+///
+/// A call with its own trace is in that trace, and as a copy in the trace of its turn. Only the
 /// copy is drawn.
 fn remove_originals(steps: &mut Vec<NodeStep>) {
     let copy = |(_, step): &NodeStep| Some((step.link?.trace, step.span, step.kind.name()));

@@ -38,11 +38,11 @@ use crate::operations::actors::transaction::parse_etag;
 use crate::operations::actors::{ActorCall, invoke};
 use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
 
-/// How many reminders of an actor are shown, and how many if their data is too large for one
-/// answer.
+/// The maximum number of reminders listed for an actor.
 const MAX_REMINDERS: usize = 100;
+/// The number of reminders listed if their data is too large for one response.
 const MAX_LARGE_REMINDERS: usize = 2;
-/// An owner refuses a change while a turn runs. The change is tried this often, with this pause.
+/// The maximum number of attempts of a change, which the owner refuses while a turn runs.
 const MAX_ATTEMPTS: usize = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// The app id that an actor sees as its caller.
@@ -55,6 +55,7 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
         &request.actor_type,
         &request.id,
     )?;
+
     let limit = request.limit.0;
     let after = decode_cursor::<1>(request.after.as_deref())?;
     let after = after.as_ref().map(|[key]| key.as_str());
@@ -65,6 +66,7 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
         .map_err(read_failed)?;
     let more = more || rows.len() > limit;
     rows.truncate(limit);
+
     let (reminders, max_reminders) = match node.actors.reminders(&actor, MAX_REMINDERS + 1).await {
         Err(Error::Owner(OwnerError::TooLarge(_))) => (
             node.actors.reminders(&actor, MAX_LARGE_REMINDERS + 1).await,
@@ -73,6 +75,7 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
         found => (found, MAX_REMINDERS),
     };
     let reminders = reminders.map_err(read_failed)?;
+
     Ok(StoredActor {
         namespace: actor.namespace.to_string(),
         actor_type: actor.actor_type.to_string(),
@@ -91,6 +94,8 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
     })
 }
 
+/// Calls a method of an actor.
+///
 /// The app's response is sent as text inside JSON. Otherwise a browser could take it for a page of
 /// the node.
 pub async fn call(
@@ -106,6 +111,7 @@ pub async fn call(
         &request.id,
     )?;
     let method = method::normalize(&request.method).map_err(ApiError::bad_request)?;
+
     // The router would wait for a host of a misspelled type.
     let has_host = !node
         .cluster
@@ -120,7 +126,9 @@ pub async fn call(
             format!("no app hosts the actor type {}", actor.actor_type),
         ));
     }
-    // The other headers have the operator's credentials, which the app must not get.
+
+    // Forward only the idempotency key. The other headers have the operator's credentials, which
+    // the app must not get.
     let mut headers = HeaderMap::new();
     for name in KEY_HEADERS {
         for value in request_headers.get_all(&name) {
@@ -133,6 +141,7 @@ pub async fn call(
     if !body.is_empty() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
+
     let started_at = clock::monotonic();
     let call = ActorCall {
         caller: CALLER,
@@ -155,6 +164,7 @@ pub async fn call(
         .saturating_since(started_at)
         .as_secs_f64()
         * 1e3;
+
     let (body, is_partial) = preview(response.body());
     Ok(MethodAnswer {
         status: response.status().as_u16(),
@@ -180,12 +190,14 @@ pub async fn set_value(
         |error: InvalidBody| ApiError::bad_request(format_args!("the value is not JSON: {error}"));
     let value =
         Bytes::from(compact(body.parse::<&RawValue>().map_err(not_json)?.get()).into_owned());
+
     let expires_at = node
         .actors
         .state(&actor, key)
         .await
         .map_err(read_failed)?
         .and_then(|old| old.expires_at);
+
     edit(
         node,
         request.etag.as_deref(),
@@ -213,6 +225,7 @@ pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Resu
         .await
         .map_err(read_failed)?
         .ok_or_else(no_state)?;
+
     edit(
         node,
         request.etag.as_deref(),
@@ -235,6 +248,7 @@ pub async fn delete(node: &NodeContext, request: DeleteActor) -> Result<(), ApiE
     retry_between_turns(DELETE_ACTOR, || node.actors.delete(&actor)).await
 }
 
+/// Applies `change` to one key between two turns, on condition of `etag` if there is one.
 async fn edit(
     node: &NodeContext,
     etag: Option<&str>,
@@ -251,6 +265,7 @@ async fn edit(
         });
     }
     ops.push(change);
+
     retry_between_turns(SAVE_STATE, || node.actors.edit(actor, ops.clone())).await
 }
 
@@ -273,6 +288,7 @@ async fn retry_between_turns<F: Future<Output = Result<(), Error>>>(
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
+
     Err(ApiError::new(
         ApiCode::Conflict,
         "the actor is busy with calls, so nothing was changed: try again",
@@ -287,6 +303,7 @@ fn resolve_actor(
 ) -> Result<ActorKey, ApiError> {
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     names::check_id(id).map_err(ApiError::bad_request)?;
+
     let actor = ActorKey::new(
         namespace_for_type(node, namespace, actor_type)?,
         actor_type,

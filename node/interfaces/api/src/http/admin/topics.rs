@@ -1,4 +1,4 @@
-//! Pub/sub for operators: finds the topic, and asks the broker.
+//! Pub/sub for operators: finds the topic, and calls the broker.
 
 use callboard_actors::Error;
 use callboard_admin::requests::{
@@ -38,6 +38,7 @@ pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage
     if request.delayed {
         return delayed(node, request).await;
     }
+
     let after = request
         .after
         .map(|text| parse_address("after", &text))
@@ -50,6 +51,7 @@ pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage
         None,
     )
     .await?;
+
     node.broker
         .events(&topic, None, after, request.limit.0)
         .await
@@ -70,6 +72,7 @@ async fn delayed(node: &NodeContext, request: ListEvents) -> Result<EventPage, A
         None,
     )
     .await?;
+
     node.broker
         .delayed_events(&topic, after, request.limit.0)
         .await
@@ -89,6 +92,7 @@ pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage
         Some(&request.group),
     )
     .await?;
+
     node.broker
         .events(&topic, Some(&request.group), after, request.limit.0)
         .await
@@ -112,6 +116,7 @@ pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent
             .map_err(read_failed)?
             .ok_or_else(no_event);
     }
+
     let event = parse_address("event", &request.event)?;
     let group = request.group.as_deref();
     let topic = resolve_topic(
@@ -122,6 +127,7 @@ pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent
         group,
     )
     .await?;
+
     node.broker
         .event(&topic, group, event)
         .await
@@ -145,6 +151,7 @@ pub async fn redeliver(
         Some(&request.group),
     )
     .await?;
+
     let changed = change(
         node,
         &topic,
@@ -177,6 +184,7 @@ pub async fn send_back(
         None,
     )
     .await?;
+
     let changed = change(
         node,
         &topic,
@@ -189,6 +197,8 @@ pub async fn send_back(
     let Some(event) = event.filter(|_| changed.done == 0) else {
         return Ok(changed);
     };
+
+    // The requested event was not sent back, so find out why.
     let found = node
         .broker
         .event(&topic, None, event)
@@ -229,6 +239,7 @@ pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<Seek
         Some(&request.group),
     )
     .await?;
+
     let seek = GroupSeek {
         group: request.group,
         to,
@@ -250,6 +261,7 @@ pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<Topic
         Some(&request.group),
     )
     .await?;
+
     let changed = change(
         node,
         &topic,
@@ -290,6 +302,7 @@ pub async fn remove_group(
         Some(&request.group),
     )
     .await?;
+
     change(
         node,
         &topic,
@@ -301,8 +314,10 @@ pub async fn remove_group(
     Ok(())
 }
 
-/// The topic that a request names. It must exist, and have the request's `group`: a misspelled name
-/// is an error, and not an empty answer.
+/// Resolves the topic that a request names.
+///
+/// The topic must exist and have the request's `group`, so that a misspelled name yields an error
+/// rather than an empty response.
 async fn resolve_topic(
     node: &NodeContext,
     namespace: Option<String>,
@@ -317,6 +332,7 @@ async fn resolve_topic(
         pattern: None,
     };
     let TopicList { topics, .. } = node.broker.topics(filter).await.map_err(read_failed)?;
+
     let namespace = choose_namespace(
         node,
         namespace.as_deref(),
@@ -328,6 +344,7 @@ async fn resolve_topic(
             format!("the component {pubsub} has no topic {name}"),
         ));
     };
+
     if let Some(group) = group
         && !line.groups.iter().any(|entry| entry.group == group)
     {
@@ -336,6 +353,7 @@ async fn resolve_topic(
             format!("the topic {name} has no consumer group {group}"),
         ));
     }
+
     Ok(TopicKey::new(namespace, line.pubsub.as_str(), name))
 }
 

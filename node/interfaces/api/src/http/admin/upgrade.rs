@@ -24,6 +24,7 @@ pub async fn finish(node: &NodeContext, _: FinishUpgrade) -> Result<UpgradeProgr
             };
             ApiError::new(code, error.to_string())
         })?;
+
     Ok(upgrade_progress(node, &survey))
 }
 

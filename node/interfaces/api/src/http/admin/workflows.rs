@@ -37,6 +37,7 @@ const MAX_CONCURRENT: usize = 16;
 pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<WorkflowPage, ApiError> {
     let statuses = Vec::from_iter(request.status);
     let SearchPage { items, next } = search(node, request, statuses).await?;
+
     let line = |found: FoundInstance| async move {
         timeline::found_line(&found, node.workflows.get(&found.key, Payloads::With).await)
     };
@@ -45,12 +46,14 @@ pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<Workflow
         .buffered(MAX_CONCURRENT)
         .collect()
         .await;
+
     Ok(WorkflowPage {
         instances: lines.into_iter().flatten().collect(),
         next,
     })
 }
 
+/// Purges one page of the instances that match the request.
 pub async fn purge_all(
     node: &NodeContext,
     request: PurgeWorkflows,
@@ -78,6 +81,7 @@ pub async fn purge_all(
             .filter(|status| status.has_ended())
             .collect(),
     };
+
     let limit = PageLimit::default();
     let filter = ListWorkflows {
         namespace,
@@ -91,6 +95,7 @@ pub async fn purge_all(
         after,
     };
     let SearchPage { items, next } = search(node, filter, statuses).await?;
+
     let insistence = if force {
         Insistence::Forced
     } else {
@@ -108,6 +113,7 @@ pub async fn purge_all(
                 .await,
         )
     };
+
     let mut page = PurgedWorkflows {
         next,
         ..PurgedWorkflows::default()
@@ -140,6 +146,7 @@ pub async fn details(
         .map_or(Ok(0), |text| text.parse())
         .map_err(|_| invalid_cursor())?;
     let description = node.workflows.describe(&key).await.map_err(api_error)?;
+
     let workers = node.workflows.workers().directory().borrow().clone();
     let absence = |app: &str, since| {
         let absent_since = workers.absent_since(&key.namespace, app).unwrap_or(since);
@@ -147,6 +154,7 @@ pub async fn details(
     };
     let limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
     let sentence = waiting::sentence(&key.app, &description.waits, absence, limit, clock::wall());
+
     Ok(WorkflowDetails {
         is_blocked: sentence
             .as_ref()
@@ -172,6 +180,7 @@ pub async fn run(
         .at
         .map(|text| times::parse_future("at", &text, clock::wall()))
         .transpose()?;
+
     let start = CreateInstanceRequest {
         name: request.name,
         input: json_payload(input)?,
@@ -252,6 +261,7 @@ pub async fn rerun(
         None => timeline::first_step(&node.workflows.history(&key).await.map_err(api_error)?)
             .unwrap_or_default(),
     };
+
     let rerun = RerunWorkflowFromEventRequest {
         event_id,
         new_instance_id: request.new_id,
@@ -280,7 +290,8 @@ pub async fn purge(node: &NodeContext, request: PurgeWorkflow) -> Result<(), Api
         .map_err(api_error)
 }
 
-/// `statuses` replaces the status of the filter. If it is empty, all match.
+/// Finds one page of instances. `statuses` replaces the status of the filter. If it is empty, all
+/// match.
 async fn search(
     node: &NodeContext,
     filter: ListWorkflows,
@@ -312,6 +323,7 @@ async fn search(
         cursor: filter.after,
         id_prefix: filter.id_prefix.unwrap_or_default(),
     };
+
     node.workflows
         .search()
         .find(&query)
@@ -337,7 +349,7 @@ fn instance_key(
     Ok(key)
 }
 
-/// An ended instance ignores events. An operator must learn that.
+/// Fails if the instance has ended, because it would silently ignore the operator's request.
 async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), ApiError> {
     let state = node
         .workflows
@@ -356,7 +368,9 @@ async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), Ap
     }
 }
 
-/// An SDK fails the whole instance if a payload is no JSON, so a typing error stops here.
+/// Checks that a body is JSON, and returns `None` if it is blank.
+///
+/// An SDK fails the whole instance if a payload is not JSON, so a typo is refused here.
 fn json_payload(body: String) -> Result<Option<String>, ApiError> {
     let Some(text) = non_blank(body) else {
         return Ok(None);

@@ -13,8 +13,8 @@ use tokio::sync::{Notify, watch};
 
 use super::*;
 
-/// Answers with the headers of the request. `/wait` waits first; the response of `/shout` has its own
-/// trace header, and that of `/stream` has no length.
+/// Answers with the headers of the request. `/wait` waits first; the response of `/shout` has its
+/// own trace header, and that of `/stream` has no length.
 #[derive(Clone)]
 struct Mirror {
     middleware: Arc<ApiMiddleware>,
@@ -110,7 +110,8 @@ impl MiddlewareRig {
         }
     }
 
-    /// Does not use an HTTP client, because the tests check the head of the response as it was sent.
+    /// Does not use an HTTP client, because the tests check the head of the response as it was
+    /// sent.
     async fn open(&self, head: &str) -> TcpStream {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         let request = format!(

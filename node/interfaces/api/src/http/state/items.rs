@@ -68,6 +68,7 @@ pub fn parse_transaction(body: &[u8]) -> Result<StateTransaction, Error> {
             request,
         })
     };
+
     let operations = fields
         .objects("operations")?
         .into_iter()
@@ -86,6 +87,7 @@ fn parse_item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
             chosen.string("consistency")?.as_deref(),
         )
     };
+
     Ok(StateItem {
         key: fields.string("key")?.unwrap_or_default(),
         // A missing value is stored as null.
@@ -113,6 +115,7 @@ pub fn parse_options(
             });
         }
     };
+
     let consistency = match consistency.unwrap_or_default() {
         "" => StateConsistency::ConsistencyUnspecified,
         "eventual" => StateConsistency::ConsistencyEventual,
@@ -124,6 +127,7 @@ pub fn parse_options(
             });
         }
     };
+
     Ok(StateOptions {
         concurrency: concurrency.into(),
         consistency: consistency.into(),
@@ -139,6 +143,7 @@ fn parse_metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
     let Some(text) = fields.non_null("metadata") else {
         return Ok(RequestMetadata::new());
     };
+
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| invalid())?;
     let member = |(name, value): (String, &RawValue)| match value.get().as_bytes() {
         [b'"', ..] => Ok((

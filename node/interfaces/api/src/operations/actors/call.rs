@@ -30,7 +30,8 @@ use crate::operations::idempotency::CallerKey;
 
 const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
 const CALLER_NAMESPACE: HeaderName = HeaderName::from_static("dapr-caller-namespace");
-/// An app sends this header to cancel a reminder. In the response to any other call it means failure.
+/// An app sends this header to cancel a reminder. In the response to any other call it means
+/// failure.
 const REMINDER_CANCEL: HeaderName = HeaderName::from_static("x-daprremindercancel");
 
 /// A call of an actor's method.
@@ -71,6 +72,7 @@ pub async fn invoke(
         );
         return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
+
     let key = CallerKey::from_call(&headers)?.map(|client_key| {
         let request = [
             method.as_bytes(),
@@ -79,6 +81,7 @@ pub async fn invoke(
         ];
         Box::new(client_key.for_call(caller, request, node.config.limits.idempotency_window))
     });
+
     let chain = headers.remove_rare(&REENTRANCY_ID);
     let closed = headers.remove_rare(&internal_headers::CLOSED);
     headers::filter_request(&mut headers);
@@ -99,6 +102,7 @@ pub async fn invoke(
         .as_ref()
         .and_then(|chain| chain.to_str().ok())
         .filter(|chain| !chain.is_empty());
+
     // A little earlier than the caller's own limit, so that the caller gets the reason.
     let deadline = timeout.map(|timeout| clock::monotonic().saturating_add(timeout / 10 * 9));
     let is_known = || node.actors.knows_type(actor);
@@ -107,6 +111,7 @@ pub async fn invoke(
         .stats()
         .actor_call(caller, actor, method, chain, &mut headers)
         .with_callee_check(&is_known);
+
     let response = match path::method(actor, method, query) {
         Err(error) => Err(call_failure(&Error::Invalid(format!(
             "the app cannot be asked for that method: {error}"
@@ -127,6 +132,7 @@ pub async fn invoke(
             }
         }
     };
+
     watch.end(response_status(&response).map_err(|failure| &failure.error.message));
     response.map_err(ApiError::from)
 }
@@ -159,11 +165,13 @@ async fn call_with_policies(
             node.actors.router().turn(&Arc::new(turn)).await,
         );
     };
+
     let breaker_key = match executor.rule.scope {
         BreakerScope::Type => actor.actor_type.to_string(),
         BreakerScope::Id => format!("{}/{}", actor.actor_type, actor.actor_id),
     };
-    // The time limit ends only the caller's wait. The turn itself lasts until the app has answered.
+    // The time limit ends only the caller's wait. The turn itself lasts until the app has
+    // responded.
     turn.response_timeout = executor.rule.timeout;
     executor
         .run(
@@ -178,6 +186,7 @@ async fn call_with_policies(
         .await
 }
 
+/// An actor call that a resiliency policy may attempt several times.
 struct GuardedCall<'a> {
     executor: &'a PolicyExecutor,
     node: &'a NodeContext,
@@ -204,6 +213,7 @@ impl executor::RepeatableCall for GuardedCall<'_> {
             Err(Error::Owner(OwnerError::App(AppError::TimedOut(_))))
         );
         let mut response = call_result(&self.turn.actor, self.method, result);
+
         if has_timed_out {
             self.executor.record_timeout();
             // The turn still runs. A retry with the same reentrancy id would enter it instead of
@@ -248,6 +258,7 @@ fn call_failure(error: &Error) -> CallFailure {
         | Error::Owner(_)
         | Error::Invalid(_) => errors::INVOKE.api_error(error),
     };
+
     let outcome = match error.class() {
         ErrorClass::Rejected | ErrorClass::Fatal => AttemptOutcome::Refused,
         ErrorClass::Redirected | ErrorClass::Busy | ErrorClass::Unknown | ErrorClass::Fenced => {
@@ -257,8 +268,8 @@ fn call_failure(error: &Error) -> CallFailure {
     CallFailure::new(api_error, outcome)
 }
 
-/// Any success of the app is a response, with its status. Another answer becomes an error that
-/// contains it.
+/// Passes on a successful response of the app with its status. Any other response becomes an error
+/// that contains it.
 fn check_app_response(
     actor: &ActorKey,
     method: &str,
@@ -291,6 +302,7 @@ fn check_app_response(
             )
         }
     };
+
     Err(CallFailure::new(errors::INVOKE.error(reason), outcome))
 }
 

@@ -62,18 +62,20 @@ pub const DELETE_ACTOR: EndpointErrors = EndpointErrors {
 };
 
 impl EndpointErrors {
-    /// An error with the endpoint's own code.
+    /// Returns an error with the endpoint's own code.
     pub fn error(self, reason: impl Display) -> ApiError {
         ApiError::new(self.code, format!("{}: {reason}", self.prefix))
     }
 
-    /// The common error if there is one, else the endpoint's own.
+    /// Converts `error` to the common API error if there is one, and otherwise to the endpoint's
+    /// own.
     pub fn api_error(self, error: &Error) -> ApiError {
         common_error(error).unwrap_or_else(|| self.error(error))
     }
 }
 
-/// The error if it is the same on all endpoints. `None` if each endpoint has its own.
+/// Converts an error that is the same on all endpoints. Returns `None` if each endpoint has its
+/// own.
 pub fn common_error(error: &Error) -> Option<ApiError> {
     let owner = match error {
         Error::Closed => {
@@ -91,6 +93,7 @@ pub fn common_error(error: &Error) -> Option<ApiError> {
         }
         Error::Owner(owner) => owner,
     };
+
     let code = match owner {
         OwnerError::Refused(TurnRefusal::StackDepth) => ApiCode::ActorStackDepth,
         OwnerError::Refused(TurnRefusal::MailboxFull) => ApiCode::TooManyRequests,
@@ -119,6 +122,7 @@ pub fn common_error(error: &Error) -> Option<ApiError> {
         | OwnerError::Rejected(_)
         | OwnerError::Storage(_) => return None,
     };
+
     let api_error = ApiError::new(code, owner.to_string());
     Some(match api_error.status {
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {

@@ -18,9 +18,9 @@ use super::{check_reserved, errors};
 use crate::context::NodeContext;
 use crate::filtered_scan::{ActorRows, FilteredRows, ResponseBounds, walk};
 
-/// The most reminders of a type that one response lists.
+/// The maximum number of reminders of a type that one response lists.
 pub const MAX_LISTED: usize = 10_000;
-/// The reminder with which a response reaches this size is its last one.
+/// The size limit of a response. The reminder that reaches it is the last one.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// How many rows are read at a time.
 pub const PAGE_SIZE: usize = 1_000;
@@ -38,6 +38,7 @@ pub async fn put(
 ) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
+
     let now = clock::wall();
     let plan = request
         .plan(now)
@@ -65,6 +66,7 @@ pub async fn get(
 ) -> Result<StoredReminder, ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
+
     match node.actors.app_reminder(actor, name).await {
         Ok(reminder) => Ok(reminder),
         Err(error @ Error::ReminderNotFound(_)) => Err(ApiError::new(
@@ -75,7 +77,7 @@ pub async fn get(
     }
 }
 
-/// Succeeds even if there is no such reminder.
+/// Deletes a reminder. Succeeds even if there is no such reminder.
 pub async fn delete(
     node: &NodeContext,
     actor: &ActorKey,
@@ -90,7 +92,7 @@ pub async fn delete(
         .map_err(|error| errors::DELETE_REMINDER.api_error(&error))
 }
 
-/// The reminders of one actor, ordered by name.
+/// Returns the reminders of one actor, ordered by name.
 pub async fn list_for_actor(
     node: &NodeContext,
     actor: &ActorKey,
@@ -103,7 +105,8 @@ pub async fn list_for_actor(
         .map_err(|error| errors::GET_REMINDER.api_error(&error))
 }
 
-/// The reminders of all actors of a type, or an error if there are too many for one response.
+/// Returns the reminders of all actors of a type, or an error if there are too many for one
+/// response.
 pub async fn list_for_type(
     node: &NodeContext,
     actor_type: &str,
@@ -111,6 +114,7 @@ pub async fn list_for_type(
     check_type(node, actor_type).await?;
     let found = scan_type(node, actor_type, None, MAX_LISTED + 1).await;
     let found = found.map_err(|error| errors::GET_REMINDER.api_error(&error))?;
+
     if found.more.is_some() {
         let reason = format_args!(
             "type {actor_type} has too many reminders for one answer, which holds {MAX_LISTED} or \
@@ -128,8 +132,9 @@ pub async fn delete_for_type(
     source: WriteSource,
 ) -> Result<(), ApiError> {
     check_type(node, actor_type).await?;
-    // Go on behind the last page: the scan still shows a reminder whose deletion is held until the
-    // end of a turn.
+
+    // Continue after the last page: the scan still shows a reminder whose deletion is held until
+    // the end of a turn.
     let mut after = None;
     loop {
         let found = scan_type(node, actor_type, after, PAGE_SIZE).await;
@@ -151,6 +156,7 @@ pub async fn delete_for_actor(
     source: WriteSource,
 ) -> Result<(), ApiError> {
     check_actor(node, actor).await?;
+
     let deletion = async {
         loop {
             let found = node
@@ -186,7 +192,7 @@ pub async fn delete_rows(
     .await
 }
 
-/// The next reminders of a type behind `after`: at most `limit`, and fewer if they are large.
+/// Reads the reminders of a type that follow `after`: at most `limit`, and fewer if they are large.
 pub async fn scan_type(
     node: &NodeContext,
     actor_type: &str,
@@ -204,6 +210,7 @@ pub async fn scan_type(
         page_size: PAGE_SIZE,
         max_visited: usize::MAX,
     };
+
     let position = |row: &ReminderRow| (row.0.clone(), row.1.clone());
     let read = |after, page| node.actors.scan_reminders(Some(after), page);
     walk(&filter, after, bounds, position, read).await
@@ -232,7 +239,7 @@ fn not_hosted() -> ApiError {
     ApiError::new(ApiCode::ActorReminderNonHosted, message)
 }
 
-/// A reminder as the API shows it.
+/// Returns a reminder as the API shows it.
 pub fn view<'a>(actor: &'a ActorKey, reminder: &'a StoredReminder) -> ReminderView<'a> {
     ReminderView {
         actor_type: &actor.actor_type,

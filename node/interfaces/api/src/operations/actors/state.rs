@@ -24,6 +24,7 @@ pub async fn save<E: Display>(
         Err(_) if !node.actors.is_active(actor) => return Err(not_active(&Error::NotActive)),
         Err(malformed) => return Err(errors::SAVE_STATE.error(malformed)),
     };
+
     match node.actors.transact(actor, source, ops, now).await {
         Ok(()) => Ok(()),
         Err(error @ (Error::NotActive | Error::Orphan(_))) => Err(not_active(&error)),
@@ -31,7 +32,7 @@ pub async fn save<E: Display>(
     }
 }
 
-/// Returns `None` if there is no value under the key.
+/// Returns the value under `key`, or `None` if there is none.
 pub async fn get(
     node: &NodeContext,
     actor: &ActorKey,
@@ -46,7 +47,7 @@ pub async fn get(
     Ok(value.filter(|value| !value.value.is_empty()))
 }
 
-/// When a value expires, in the format of the API.
+/// Returns when a value expires, in the format of the API.
 pub fn expiry(value: &StateValue) -> Option<String> {
     let at = chrono::DateTime::from_timestamp_micros(value.expires_at?.as_micros())?;
     Some(at.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))

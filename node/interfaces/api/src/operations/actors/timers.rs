@@ -24,6 +24,7 @@ pub async fn put(
             format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
         return Err(errors::PUT_TIMER.error(reason));
     }
+
     node.actors
         .check_source(actor, source)
         .map_err(|error| errors::PUT_TIMER.error(error))?;
@@ -32,7 +33,7 @@ pub async fn put(
         .map_err(|error| errors::PUT_TIMER.error(error))
 }
 
-/// A turn that was cut off may not delete the timer of a later one.
+/// Deletes a timer. A turn that was cut off may not delete the timer of a later one.
 pub fn delete(
     node: &NodeContext,
     actor: &ActorKey,

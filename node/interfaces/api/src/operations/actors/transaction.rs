@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 /// The metadata entry that says after how many seconds the value expires.
 pub const TTL: &str = "ttlInSeconds";
 
-/// Why a body is not a valid transaction.
+/// The reason why a body is not a valid transaction.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The body is not a JSON array.
@@ -73,6 +73,7 @@ pub fn parse_operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Err
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
+
     conditions.append(&mut ops);
     first_error.map_or(Ok(conditions), Err)
 }
@@ -83,6 +84,7 @@ fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
     if operation.is_empty() {
         return Err(Error::NoOperation);
     }
+
     let request = fields
         .raw("request")
         .filter(|request| *request != "null")
@@ -98,6 +100,7 @@ fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
         .string("key")?
         .filter(|key| !key.is_empty())
         .ok_or(Error::NoKey)?;
+
     let condition = match request.string("etag")?.filter(|etag| !etag.is_empty()) {
         Some(etag) => Some(ActorOp::Expect {
             key: key.clone(),
@@ -105,6 +108,7 @@ fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
         }),
         None => None,
     };
+
     let op = if is_upsert {
         // A missing value is stored as null. The Python SDK sends None in this way.
         let value = json::compact(request.raw("value").unwrap_or("null")).into_owned();
@@ -119,15 +123,15 @@ fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
     Ok(TransactionRow { condition, op })
 }
 
-/// The revision that an etag names. HTTP clients may put the etag in quotes.
+/// Parses the revision that an etag names. HTTP clients may put the etag in quotes.
 pub fn parse_etag(etag: &str) -> Result<u64, Error> {
     etag.trim_matches('"')
         .parse()
         .map_err(|_| Error::Etag(etag.chars().take(64).collect()))
 }
 
-/// When the value expires, by `metadata.ttlInSeconds`: an integer, or a string with one. Zero and
-/// negative numbers mean never.
+/// Returns when the value expires, by `metadata.ttlInSeconds`: an integer, or a string with one.
+/// Zero and negative numbers mean never.
 fn expiry(request: &JsonFields<'_>, now: Timestamp) -> Result<Option<Timestamp>, Error> {
     let Some(metadata) = request
         .raw("metadata")
@@ -139,6 +143,7 @@ fn expiry(request: &JsonFields<'_>, now: Timestamp) -> Result<Option<Timestamp>,
     let Some(ttl) = metadata.raw(TTL).filter(|ttl| *ttl != "null") else {
         return Ok(None);
     };
+
     if ttl.starts_with('"') {
         return expiry_from_ttl(&metadata.string(TTL)?.unwrap_or_default(), now);
     }
@@ -149,7 +154,7 @@ fn expiry(request: &JsonFields<'_>, now: Timestamp) -> Result<Option<Timestamp>,
     Ok(expiry_after(ttl.parse().map_err(|_| invalid)?, now))
 }
 
-/// When a value with this `ttlInSeconds` expires.
+/// Returns when a value with this `ttlInSeconds` expires.
 pub fn expiry_from_ttl(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>, Error> {
     if ttl.is_empty() {
         return Ok(None);

@@ -27,12 +27,14 @@ impl StateChange {
 /// The changes in one bucket.
 #[derive(Default)]
 pub struct StateChanges {
-    /// Checked before any of the operations.
+    /// The preconditions, which are checked before any of the operations.
     conditions: Vec<ActorOp>,
     ops: Vec<ActorOp>,
 }
 
 impl StateChanges {
+    /// Adds a change and its precondition.
+    ///
     /// # Errors
     ///
     /// The change is malformed.
@@ -44,6 +46,7 @@ impl StateChanges {
     ) -> Result<(), Unfit> {
         self.conditions
             .extend(condition(&change, store.is_redis())?);
+
         self.ops.push(match change {
             StateChange::Set(StateItem {
                 key,
@@ -77,9 +80,9 @@ impl StateChanges {
     }
 }
 
-/// The condition of a change. If it has an etag, that must be the current one. With first-write
-/// concurrency and no etag, the key must not exist. With last-write concurrency, Dapr's store for
-/// Redis ignores the etag of a value.
+/// Returns the precondition of a change. If it has an etag, that must be the current one. With
+/// first-write concurrency and no etag, the key must not exist. With last-write concurrency, Dapr's
+/// store for Redis ignores the etag of a value.
 fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, Unfit> {
     let item = change.item();
     let etag = item.etag.as_ref().map_or("", |etag| etag.value.as_str());
@@ -93,6 +96,7 @@ fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, Un
     if is_redis && has_concurrency(StateConcurrency::ConcurrencyLastWrite) {
         return Ok(None);
     }
+
     let revision = match etag {
         "" if is_first_write => None,
         "" => return Ok(None),

@@ -47,6 +47,7 @@ impl StoreOperation<'_> {
         }
     }
 
+    /// Builds the error of this operation, with Dapr's code and text.
     pub fn error(self, store: &StateComponent, reason: impl Display) -> ApiError {
         let store = &store.name;
         let (code, message) = match self {
@@ -78,14 +79,14 @@ impl StoreOperation<'_> {
         ApiError::new(code, message)
     }
 
-    /// The error for a malformed request.
+    /// Builds the error for a malformed request.
     pub fn invalid_request(self, store: &StateComponent, reason: Unfit) -> ApiError {
         self.error(store, reason)
             .with_status(StatusCode::BAD_REQUEST)
             .with_grpc(grpc::Code::InvalidArgument)
     }
 
-    /// The error for a failed operation.
+    /// Converts an error of the actor layer into the API error of this operation.
     pub fn to_api_error(self, store: &StateComponent, error: &Error) -> ApiError {
         if let Error::Owner(OwnerError::Rejected(rejection @ CommandRejection::Unexpected { .. })) =
             error
@@ -106,6 +107,7 @@ impl StoreOperation<'_> {
                     .with_grpc(grpc::Code::Aborted),
             };
         }
+
         common_error(error).unwrap_or_else(|| self.error(store, error))
     }
 }
@@ -138,6 +140,7 @@ pub fn check_key(store: &StateComponent, key: &str) -> Result<(), ApiError> {
     if !key.contains(SEPARATOR) {
         return Ok(());
     }
+
     let message = format!("input key/keyPrefix '{key}' can't contain '{SEPARATOR}'");
     let field = ErrorDetail::Field(key.to_owned(), message.clone());
     let details = vec![
@@ -177,6 +180,8 @@ pub fn query_unsupported(store: &StateComponent) -> ApiError {
     .with_details(details)
 }
 
+/// Builds the error for a store whose outbox is not fully configured.
+///
 /// The app relies on the message of each transaction, so a transaction without one must not
 /// succeed.
 pub fn incomplete_outbox(store: &StateComponent) -> ApiError {

@@ -1,5 +1,5 @@
-//! The rule "`partitionBy` does not change on a store with values". With the other setting, no
-//! request would find them.
+//! Ensures that `partitionBy` does not change on a store that has values. With the other setting,
+//! no request would find them.
 //!
 //! The *common bucket* of a store and prefix, the one without a partition key, shows which setting
 //! has been used:
@@ -7,7 +7,7 @@
 //! - With `prefix`, it has the values. Each write there has the condition that the bucket has no
 //!   mark.
 //! - With `key`, it has only the mark. A node writes that before its first value, and then checks
-//!   that no value has come.
+//!   that no value was written meanwhile.
 //!
 //! So of two nodes with different settings, at most one gets a write through. A request that names
 //! a partition key has the same bucket with both settings, and needs no check. Neither does a read
@@ -32,14 +32,14 @@ use super::errors::StoreOperation;
 use crate::context::NodeContext;
 use crate::store_layouts::{CachedLayout, StoredLayout};
 
-/// A common bucket is read again after this time. An import or an operator may have changed it.
+/// How long the layout of a common bucket is cached. An import or an operator may change it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// If that takes longer, the last result stays. A spread store must not depend on this one
-/// partition.
+/// How long a refresh may take before the cached layout is used. A store that is spread over many
+/// partitions must not depend on this one.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Adds the condition to a write of the common bucket. For a command that is at a limit without it,
-/// reads the mark instead.
+/// Adds the precondition "no mark" to a write of the common bucket. If the command would then
+/// exceed a limit, reads the mark instead.
 pub async fn guard_write(
     node: &NodeContext,
     store: &StateComponent,
@@ -56,6 +56,7 @@ pub async fn guard_write(
     if check_ops(ops).is_ok() {
         return Ok(());
     }
+
     ops.remove(0);
     check_layout(
         node,
@@ -65,7 +66,7 @@ pub async fn guard_write(
     )
 }
 
-/// The error for a write that has failed, perhaps at its guard.
+/// Builds the error for a write that has failed, perhaps at its guard.
 pub fn write_error(
     node: &NodeContext,
     store: &StateComponent,
@@ -84,7 +85,7 @@ pub fn write_error(
 /// in another bucket.
 pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(), ApiError> {
     let operation = StoreOperation::Delete(BY_KEY_MARK);
-    // All other buckets of the store and prefix sort behind the common one, and their ids begin
+    // All other buckets of the store and prefix sort after the common one, and their ids begin
     // with its id.
     let (common, next) = (
         bucket_key_unchecked(node, store, ""),
@@ -95,6 +96,7 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
         .scan_state(Some((next, String::new())), 1)
         .await
         .map_err(|error| operation.to_api_error(store, &error))?;
+
     let belongs_to_store = |bucket: &ActorKey| {
         (&bucket.namespace, &bucket.actor_type) == (&common.namespace, &common.actor_type)
             && bucket.actor_id.starts_with(&*common.actor_id)
@@ -105,6 +107,7 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
             store.name, row.key
         )));
     }
+
     unmark(node, store)
         .await
         .map_err(|error| operation.to_api_error(store, &error))
@@ -122,7 +125,7 @@ async fn unmark(node: &NodeContext, store: &StateComponent) -> Result<(), Error>
     Ok(())
 }
 
-/// Called when a read has found no value. Fails if that may be due to the setting.
+/// Checks the layout after a read has found no value. Fails if the miss may be due to the setting.
 pub async fn check_missing(
     node: &NodeContext,
     store: &StateComponent,
@@ -131,7 +134,8 @@ pub async fn check_missing(
     check_layout(node, cached_layout(node, store).await, store, operation)
 }
 
-/// Called before a write that [`PartitionBy::Key`] has placed.
+/// Ensures that the store has the mark, before a write whose bucket [`PartitionBy::Key`] has
+/// chosen.
 pub async fn mark_by_key(
     node: &NodeContext,
     store: &StateComponent,
@@ -157,9 +161,10 @@ pub async fn mark_by_key(
         node.actors
             .write(&bucket, vec![mark], clock::wall())
             .await?;
+
         let layout = read_layout(node, store).await?;
         if layout == StoredLayout::Conflicting {
-            // A node with the other setting was faster. The store is its own.
+            // A node with the other setting wrote first, so its setting wins.
             unmark(node, store).await?;
         }
         Ok(layout)
@@ -167,6 +172,7 @@ pub async fn mark_by_key(
     check_layout(node, marked.await, store, operation)
 }
 
+/// Fails if the layout could not be read, or belongs to the other setting.
 fn check_layout(
     node: &NodeContext,
     layout: Result<StoredLayout, Error>,
@@ -179,7 +185,7 @@ fn check_layout(
     }
 }
 
-/// Lists the problem, and returns the error for the request.
+/// Reports the problem to operators, and returns the error for the request.
 fn report_mismatch(
     node: &NodeContext,
     store: &StateComponent,
@@ -198,6 +204,7 @@ fn report_mismatch(
                   help state-stores`";
     let problem =
         Problem::new(ProblemKind::StoreRefused, description, advice).with_subject(&store.name);
+
     let error = operation
         .error(store, &problem)
         .with_grpc(grpc::Code::FailedPrecondition);
@@ -205,8 +212,8 @@ fn report_mismatch(
     error
 }
 
-/// The last result. If that is old, one request reads the bucket again, and the others go on
-/// meanwhile.
+/// Returns the cached layout. If it is stale, one request refreshes it while the others keep using
+/// it.
 async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
     let now = clock::monotonic();
     let last = {
@@ -225,6 +232,7 @@ async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<Sto
             None => None,
         }
     };
+
     let Some(last) = last else {
         return read_layout(node, store).await;
     };
@@ -237,6 +245,7 @@ async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<Sto
     )
 }
 
+/// Reads the layout from the common bucket, and caches it.
 async fn read_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
     let (bucket, setting) = (bucket_key_unchecked(node, store, ""), store.partition_by);
     let layout = match setting {
@@ -252,6 +261,7 @@ async fn read_layout(node: &NodeContext, store: &StateComponent) -> Result<Store
             _ => StoredLayout::Matching,
         },
     };
+
     node.store_layouts.lock().insert(
         bucket,
         CachedLayout {

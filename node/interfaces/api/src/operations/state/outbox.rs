@@ -25,13 +25,13 @@ use crate::operations::publish::PublishCall;
 const PROJECTION: &str = "outbox.projection";
 const CONTENT_TYPE: &str = "contentType";
 
-/// How the values of a transaction have arrived.
+/// How the values of a transaction are encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StateValueForm {
-    /// As JSON, over HTTP. The event of a string has the text without its quotes, unless the
+    /// JSON, over HTTP. The event of a string has the text without its quotes, unless the
     /// event's data is JSON.
     Json,
-    /// As bytes, over gRPC.
+    /// Raw bytes, over gRPC.
     Bytes,
 }
 
@@ -42,7 +42,7 @@ pub struct OutboxEvents<'a> {
 }
 
 impl<'a> OutboxEvents<'a> {
-    /// Makes the events. Each operation already has the metadata of its request.
+    /// Builds the events of a transaction. Each operation already has the metadata of its request.
     ///
     /// # Errors
     ///
@@ -63,6 +63,7 @@ impl<'a> OutboxEvents<'a> {
                 "a transaction with an outbox takes no idempotency key: use an ETag",
             ));
         }
+
         let call = PublishCall::new(node, head, pubsub, topic)
             .await
             .map_err(outbox_error)?;
@@ -70,13 +71,15 @@ impl<'a> OutboxEvents<'a> {
         Ok(Self { call, events })
     }
 
-    /// The operation for the command of this bucket. `None`: there is nothing to store.
+    /// Returns the publish operation for the command of this bucket, or `None` if there is nothing
+    /// to store.
     pub fn publish_op(&self, bucket: &ActorKey) -> Option<ActorOp> {
         (!self.call.is_local() && !self.events.is_empty())
             .then(|| self.call.colocated_publish_op(bucket, self.events.clone()))
     }
 
-    /// `pubsub.in-memory` has no log, so it gets the events after the commit.
+    /// Delivers the events if the component is `pubsub.in-memory`, which has no log and so cannot
+    /// join the commit.
     pub async fn after_commit(&self) {
         if self.call.is_local()
             && let Err(error) = self.call.send_local(self.events.clone()).await
@@ -97,7 +100,7 @@ pub fn is_projection(item: &StateItem) -> bool {
         .is_some_and(|value| is_truthy(value))
 }
 
-/// As for a publish, the key may be a header or an entry of metadata.
+/// Whether the request has an idempotency key, as a header or as a metadata entry.
 fn has_idempotency_key(head: &Parts, operations: &[TransactionalStateOperation]) -> bool {
     let items = operations
         .iter()
@@ -114,7 +117,7 @@ fn outbox_error(error: ApiError) -> ApiError {
     )
 }
 
-/// For each event: the key of the state, the data, and the metadata.
+/// Returns the state key, the data and the metadata of each event.
 fn event_contents(
     operations: &[TransactionalStateOperation],
     form: StateValueForm,
@@ -125,6 +128,7 @@ fn event_contents(
     let (projections, stored): (Vec<&StateItem>, Vec<&StateItem>) = upserts
         .filter_map(|operation| operation.request.as_ref())
         .partition(|item| is_projection(item));
+
     // A projection is used once. Otherwise a small request could make many large events.
     let mut projections: BTreeMap<&str, &StateItem> = projections
         .into_iter()
@@ -144,6 +148,7 @@ fn event_contents(
         if let Some(kind) = source.metadata.get(CONTENT_TYPE) {
             metadata.insert(CONTENT_TYPE.to_owned(), kind.clone());
         }
+
         let is_json = metadata
             .get(CONTENT_TYPE)
             .is_some_and(|kind| ContentKind::from_content_type(kind) == ContentKind::Json);
@@ -154,6 +159,7 @@ fn event_contents(
             .map_or_else(|| source.value.clone(), Bytes::from);
         contents.push((item.key.as_str(), data, metadata));
     }
+
     contents.reverse();
     contents
 }

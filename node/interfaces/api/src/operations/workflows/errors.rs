@@ -14,15 +14,15 @@ use crate::operations::actors::errors::common_error;
 /// Why a call has failed.
 #[derive(Debug)]
 pub enum WorkflowCallError {
-    /// All endpoints have this error.
+    /// An error that is the same for all endpoints.
     Common(ApiError),
-    /// Each endpoint of the runtime API has its own code for it. The SDKs get this status and this
-    /// text.
+    /// A refusal, for which each endpoint of the runtime API has its own code. The SDKs get this
+    /// status and this text.
     Refused(Code, String),
 }
 
 impl WorkflowCallError {
-    /// The error of an endpoint of the runtime API.
+    /// Converts this into the error of an endpoint of the runtime API.
     pub fn into_endpoint_error(self, code: ApiCode, prefix: impl Display) -> ApiError {
         match self {
             Self::Common(error) => error,
@@ -57,6 +57,7 @@ impl From<Error> for WorkflowCallError {
                 );
             }
         };
+
         let status = match refusal.kind() {
             InstanceRefusalKind::NotFound | InstanceRefusalKind::NoSuchEvent => Code::NotFound,
             InstanceRefusalKind::AlreadyExists => Code::AlreadyExists,

@@ -27,11 +27,11 @@ use http::HeaderMap;
 use super::errors::WorkflowCallError;
 use crate::context::{NodeContext, NodePhase};
 
-/// The names of the workflows that Dapr's sidecar runs by itself begin with this.
+/// The name prefix of the workflows that Dapr's sidecar runs by itself.
 const BUILT_IN_PREFIX: &str = "dapr.internal.";
 /// How often a start that waits for the first turn checks that the turn can still come.
 const START_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// W3C Trace Context lets us drop a longer `tracestate`.
+/// The maximum length of a `tracestate`. W3C Trace Context allows dropping a longer one.
 const MAX_TRACE_STATE: usize = 512;
 
 /// An instance that a call names. It may not exist.
@@ -42,7 +42,7 @@ pub struct CalledWorkflow<'a> {
 }
 
 impl<'a> CalledWorkflow<'a> {
-    /// Without `app`, the instance is one of the node's app.
+    /// Addresses the instance `id` of `app`, which defaults to the node's app.
     pub fn new(node: &'a NodeContext, app: Option<&str>, id: &str) -> Result<Self, ApiError> {
         let own_app = node.config.app_id.as_str();
         let app = app.filter(|app| !app.is_empty()).unwrap_or(own_app);
@@ -52,6 +52,7 @@ impl<'a> CalledWorkflow<'a> {
                 "no instance ID was provided",
             ));
         }
+
         let key = InstanceKey::new(node.config.namespace.as_str(), app, id);
         key.check().map_err(ApiError::bad_request)?;
         if app != own_app && !is_plain_name(app) {
@@ -59,6 +60,7 @@ impl<'a> CalledWorkflow<'a> {
             let message = format!("workflow app ID '{app}' is invalid: {rule}");
             return Err(ApiError::new(ApiCode::WorkflowAppIdInvalid, message));
         }
+
         Ok(Self {
             node,
             key,
@@ -66,7 +68,7 @@ impl<'a> CalledWorkflow<'a> {
         })
     }
 
-    /// The execution that a search among the instances of the node's app has found.
+    /// Addresses the execution that a search among the instances of the node's app has found.
     pub fn from_search(node: &'a NodeContext, found: FoundInstance) -> Self {
         Self {
             node,
@@ -75,7 +77,7 @@ impl<'a> CalledWorkflow<'a> {
         }
     }
 
-    /// The instance that a request of an SDK names.
+    /// Addresses the instance that a request of an SDK names.
     pub fn from_router(
         node: &'a NodeContext,
         router: Option<&TaskRouter>,
@@ -93,7 +95,8 @@ impl<'a> CalledWorkflow<'a> {
             .has_workers(&self.key.namespace, &self.key.app)
     }
 
-    /// Returns when the start is durable. `headers` name the span of the call.
+    /// Starts the instance, and returns when the start is durable. `headers` name the span of the
+    /// call.
     pub async fn start(
         &self,
         mut request: CreateInstanceRequest,
@@ -102,11 +105,13 @@ impl<'a> CalledWorkflow<'a> {
         check_name(&request.name).map_err(WorkflowCallError::Common)?;
         self.authorize(WorkflowOperation::Schedule, &request.name)
             .await?;
+
         let mut span = begin_trace(&mut request, headers).unwrap_or_else(Span::none);
         span.set_attribute("durabletask.type", "orchestration");
         span.set_attribute("durabletask.task.name", &request.name);
         span.set_attribute("durabletask.task.instance_id", &self.key.id);
-        // The right to start one workflow is no right to replace an ended instance of another.
+
+        // Permission to start one workflow does not allow replacing an ended instance of another.
         let is_at_other_app = *self.key.app != *self.node.config.app_id;
         let precondition =
             is_at_other_app.then(|| InstancePrecondition::for_workflow(request.name.clone()));
@@ -161,6 +166,7 @@ impl<'a> CalledWorkflow<'a> {
             .workflows
             .wait(&self.key, status, payloads)
             .await?;
+
         // Meanwhile the policy may have changed, and another workflow may have taken the id.
         self.authorize(WorkflowOperation::Get, &state.name).await?;
         Ok(state)
@@ -206,7 +212,7 @@ impl<'a> CalledWorkflow<'a> {
         .await
     }
 
-    /// Returns the number of deleted instances.
+    /// Purges the instance, and returns the number of deleted instances.
     pub async fn purge(
         &self,
         reach: TreeReach,
@@ -220,7 +226,7 @@ impl<'a> CalledWorkflow<'a> {
         .await
     }
 
-    /// Returns the id of the copy.
+    /// Reruns the workflow from an event, and returns the id of the new instance.
     pub async fn rerun(
         &self,
         request: RerunWorkflowFromEventRequest,
@@ -229,9 +235,10 @@ impl<'a> CalledWorkflow<'a> {
         Ok(workflows.rerun(&self.key, request).await?)
     }
 
-    /// Asks the policy about the workflow of the stored instance. As in Dapr, a missing instance
-    /// has an empty name. So a caller without rights does not learn which ids exist. The handle
-    /// reaches no other workflow that takes the id.
+    /// Authorizes an operation against the workflow name of the stored instance.
+    ///
+    /// As in Dapr, a missing instance has an empty name, so a caller without rights does not learn
+    /// which ids exist. The returned handle cannot affect another workflow that takes over the id.
     async fn authorize_stored(
         &self,
         operation: WorkflowOperation,
@@ -242,6 +249,7 @@ impl<'a> CalledWorkflow<'a> {
                 .workflows
                 .with_precondition(self.precondition.clone()));
         }
+
         let state = Box::pin(self.node.workflows.get(&self.key, Payloads::Without)).await?;
         let name = state.unwrap_or_default().name;
         self.authorize(operation, &name).await?;
@@ -264,7 +272,8 @@ impl<'a> CalledWorkflow<'a> {
             .await?)
     }
 
-    /// The work is boxed, because each layer above would hold another copy of it.
+    /// Runs `work` and records it in the metrics. The future is boxed, because each calling layer
+    /// would hold another copy of it.
     fn with_metrics<T>(
         &self,
         operation: &'static str,
@@ -277,7 +286,7 @@ impl<'a> CalledWorkflow<'a> {
     }
 }
 
-/// The app that a request of an SDK names, unless it is the node's own.
+/// Returns the app that a request of an SDK names, unless it is the node's own.
 pub fn other_app<'a>(
     node: &NodeContext,
     router: Option<&'a TaskRouter>,
@@ -291,10 +300,11 @@ pub fn other_app<'a>(
             "an app reaches only the workflows of its namespace",
         ));
     }
+
     Ok(Some(router.target_app_id()).filter(|app| !app.is_empty() && *app != node.config.app_id))
 }
 
-/// The id of a start.
+/// Returns `id`, or a random instance id if it is empty.
 pub fn id_or_random(id: &str) -> String {
     if id.is_empty() {
         uuid(rand::random())
@@ -303,7 +313,8 @@ pub fn id_or_random(id: &str) -> String {
     }
 }
 
-/// Dapr's rule for the ids of apps, and of instances that its runtime API starts.
+/// Whether `name` satisfies Dapr's rule for the ids of apps, and of instances that its runtime API
+/// starts.
 pub fn is_plain_name(name: &str) -> bool {
     name.chars()
         .all(|letter| letter.is_alphanumeric() || letter == '_' || letter == '-')
@@ -326,8 +337,8 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Begins the span of a start below the span that the request names, or else its headers. The
-/// request then names the new span. As in Dapr, it names none if the trace is not sampled.
+/// Begins the span of a start as a child of the span that the request names, or else its headers.
+/// The request then names the new span. As in Dapr, it names none if the trace is not sampled.
 fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Option<Span> {
     let from_request = request.parent_trace_context.take().and_then(|incoming| {
         let parent = SpanContext::from_headers(&HeaderMap::from_iter([(
@@ -345,6 +356,7 @@ fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Opti
             state.map(str::to_owned),
         ))
     })?;
+
     // The span gets a mark of its own: an actor that starts an instance does not wait for its
     // activities.
     let context = parent.is_sampled.then(|| parent.turn(rand::random()))?;
@@ -352,6 +364,7 @@ fn begin_trace(request: &mut CreateInstanceRequest, headers: &HeaderMap) -> Opti
         trace_parent: context.to_header().to_str().ok()?.to_owned(),
         trace_state: state.filter(|state| state.len() <= MAX_TRACE_STATE),
     });
+
     let name = || format!("create_orchestration||{}", request.name);
     Some(Span::resume(
         context,

@@ -38,6 +38,7 @@ pub async fn start(
     let instance_id = id_or_random(&args.instance_id);
     check_id(&instance_id)?;
     let instance = CalledWorkflow::new(node, args.app_id.as_deref(), &instance_id)?;
+
     let prefix = format!("error starting workflow '{}'", args.workflow_name);
     let start_time = args
         .options
@@ -54,6 +55,7 @@ pub async fn start(
         seconds: start_time.timestamp(),
         nanos: start_time.timestamp_subsec_nanos() as i32,
     });
+
     let request = CreateInstanceRequest {
         name: args.workflow_name,
         input: Some(payload_text(args.input)?),
@@ -70,7 +72,7 @@ pub async fn start(
     Ok(StartWorkflowResponse { instance_id })
 }
 
-/// For an unknown instance, the response has only the id.
+/// Returns the state of an instance. For an unknown instance, the response has only the id.
 pub async fn get(
     node: &NodeContext,
     request: GetWorkflowRequest,
@@ -106,6 +108,7 @@ pub async fn raise(node: &NodeContext, request: RaiseEventWorkflowRequest) -> Re
             "missing workflow event name",
         ));
     }
+
     let input = Some(payload_text(event_data)?).filter(|input| !input.is_empty());
     instance.raise(name.clone(), input).await.map_err(|error| {
         let prefix = format!(
@@ -115,6 +118,7 @@ pub async fn raise(node: &NodeContext, request: RaiseEventWorkflowRequest) -> Re
     })
 }
 
+/// Pauses, resumes, terminates or purges an instance.
 pub async fn control(
     node: &NodeContext,
     control: WorkflowControl,
@@ -132,6 +136,7 @@ pub async fn control(
             .map(drop),
     };
     let Err(error) = result else { return Ok(()) };
+
     let (code, action) = match control {
         WorkflowControl::Terminate | WorkflowControl::Purge if error.is_not_found() => {
             return Err(not_found(id));
@@ -207,6 +212,7 @@ fn to_response(state: WorkflowState) -> GetWorkflowResponse {
     let properties = properties
         .into_iter()
         .filter_map(|(name, value)| Some((format!("dapr.workflow.{name}"), value?)));
+
     GetWorkflowResponse {
         instance_id: state.instance_id,
         workflow_name: state.name,

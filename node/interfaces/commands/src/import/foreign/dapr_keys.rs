@@ -10,7 +10,7 @@
 //! | `dapr/jobs/...`, `dapr/counters/...` | a reminder or job of the scheduler; how far it has come |
 //!
 //! A reminder needs several keys, which come in any order. So [`DaprKeys::index_row`] sees all keys
-//! first. Nothing is guessed: a key with two readings is an error until a flag decides.
+//! first. Nothing is guessed: a key with two possible meanings is an error until a flag decides.
 //!
 //! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt
 //! application state", and "How-to: Enable partitioning of actor reminders".
@@ -40,7 +40,8 @@ use crate::store_layout::SourceLayout;
 const SEPARATOR: &str = "||";
 const JOBS_PREFIX: &str = "dapr/jobs/";
 const COUNTERS_PREFIX: &str = "dapr/counters/";
-/// The most reminders that have fired before. Each needs about 100 bytes of memory.
+/// The maximum number of entries in each in-memory index, such as that of the reminders that have
+/// fired before. Each of those needs about 100 bytes.
 const MAX_INDEX_ENTRIES: usize = 10_000_000;
 /// The bytes of nonce and tag in an encrypted value.
 const ENCRYPTION_OVERHEAD_BYTES: usize = 12 + 16;
@@ -104,6 +105,7 @@ pub enum SkippedRow {
     Ignored(&'static str),
     /// The row stands for a workflow that has not ended. The text names its app and its id.
     OpenWorkflow(String),
+    /// The row cannot be read, or the cluster would refuse it.
     Invalid(anyhow::Error),
 }
 
@@ -121,15 +123,16 @@ pub const WORKFLOWS: &str = "rows of workflows";
 pub const IMPORTED_BEFORE: &str = "rows that an earlier import of this source has covered";
 const FINISHED: &str = "reminders that will not fire again";
 
-/// What a row of Dapr is.
+/// The meaning of one of Dapr's rows.
 enum DaprKeyKind<'a> {
     State,
-    /// `set` is the id of the lists of a type with several lists.
+    /// A list of reminders. If the type has several lists, `set` is their common id.
     Reminders {
         actor_type: &'a str,
         set: Option<&'a str>,
     },
-    /// `None`: the type has one list.
+    /// The metadata that names a type's current set of lists. `set` is `None` if the type has one
+    /// list.
     ListMetadata {
         actor_type: &'a str,
         set: Option<String>,
@@ -139,19 +142,20 @@ enum DaprKeyKind<'a> {
     BrokenCounter,
 }
 
+/// Converts input lines into records, using what it has indexed about the source's other rows.
 pub struct DaprKeys {
     options: DaprKeyOptions,
-    /// By the digest of the reminder's name.
+    /// The progress of each reminder, keyed by the digest of its name.
     progress: HashMap<u128, DaprProgress>,
-    /// The set of lists that counts, by actor type.
+    /// The current set of reminder lists of each actor type.
     current_sets: HashMap<String, String>,
     /// The first app that has state of an actor type.
     apps: HashMap<String, String>,
-    /// For each store and prefix with values that have no partition key: its bucket, and where the
-    /// import puts them.
+    /// The layout that the import uses for each store and prefix whose values have no partition
+    /// key, keyed by its bucket.
     layouts: BTreeMap<ActorKey, PartitionBy>,
-    /// With `--partition-by-key`: the digests of the values whose partition key is their key
-    /// already.
+    /// The digests of the values whose partition key already equals their key. Filled only with
+    /// `--partition-by-key`.
     self_placed: HashSet<u128>,
     /// The digests of the workflows that have ended.
     ended_workflows: HashSet<u128>,
@@ -166,6 +170,7 @@ impl DaprKeys {
             !options.store().is_empty() && !options.store().starts_with('@'),
             "--store is no name of a Component"
         );
+
         Ok(Self {
             options,
             progress: HashMap::new(),
@@ -192,6 +197,7 @@ impl DaprKeys {
             );
             self.ended_workflows.insert(short_digest(row.instance));
         }
+
         match classify(row) {
             DaprKeyKind::Progress(name, progress) => {
                 ensure!(
@@ -219,7 +225,7 @@ impl DaprKeys {
         Ok(())
     }
 
-    /// The rows of a line. The cluster accepts each record among them.
+    /// Converts a line into rows. Every record returned is one that the cluster accepts.
     pub fn convert_line(&mut self, line: &[u8], now: Timestamp) -> Vec<ImportRow> {
         let (rows, dapr_row) = match ImportLine::parse(line) {
             Ok(None) => return Vec::new(),
@@ -253,12 +259,14 @@ impl DaprKeys {
             }
             Ok(record)
         };
+
         rows.into_iter()
             .map(|row| row.and_then(&mut prepare_record).map_err(with_key))
             .collect()
     }
 
-    /// Puts a value of a state store where a node looks for it.
+    /// Moves a state store value to the bucket in which a node looks it up, and records the store's
+    /// layout.
     fn assign_bucket(&mut self, mut record: BackupRecord) -> anyhow::Result<BackupRecord> {
         let BackupRecord::State { actor, key, .. } = &mut record else {
             return Ok(record);
@@ -278,6 +286,7 @@ impl DaprKeys {
         }
         .storage_key();
         let value_digest = || short_digest(&format!("{key_bucket:?}{key}"));
+
         if !bucket.partition_key.is_empty() {
             if is_by_key && key_bucket == *actor {
                 ensure!(
@@ -288,6 +297,7 @@ impl DaprKeys {
             }
             return Ok(record);
         }
+
         let has_capacity = self.layouts.len() < MAX_TYPES || self.layouts.contains_key(actor);
         ensure!(
             has_capacity,
@@ -301,6 +311,7 @@ impl DaprKeys {
                 PartitionBy::Prefix
             },
         );
+
         if is_by_key && !is_mark {
             let is_taken = self.may_collide() && self.self_placed.contains(&value_digest());
             ensure!(
@@ -313,13 +324,14 @@ impl DaprKeys {
         Ok(record)
     }
 
-    /// Whether a row that has passed [`DaprKeys::convert_line`] may have the place of a later one. A
+    /// Whether a row that has passed [`DaprKeys::convert_line`] may collide with a later one. A
     /// second pass finds that out.
     pub fn may_collide(&self) -> bool {
         !self.self_placed.is_empty()
     }
 
-    /// The stores and prefixes that [`DaprKeys::convert_line`] has met, each with its layout.
+    /// Returns the stores and prefixes that [`DaprKeys::convert_line`] has seen, each with its
+    /// layout.
     pub fn layouts(&self) -> Vec<SourceLayout> {
         let layout = |(actor, &partition_by)| {
             Some(SourceLayout {
@@ -369,6 +381,7 @@ impl DaprKeys {
         if actor_type.starts_with(RESERVED_TYPE_PREFIX) {
             return vec![Err(SkippedRow::Ignored(WORKFLOWS))];
         }
+
         let row = |listed: reminders::ListedReminder| {
             let progress = self.progress.get(&short_digest(&listed.key()));
             skip_if_finished(listed.into_record(self.options.namespace(), progress))
@@ -417,6 +430,7 @@ impl DaprKeys {
                 )
             }
         };
+
         Ok(BackupRecord::State {
             actor,
             key,
@@ -441,7 +455,8 @@ impl DaprKeys {
         .storage_key())
     }
 
-    /// `rest` has at least two parts.
+    /// Splits the parts after the actor type into the actor id and the state key. `rest` has at
+    /// least two parts.
     fn split_id_and_key(&self, rest: &[&str]) -> anyhow::Result<(String, String)> {
         let (id, key) = rest.split_at(match (rest.len(), self.options.separator_in) {
             (..=2, _) | (_, Some(ActorKeyPart::Key)) => 1,
@@ -454,7 +469,9 @@ impl DaprKeys {
         Ok((id.join(SEPARATOR), key.join(SEPARATOR)))
     }
 
-    /// Dapr keeps the actors of each app apart. Here the actors of two apps would be mixed.
+    /// Assigns an actor type to `app`, and fails if another app has it.
+    ///
+    /// Dapr keeps the actors of each app apart, whereas here the actors of two apps would be mixed.
     fn claim_actor_type(&mut self, actor_type: &str, app: &str) -> anyhow::Result<()> {
         if let Some(first) = self.apps.get(actor_type) {
             ensure!(
@@ -463,6 +480,7 @@ impl DaprKeys {
             );
             return Ok(());
         }
+
         names::check_type(actor_type)?;
         ensure!(
             self.apps.len() < MAX_TYPES,
@@ -472,6 +490,8 @@ impl DaprKeys {
         Ok(())
     }
 
+    /// Converts a state store value to the bytes that a node stores.
+    ///
     /// Dapr stores an encrypted value as `base64||name of the key`. The bytes are those that a node
     /// stores: nonce, ciphertext and tag of AES-GCM. So the import needs no key.
     fn convert_store_value(&self, value: &Bytes) -> anyhow::Result<Bytes> {
@@ -481,6 +501,7 @@ impl DaprKeys {
         let sealed = text
             .and_then(|(text, _)| STANDARD.decode(text).ok())
             .filter(|bytes| bytes.len() >= ENCRYPTION_OVERHEAD_BYTES);
+
         match (self.options.encrypted, sealed) {
             (Some(true), sealed) => sealed
                 .map(Bytes::from)
@@ -522,6 +543,7 @@ fn classify(row: &DaprRow) -> DaprKeyKind<'_> {
             DaprKeyKind::Progress(name, progress)
         });
     }
+
     let parts: Vec<&str> = row.key.split(SEPARATOR).collect();
     match parts[..] {
         // An app may have the id `actors`, so the value decides.
@@ -554,7 +576,8 @@ fn classify(row: &DaprRow) -> DaprKeyKind<'_> {
     }
 }
 
-/// `name` is `actorreminder||namespace||type||id||name`, or that of a job.
+/// Returns whether a scheduler entry belongs to a workflow. `name` is
+/// `actorreminder||namespace||type||id||name`, or that of a job.
 fn is_workflow_reminder(name: &str) -> bool {
     name.split(SEPARATOR)
         .nth(2)
@@ -573,8 +596,8 @@ pub fn short_digest(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u128 {
         .map_or(0, |beginning| u128::from_be_bytes(*beginning))
 }
 
-/// Refuses here what the cluster would refuse in the middle of the import, and what no app could
-/// ever read.
+/// Validates a record up front, refusing what the cluster would refuse in the middle of the import
+/// and what no app could ever read.
 fn validate_record(mut record: BackupRecord, now: Timestamp) -> ImportRow {
     let (actor, op) = match &mut record {
         BackupRecord::State { value, .. } if value.expires_at.is_some_and(|end| end <= now) => {
@@ -614,6 +637,7 @@ fn validate_record(mut record: BackupRecord, now: Timestamp) -> ImportRow {
             .into());
         }
     };
+
     check_row(&actor, &op)?;
     Ok(record)
 }

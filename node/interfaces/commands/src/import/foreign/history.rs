@@ -1,4 +1,4 @@
-//! Which rows of a source the cluster has imported before.
+//! Tracks which rows of a source the cluster has imported before.
 //!
 //! A second import of a row would bring back a value that an app has deleted, or a reminder that
 //! has fired. So each finished import leaves marks in the cluster:
@@ -22,7 +22,7 @@ use crate::operator_client::OperatorClient;
 
 const SKIP_APP: &str = " --skip-app ";
 const WITHOUT_REMINDERS: &str = " --without-reminders";
-/// The most imports of one source with different flags.
+/// The maximum number of imports of one source with different flags.
 const MAX_IMPORTS: usize = 10_000;
 
 /// The flags that decide which rows an import takes, and where it puts them.
@@ -34,12 +34,13 @@ pub struct ImportScope {
     pub without_reminders: bool,
 }
 
-/// What decides the place of a row.
+/// What determines where a row is stored.
 #[derive(Debug, Clone, Copy)]
 pub enum RowPlacement<'a> {
-    /// The row names its own place: a line of an export, or a job of Dapr's scheduler.
+    /// The row names its own location: a line of an export, or a job of Dapr's scheduler.
     Fixed,
-    /// The flags do. `app` is the part of Dapr's key that `--skip-app` is compared with.
+    /// The flags determine the location. `app` is the part of Dapr's key that `--skip-app` is
+    /// compared with.
     ByFlags { app: Option<&'a str> },
 }
 
@@ -77,7 +78,7 @@ impl ImportScope {
         mark
     }
 
-    /// Parses a mark. Returns `None` if it is of another source.
+    /// Parses a mark. Returns `None` if it belongs to another source.
     fn from_mark(namespace: &str, mark: &str, source: &str) -> Option<Self> {
         let (store, filters) = mark.split_once(&import_mark::key("", source))?;
         let mut apps = filters.trim_end_matches(WITHOUT_REMINDERS).split(SKIP_APP);

@@ -13,12 +13,14 @@ use serde::{Deserialize, Deserializer};
 use serde_json::json;
 use serde_json::value::RawValue;
 
+/// A parsed line of the input.
 #[derive(Debug, PartialEq)]
 pub enum ImportLine {
+    /// A record written by `state export`.
     Exported(Box<BackupRecord>),
     Dapr(DaprRow),
-    /// A key in Redis that is not of Dapr's state store, such as a stream of pub/sub. It is only
-    /// counted.
+    /// A key in Redis that does not belong to Dapr's state store, such as a stream of pub/sub. It
+    /// is only counted.
     OtherKey,
     /// A line of `state export` whose value a reader may not see. It is only counted.
     Hidden,
@@ -44,7 +46,9 @@ struct OwnLineMarks {
     hidden: bool,
 }
 
-/// Unknown fields are refused: a misspelled `expiresAt` would keep a value for ever.
+/// The fields of a line that holds one of Dapr's rows.
+///
+/// Unknown fields are refused: a misspelled `expiresAt` would keep a value forever.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct DaprLineFields {
@@ -55,17 +59,18 @@ struct DaprLineFields {
     expires_at: Option<String>,
 }
 
-/// `null` is a value like any other.
+/// Deserializes a field that is present as `Some`, even if it is `null`.
 fn also_null<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(from).map(Some)
 }
 
 impl ImportLine {
-    /// `None`: the line is empty.
+    /// Parses a line. Returns `None` if it is blank.
     pub fn parse(line: &[u8]) -> anyhow::Result<Option<Self>> {
         if line.trim_ascii().is_empty() {
             return Ok(None);
         }
+
         let marks: OwnLineMarks = serde_json::from_slice(line)?;
         if marks.hidden {
             return Ok(Some(Self::Hidden));
@@ -78,6 +83,7 @@ impl ImportLine {
         if marks.other_key.is_some() {
             return Ok(Some(Self::OtherKey));
         }
+
         let DaprLineFields {
             key,
             value,
@@ -97,6 +103,7 @@ impl ImportLine {
             .map(parse_timestamp)
             .transpose()
             .context("expiresAt")?;
+
         Ok(Some(Self::Dapr(DaprRow {
             key,
             value: value.into(),
@@ -104,7 +111,8 @@ impl ImportLine {
         })))
     }
 
-    /// The inverse of [`parse`](Self::parse), with a line break.
+    /// Serializes the line, including its line break. This is the inverse of
+    /// [`parse`](Self::parse).
     pub fn to_bytes(&self) -> Vec<u8> {
         let fields = match self {
             Self::Exported(record) => {
@@ -126,7 +134,7 @@ impl ImportLine {
     }
 }
 
-/// Reads a time of RFC 3339.
+/// Parses an RFC 3339 timestamp.
 pub fn parse_timestamp(text: &str) -> anyhow::Result<Timestamp> {
     let time = DateTime::parse_from_rfc3339(text)
         .ok()

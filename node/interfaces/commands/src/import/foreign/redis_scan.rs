@@ -1,10 +1,10 @@
-//! Reads all keys of Dapr's state store for Redis. It sends only commands that read.
+//! Reads all keys of Dapr's state store for Redis. Only read commands are sent.
 //!
 //! Dapr stores a value as a hash with the fields `data` and `version`. With the content type JSON
 //! it stores a document of RedisJSON with the same two fields. It also reads plain strings, which
 //! its first versions wrote.
 //!
-//! `SCAN` returns each key that exists during the whole scan, but it is no snapshot. In a Redis
+//! `SCAN` returns each key that exists during the whole scan, but it is not a snapshot. In a Redis
 //! Cluster it covers only one node, so each master is scanned.
 //!
 //! Sources: Dapr's page "Redis" of "Work with backend state stores"; the pages of Redis on `SCAN`
@@ -25,15 +25,17 @@ use serde_json::value::RawValue;
 
 use super::line::{DaprRow, ImportLine};
 
-/// Keys for each `SCAN`.
+/// The number of keys requested by each `SCAN`.
 const SCAN_COUNT: usize = 256;
-/// How long Redis may be silent.
+/// The timeout for connecting to Redis, and for each read and write.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Takes each key, and the number of keys that Redis had at the beginning.
+/// A callback that receives each key, and the total number of keys at the start of the scan.
 type RedisKeySink<'a> = dyn FnMut(ImportLine, u64) -> anyhow::Result<()> + 'a;
 
-/// It has no `Debug`, because it has the password.
+/// A Redis server or cluster to import from.
+///
+/// Does not implement `Debug`, because it holds the password.
 pub struct RedisSource(ConnectionInfo);
 
 /// How Dapr may have stored the value of a key.
@@ -52,20 +54,23 @@ struct RedisJsonEntry {
 }
 
 impl RedisSource {
-    /// `password` counts if the URL has none. No error repeats the URL, because it may have a
-    /// password.
+    /// Parses a Redis URL. `password` is used if the URL has none.
+    ///
+    /// Errors never include the URL, because it may contain a password.
     pub fn new(url: &str, password: Option<&str>) -> anyhow::Result<Self> {
         ensure!(
             url.starts_with("redis://") || url.starts_with("rediss://"),
             "only URLs with redis:// or rediss:// can be imported. For PostgreSQL see `callboard \
              help moving`"
         );
+
         let invalid_url = |_| {
             anyhow!(
                 "the URL is not like redis://user:password@host:6379/0. Give it in percent-encoding"
             )
         };
         let info = url.into_connection_info().map_err(invalid_url)?;
+
         let settings = info.redis_settings().clone();
         Ok(Self(
             match password.filter(|_| settings.password().is_none()) {
@@ -75,7 +80,7 @@ impl RedisSource {
         ))
     }
 
-    /// Host, port and database.
+    /// Returns the name of this source, made of host, port and database.
     pub fn name(&self) -> String {
         format!(
             "{}{}/{}",
@@ -87,7 +92,7 @@ impl RedisSource {
 
     /// Returns a name that is the same at each address of this Redis, until it restarts.
     ///
-    /// Returns `None` if a server does not tell its `run_id`, as some proxies do not.
+    /// Returns `None` if a server does not report its `run_id`, as some proxies do not.
     pub fn run_name(&self) -> Option<String> {
         let mut run_ids = Vec::new();
         for server in self.servers().ok()? {
@@ -109,6 +114,7 @@ impl RedisSource {
         ))
     }
 
+    /// Passes every key of every server to `sink`.
     pub fn scan(&self, sink: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
         self.scan_servers(sink)
             .with_context(|| format!("read {}", self.name()))
@@ -121,6 +127,7 @@ impl RedisSource {
             let mut connection = connect(server)?;
             total += cmd("DBSIZE").query::<u64>(&mut connection)?;
         }
+
         for server in &servers {
             let (mut connection, mut cursor) = (connect(server)?, 0_u64);
             loop {
@@ -136,16 +143,18 @@ impl RedisSource {
                 }
             }
         }
+
         Ok(())
     }
 
-    /// The server of the URL, or all masters of its cluster.
+    /// Returns the server in the URL, or all masters if it belongs to a cluster.
     fn servers(&self) -> anyhow::Result<Vec<ConnectionInfo>> {
         let mut connection = connect(&self.0)?;
         let cluster_info: String = cmd("INFO").arg("cluster").query(&mut connection)?;
         if !cluster_info.contains("cluster_enabled:1") {
             return Ok(vec![self.0.clone()]);
         }
+
         let nodes: String = cmd("CLUSTER").arg("NODES").query(&mut connection)?;
         let server = |(host, port): (String, u16)| {
             // A node that has met no other does not know its own address.
@@ -170,11 +179,12 @@ impl RedisSource {
                 },
             )
         };
+
         Ok(parse_masters(&nodes)?.into_iter().map(server).collect())
     }
 }
 
-/// Host and port of each node that has slots, from lines like
+/// Parses the host and port of each node that has slots, from lines like
 /// `id ip:port@bus,name flags master 0 0 1 connected 0-99`.
 pub fn parse_masters(nodes: &str) -> anyhow::Result<Vec<(String, u16)>> {
     let with_slots = nodes
@@ -186,6 +196,7 @@ pub fn parse_masters(nodes: &str) -> anyhow::Result<Vec<(String, u16)>> {
         let host = parts.next().filter(|name| !name.is_empty()).unwrap_or(ip);
         Some((host.to_owned(), port.parse::<u16>().ok()?))
     };
+
     with_slots
         .map(parse_address)
         .collect::<Option<Vec<_>>>()
@@ -200,7 +211,10 @@ fn connect(server: &ConnectionInfo) -> anyhow::Result<Connection> {
     Ok(connection)
 }
 
-/// Asks for all values at once, and takes the responses one by one. So only one value is in memory.
+/// Reads the values of `keys` and passes them to `sink`.
+///
+/// The requests are pipelined, but the responses are read one by one, so only one value is in
+/// memory at a time.
 fn read_page(
     connection: &mut Connection,
     keys: Vec<Vec<u8>>,
@@ -209,11 +223,13 @@ fn read_page(
     if keys.is_empty() {
         return Ok(());
     }
+
     let mut pipeline = pipe();
     for key in &keys {
         pipeline.cmd("TYPE").arg(key.as_slice());
     }
     let types: Vec<String> = pipeline.query(connection)?;
+
     let (mut pipeline, mut requested) = (pipe(), Vec::new());
     for (key, kind) in keys.into_iter().zip(types) {
         let Some((key, kind)) = String::from_utf8(key)
@@ -233,9 +249,11 @@ fn read_page(
         };
         requested.push((key, kind));
     }
+
     if requested.is_empty() {
         return Ok(());
     }
+
     let now = clock::wall();
     connection.send_packed_command(&pipeline.get_packed_pipeline())?;
     for (key, kind) in requested {
@@ -243,7 +261,7 @@ fn read_page(
         let expires_at = u64::try_from(ttl_millis)
             .ok()
             .map(|ttl_millis| now.saturating_add(Duration::from_millis(ttl_millis)));
-        // Redis 7 and later tell the exact time, which is the same in each import.
+        // Redis 7 and later report the exact time, which is the same in each import.
         let exact_millis = if let Value::Int(millis @ 1..) = connection.recv_response()? {
             Some(millis)
         } else {
@@ -252,6 +270,7 @@ fn read_page(
         let expires_at = exact_millis
             .map(|millis| Timestamp::from_micros(millis.saturating_mul(1_000)))
             .or(expires_at);
+
         sink(match kind.read_value(connection)? {
             Some(value) => ImportLine::Dapr(DaprRow {
                 key,
@@ -261,19 +280,23 @@ fn read_page(
             None => ImportLine::OtherKey,
         })?;
     }
+
     Ok(())
 }
 
 fn read_response<T: FromRedisValue>(connection: &mut Connection) -> anyhow::Result<T> {
-    // The error of the conversion would show the value.
+    // Drop the conversion error, because it would reveal the value.
     redis::from_redis_value(connection.recv_response()?.extract_error()?)
         .ok()
         .context("an answer cannot be read")
 }
 
 impl RedisKeyType {
-    /// A plain string counts only under a key of Dapr's state: `app||key`, or `app||type||id||key`.
-    /// Locks and items of configuration are strings, too.
+    /// Maps the result of `TYPE` to a key type, or returns `None` if the key cannot hold Dapr
+    /// state.
+    ///
+    /// A plain string is accepted only under a state key, `app||key` or `app||type||id||key`,
+    /// because locks and configuration items are strings too.
     fn classify(key: String, kind: &str) -> Option<(String, Self)> {
         let kind = match kind {
             "hash" => Self::Hash,
@@ -284,7 +307,8 @@ impl RedisKeyType {
         Some((key, kind))
     }
 
-    /// `None`: the key is gone, or Dapr has not written it.
+    /// Reads the value from the next response. Returns `None` if the key is gone or was not written
+    /// by Dapr.
     fn read_value(self, connection: &mut Connection) -> anyhow::Result<Option<Vec<u8>>> {
         Ok(match self {
             Self::Hash => {

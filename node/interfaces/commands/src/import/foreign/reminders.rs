@@ -1,4 +1,6 @@
-//! The two formats in which Dapr stores reminders. Both keep the request apart from its progress.
+//! Reads the two formats in which Dapr stores reminders.
+//!
+//! Both store the registration separately from its progress.
 //! The result is a reminder with only the firings that remain, so that none fires twice.
 //!
 //! - Up to Dapr 1.14 the state store has lists of reminders, as JSON or as protobuf, and a *track*
@@ -28,18 +30,19 @@ use serde_json::value::RawValue;
 
 use super::line::parse_timestamp;
 
-/// A list in protobuf begins with these bytes.
+/// The prefix of a reminder list that is encoded as protobuf.
 const PROTOBUF_PREFIX: &[u8] = b"\0pb";
 
-/// How far a reminder has come. `last` is when its last firing was due.
+/// The progress of a reminder through its schedule. `last` is when its last firing was due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DaprProgress {
-    /// `left` is `None` if the number of firings has no limit.
+    /// A track from the state store. `left` is the number of remaining firings, or `None` if
+    /// unlimited.
     Track {
         last: Option<Timestamp>,
         left: Option<u64>,
     },
-    /// `job` is the random id of the job that was counted.
+    /// A counter from the scheduler. `job` is the random id of the job that it belongs to.
     Counter {
         last: Option<Timestamp>,
         fired: u64,
@@ -82,14 +85,14 @@ impl DaprProgress {
     }
 }
 
-/// A reminder of the older kind.
+/// A reminder from a list in the state store, as written up to Dapr 1.14.
 pub struct ListedReminder {
     actor_type: String,
     actor_id: String,
     name: String,
     data: Option<Bytes>,
     period: String,
-    /// Dapr calls this the registered time.
+    /// When the first firing is due. Dapr calls this the registered time.
     first_due: Option<Timestamp>,
     expires_at: Option<Timestamp>,
 }
@@ -102,7 +105,7 @@ struct DaprReminderJson {
     actor_type: String,
     name: String,
     data: Option<Box<RawValue>>,
-    /// Some versions write `{}` for none.
+    /// The period as a string. Some Dapr versions write `{}` if there is none.
     #[serde(default)]
     period: Value,
     registered_time: Option<String>,
@@ -119,6 +122,7 @@ pub fn is_list(value: &[u8]) -> bool {
     value.starts_with(PROTOBUF_PREFIX) || serde_json::from_slice(value).is_ok_and(has_reminders)
 }
 
+/// Parses a list of reminders from protobuf or JSON.
 pub fn parse_list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
     if let Some(bytes) = value.strip_prefix(PROTOBUF_PREFIX) {
         let convert = |reminder: DaprReminderProto| ListedReminder {
@@ -136,6 +140,7 @@ pub fn parse_list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
             .map(convert)
             .collect());
     }
+
     let convert = |reminder: DaprReminderJson| -> anyhow::Result<ListedReminder> {
         Ok(ListedReminder {
             actor_type: reminder.actor_type,
@@ -155,12 +160,12 @@ pub fn parse_list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
 }
 
 impl ListedReminder {
-    /// The key of its track.
+    /// Returns the key of the reminder's track.
     pub fn key(&self) -> String {
         format!("{}||{}||{}", self.actor_type, self.actor_id, self.name)
     }
 
-    /// `None`: no firing remains.
+    /// Converts the reminder to a record of its remaining firings. Returns `None` if none remain.
     pub fn into_record(
         self,
         namespace: &str,
@@ -173,7 +178,8 @@ impl ListedReminder {
             parse_period(&self.period).with_context(|| format!("the reminder {}", self.key()))?;
         let period =
             period.filter(|period| !period.interval.is_zero() && !period.interval.is_negative());
-        // An earlier track is that of a reminder which this one has replaced. Tracks have whole
+
+        // An earlier track belongs to a reminder that this one has replaced. Tracks have whole
         // seconds.
         let fired = match progress {
             Some(&DaprProgress::Track {
@@ -189,11 +195,13 @@ impl ListedReminder {
             }
             (None, Some(_)) => (None, None),
         };
+
         let period = match (period, left, self.period.split_once('/')) {
             (None, ..) => String::new(),
             (Some(_), Some(left), Some((_, interval))) => format!("R{left}/{interval}"),
             (Some(_), ..) => self.period.clone(),
         };
+
         let (expires_at, policy) = (self.expires_at, FailurePolicy::default());
         let (due_time, ttl) = (String::new(), String::new());
         let spec = ReminderSpec {
@@ -214,8 +222,9 @@ impl ListedReminder {
     }
 }
 
-/// The reminder or job that the scheduler has under `key`, which is without its directory. `None`: no
-/// firing remains.
+/// Converts a reminder or job from the scheduler's etcd to a record.
+///
+/// `key` is the etcd key without its directory. Returns `None` if no firing remains.
 pub fn parse_scheduler_job(
     key: &str,
     value: &[u8],
@@ -234,7 +243,8 @@ pub fn parse_scheduler_job(
             .value
             .as_slice(),
     )?;
-    // A counter with another id is that of a job which this one has replaced.
+
+    // A counter with another id belongs to a job that this one has replaced.
     let (last, fired) = match progress {
         Some(&DaprProgress::Counter { last, fired, job }) if job == stored.id => (last, fired),
         Some(DaprProgress::Counter { .. } | DaprProgress::Track { .. }) | None => (None, 0),
@@ -256,6 +266,7 @@ pub fn parse_scheduler_job(
             JobSchedule::new("", &schedule, None, "", from)?.plan().due
         }
     };
+
     let name_after = |owner: String| {
         key.strip_prefix(owner.as_str())
             .context("the key is not that of its job")
@@ -285,6 +296,7 @@ pub fn parse_scheduler_job(
             )
         }
     };
+
     let (expires_at, policy) = (
         time_from_proto(stored.expiration),
         policy_from_proto(request.failure_policy),
@@ -301,12 +313,13 @@ pub fn parse_scheduler_job(
     Ok(remaining_record(actor, name.to_owned(), spec, Some(due)))
 }
 
-/// The period of a reminder whose schedule is `@every 1m30s`.
+/// Converts a schedule such as `@every 1m30s` to the period of a reminder.
 fn schedule_to_period(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
     let interval = schedule.strip_prefix("@every ").unwrap_or(schedule);
     let Some(repeats) = repeats.filter(|_| !interval.is_empty()) else {
         return Ok(interval.to_owned());
     };
+
     let interval = parse_go_duration(interval)?;
     Ok(match interval.subsec_micros() {
         0 => format!("R{repeats}/PT{}S", interval.as_secs()),
@@ -314,7 +327,7 @@ fn schedule_to_period(schedule: &str, repeats: Option<u64>) -> anyhow::Result<St
     })
 }
 
-/// The JSON text of a reminder is in a `BytesValue`.
+/// Unwraps the JSON data of a reminder from its `BytesValue`.
 fn reminder_data(payload: Any) -> anyhow::Result<Bytes> {
     let is_bytes =
         payload.type_url.ends_with("/google.protobuf.BytesValue") || payload.value.is_empty();
@@ -350,7 +363,7 @@ fn policy_from_proto(policy: Option<DaprPolicyProto>) -> FailurePolicy {
     }
 }
 
-/// The record of a reminder whose next firing is at `due`. `None`: no firing remains.
+/// Builds the record of a reminder that next fires at `due`. Returns `None` if no firing remains.
 fn remaining_record(
     actor: ActorKey,
     name: String,
@@ -359,7 +372,8 @@ fn remaining_record(
 ) -> Option<BackupRecord> {
     let due =
         due.filter(|due| spec.repeats != Some(0) && spec.expires_at.is_none_or(|end| *due <= end))?;
-    // A reminder that fires once may have no end.
+
+    // A one-shot reminder must not have an expiry.
     let spec = ReminderSpec {
         expires_at: spec.expires_at.filter(|_| !spec.period.is_empty()),
         ..spec
@@ -387,6 +401,7 @@ pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> 
         "a state store has no reminders"
     );
     names::check_reminder_name(name)?;
+
     let spec = &mut reminder.spec;
     ensure!(
         spec.ttl.is_empty() || spec.expires_at.is_some(),
@@ -397,6 +412,7 @@ pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> 
         spec.data.as_ref().is_none_or(is_json),
         "the data of the reminder {name} is not JSON"
     );
+
     let (due, end) = (
         time_text(reminder.due),
         spec.expires_at.map(time_text).unwrap_or_default(),
@@ -411,11 +427,13 @@ pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> 
         spec.repeats.is_none() || spec.repeats == repeats,
         "give the number of firings in the period: R3/PT1H"
     );
+
     spec.repeats = repeats;
     Ok(())
 }
 
-/// Go writes a missing time as the year 1.
+/// Parses an optional time. Times before 1970 become `None`, because Go writes a missing time as
+/// the year 1.
 fn parse_time(text: Option<String>) -> anyhow::Result<Option<Timestamp>> {
     let time = text
         .as_deref()
@@ -464,7 +482,7 @@ struct DaprReminderProto {
 struct DaprStoredJobProto {
     #[prost(uint64, tag = "1")]
     id: u64,
-    /// The job does not fire at this time, but one period later.
+    /// The start of the schedule. The job first fires one period later.
     #[prost(message, optional, tag = "2")]
     start: Option<prost_types::Timestamp>,
     #[prost(message, optional, tag = "3")]
@@ -491,7 +509,7 @@ struct DaprJobProto {
 
 #[derive(Message)]
 struct DaprPolicyProto {
-    /// An empty message.
+    /// An empty message, present if a failed firing is dropped.
     #[prost(bytes = "vec", optional, tag = "1")]
     one_attempt: Option<Vec<u8>>,
     #[prost(message, optional, tag = "2")]
@@ -518,7 +536,7 @@ struct DaprJobOwnerProto {
 
 #[derive(Message)]
 struct DaprTargetProto {
-    /// `None` for a job of an app.
+    /// The actor of a reminder, or `None` for a job of an app.
     #[prost(message, optional, tag = "2")]
     actor: Option<DaprActorProto>,
 }

@@ -1,5 +1,5 @@
-//! Counts the rows of a source by the place where they will be, so that a wrong store or namespace
-//! can be seen.
+//! Counts the rows of an import source by destination, so that the user can spot a wrong store or
+//! namespace.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -11,17 +11,19 @@ use callboard_types::bucket::StateBucket;
 use super::dapr_keys::{IMPORTED_BEFORE, ImportRow, SkippedRow, WORKFLOWS};
 use crate::table;
 
-/// The most places that have a line of their own.
+/// The maximum number of destinations that are listed individually.
 const MAX_DESTINATIONS: usize = 200;
-/// The most errors that are shown.
+/// The maximum number of errors that are printed.
 const MAX_ERRORS: usize = 10;
-/// The most workflows that are named.
+/// The maximum number of unfinished workflows that are listed by name.
 const MAX_OPEN_WORKFLOWS: usize = 20;
 
+/// A summary of the rows that an import will load, will skip, and cannot read.
 #[derive(Default)]
 pub struct ImportSurvey {
-    /// By namespace, kind of row, and owner.
+    /// Row counts by namespace, kind of row, and owner.
     destinations: BTreeMap<[String; 3], u64>,
+    /// Counts of skipped rows, by category.
     skipped: BTreeMap<&'static str, u64>,
     first_errors: Vec<String>,
     errors: u64,
@@ -30,7 +32,7 @@ pub struct ImportSurvey {
 }
 
 impl ImportSurvey {
-    /// `line_number` is that of the row's line, from 1.
+    /// Counts a row. `line_number` starts at 1.
     pub fn add(&mut self, line_number: u64, row: ImportRow) {
         match row {
             Ok(record) => {
@@ -84,6 +86,7 @@ impl ImportSurvey {
             &["NAMESPACE", "WHAT", "OF", "FOUND"],
             &self.destinations.iter().map(row).collect::<Vec<_>>(),
         )?;
+
         for (category, count) in &self.skipped {
             writeln!(out, "Left out, {category}: {count}")?;
         }
@@ -99,6 +102,7 @@ impl ImportSurvey {
                 writeln!(out, "  and {} more", count - MAX_OPEN_WORKFLOWS)?;
             }
         }
+
         if self.has_errors() {
             writeln!(
                 out,
@@ -107,10 +111,12 @@ impl ImportSurvey {
                 self.first_errors.join("\n  ")
             )?;
         }
+
         writeln!(out)
     }
 }
 
+/// Returns the namespace, kind of row, and owner under which `record` is counted.
 fn destination_for(record: &BackupRecord) -> [String; 3] {
     let (actor, category) = match record {
         BackupRecord::State { actor, .. } => (actor, "keys of actors"),
@@ -123,6 +129,7 @@ fn destination_for(record: &BackupRecord) -> [String; 3] {
         let [namespace, actor_type, _] = actor.primary();
         return [namespace, "rows of workflows", actor_type].map(str::to_owned);
     }
+
     match (
         StateBucket::from_storage_key(actor),
         job::parse_app_id(&actor.actor_type),

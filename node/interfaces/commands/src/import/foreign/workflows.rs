@@ -7,9 +7,9 @@ use prost::Message;
 
 use super::line::DaprRow;
 
-/// What a row says about its instance.
+/// A state store row that belongs to a Dapr workflow instance.
 pub struct DaprWorkflowRow<'a> {
-    /// The beginning of all keys of the instance.
+    /// The prefix shared by all keys of the instance.
     pub instance: &'a str,
     pub app: &'a str,
     pub id: &'a str,
@@ -24,7 +24,7 @@ struct DaprHistoryEvent {
 }
 
 impl<'a> DaprWorkflowRow<'a> {
-    /// `None`: the row belongs to no instance.
+    /// Parses the key of `row`. Returns `None` if the row does not belong to a workflow instance.
     pub fn parse(row: &'a DaprRow) -> Option<Self> {
         let (instance, key) = row.key.rsplit_once("||")?;
         let (app, actor) = instance.split_once("||dapr.internal.")?;
@@ -42,6 +42,7 @@ impl<'a> DaprWorkflowRow<'a> {
         self.key == "metadata"
     }
 
+    /// Returns whether this row is the history event that completes the instance.
     pub fn is_end(&self) -> bool {
         self.key.starts_with("history-")
             && DaprHistoryEvent::decode(self.value)

@@ -26,16 +26,16 @@ use crate::call::{PERMANENT, REENTRANCY_ID};
 
 /// The metadata key of the call chain's id, in the spelling that apps expect.
 const REENTRANCY_ID_KEY: &str = "Dapr-Reentrancy-Id";
-/// Marks an error of the actor itself. Its caller gets it as a normal answer.
+/// Marks an error of the actor itself. Its caller gets it as a normal response.
 const ACTOR_ERROR: HeaderName = HeaderName::from_static("x-daprerrorresponseheader");
 const REMINDER_CANCEL: HeaderName = HeaderName::from_static("x-daprremindercancel");
 
 /// A request to the app about one actor.
 #[derive(Debug)]
 pub struct StreamRequest {
-    /// Decoded from the path. It selects the stream.
+    /// The actor type, decoded from the path. It selects the stream.
     pub actor_type: String,
-    /// Decoded from the path.
+    /// The actor id, decoded from the path.
     pub actor_id: String,
     subject: RequestSubject,
 }
@@ -47,7 +47,7 @@ enum RequestSubject {
         data: Bytes,
         metadata: HashMap<String, String>,
     },
-    /// Reminders and timers have the JSON object that is the callback's body over HTTP.
+    /// A reminder. As for a timer, `body` is the JSON object that an HTTP app would receive.
     Reminder {
         name: String,
         body: StreamCallback,
@@ -59,6 +59,7 @@ enum RequestSubject {
     Deactivate,
 }
 
+/// The fields of a reminder or timer callback.
 #[derive(Debug)]
 struct StreamCallback {
     due_time: String,
@@ -69,7 +70,7 @@ struct StreamCallback {
 }
 
 impl StreamRequest {
-    /// Reads an HTTP request to an app. `None` if it is not about an actor.
+    /// Parses an HTTP request to an app. Returns `None` if it is not about an actor.
     pub fn parse(request: &Request<Bytes>) -> Option<Self> {
         let mut parts = request
             .uri()
@@ -86,6 +87,7 @@ impl StreamRequest {
             None => return None,
             Some(rest) => RequestSubject::parse(rest.strip_prefix("method/")?, request)?,
         };
+
         Some(Self {
             actor_type,
             actor_id,
@@ -98,13 +100,14 @@ impl StreamRequest {
         matches!(self.subject, RequestSubject::Deactivate)
     }
 
-    /// The message for the app. Its response will have the same `id`.
+    /// Converts the request into a message for the app. Its response will have the same `id`.
     pub fn into_message(self, id: String) -> ToApp {
         let Self {
             actor_type,
             actor_id,
             subject,
         } = self;
+
         let response_type = Some(match subject {
             RequestSubject::Call {
                 method,
@@ -161,12 +164,13 @@ impl StreamRequest {
                 actor_id,
             }),
         });
+
         ToApp { response_type }
     }
 }
 
 impl RequestSubject {
-    /// `method`: what follows `method/` in the path.
+    /// Classifies a request by `method`, the part of the path after `method/`.
     fn parse(method: &str, request: &Request<Bytes>) -> Option<Self> {
         let name = |kind: &str| {
             method
@@ -174,6 +178,7 @@ impl RequestSubject {
                 .filter(|name| !name.contains('/'))
                 .and_then(decode_segment)
         };
+
         // A method may have the same name as a reminder's or a timer's path. The body tells them
         // apart.
         if let Some((name, body)) = name("remind/").zip(StreamCallback::parse(request.body())) {
@@ -182,6 +187,7 @@ impl RequestSubject {
         if let Some((name, body)) = name("timer/").zip(StreamCallback::parse(request.body())) {
             return Some(RequestSubject::Timer { name, body });
         }
+
         let metadata = headers_to_metadata(request.headers());
         Some(RequestSubject::Call {
             method: decode_segment(method)?,
@@ -197,6 +203,7 @@ impl StreamCallback {
             .ok()
             .filter(|fields| fields.raw("dueTime").is_some())?;
         let text = |name| fields.string(name).ok().map(Option::unwrap_or_default);
+
         Some(Self {
             due_time: text("dueTime")?,
             period: text("period")?,
@@ -227,11 +234,12 @@ fn headers_to_metadata(headers: &HeaderMap) -> HashMap<String, String> {
         };
         metadata.insert(name.to_owned(), values.join(", "));
     }
+
     metadata
 }
 
-/// The id of the request that the app has answered, and its response. `None` if the message is not
-/// a response.
+/// Converts a message from the app into a request id and its HTTP response. Returns `None` if the
+/// message is not a response.
 pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
     let empty_response = |cancel: bool| {
         let mut response = Response::new(Bytes::new());
@@ -242,6 +250,7 @@ pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
         }
         response
     };
+
     Some(match message.request_type? {
         RequestType::InitialRequest(_) => return None,
         RequestType::InvokeResponse(reply) => {
@@ -255,6 +264,7 @@ pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
                     return Some((reply.id, response));
                 }
             }
+
             for (name, value) in reply.metadata {
                 // Leave out what is not valid in a header.
                 if let (Ok(name), Ok(value)) =
@@ -263,6 +273,7 @@ pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
                     response.headers_mut().append(name, value);
                 }
             }
+
             if reply.error {
                 response
                     .headers_mut()
@@ -270,10 +281,12 @@ pub fn parse_response(message: FromApp) -> Option<(String, Response<Bytes>)> {
             }
             (reply.id, response)
         }
+
         RequestType::ReminderResponse(reply) | RequestType::TimerResponse(reply) => {
             (reply.id, empty_response(reply.cancel))
         }
         RequestType::DeactivateResponse(reply) => (reply.id, empty_response(false)),
+
         RequestType::RequestFailed(failed) => {
             let mut response = Response::new(Bytes::from(failed.message));
             // The app has no such type or method, so a retry would not help.

@@ -1,10 +1,10 @@
-//! Which event stream serves which actor type, and at which stream each actor's instance lives.
-//! Pure code.
+//! Tracks which event stream serves which actor type, and at which stream each actor's instance
+//! lives. Pure code.
 //!
-//! The newest stream that names a type serves it. When that stream ends, the newest of the others
-//! takes over. In both cases the host ends each instance of the type before it opens the actor
-//! again, so that no old instance is used. Until its instance has ended, an actor gets its requests
-//! over the stream where the instance lives.
+//! The newest stream that declares a type serves it. When that stream ends, the newest of the
+//! others takes over. In both cases the host ends each instance of the type before it opens the
+//! actor again, so that no old instance is used. Until its instance has ended, an actor gets its
+//! requests over the stream where the instance lives.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ pub use crate::view::{ServedTypes, StreamId};
 /// An actor's type and id.
 pub(crate) type ActorName = (String, String);
 
+/// The open streams, with the types and actor instances that each one serves.
 #[derive(Debug, Default)]
 pub(crate) struct StreamTable {
     last_id: StreamId,
@@ -26,6 +27,7 @@ pub(crate) struct StreamTable {
 }
 
 impl StreamTable {
+    /// Registers a stream, which takes over all the types that it declares.
     pub fn open(&mut self, types: HostedTypes) -> StreamId {
         self.last_id += 1;
         let served = types.types.keys().map(|name| (name.clone(), self.last_id));
@@ -34,8 +36,10 @@ impl StreamTable {
         self.last_id
     }
 
+    /// Removes a stream. Each of its types passes to the newest other stream that declares it.
     pub fn close(&mut self, stream: StreamId) {
         self.open.remove(&stream);
+
         let open = &self.open;
         let successor = |name: &Arc<str>| {
             open.iter()
@@ -52,6 +56,7 @@ impl StreamTable {
             }
             true
         });
+
         self.instances
             .retain(|_, instance_stream| *instance_stream != stream);
     }
@@ -61,11 +66,12 @@ impl StreamTable {
         &self.serving
     }
 
-    /// The types of all streams together. `None` without a stream.
+    /// Returns the types of all streams together. `None` without a stream.
     pub fn hosted(&self) -> Option<HostedTypes> {
         if self.open.is_empty() {
             return None;
         }
+
         let configs = self.serving.iter().filter_map(|(name, stream)| {
             let config = self.open.get(stream)?.types.get(name)?;
             Some((name.clone(), *config))
@@ -73,9 +79,9 @@ impl StreamTable {
         Some(HostedTypes::new(configs.collect(), Vec::new()))
     }
 
-    /// The stream for requests to the actor, and whether its instance certainly lives there. If the
-    /// instance's own stream has ended, this is the stream that serves the type: the same process
-    /// may have opened it, and may still have the instance.
+    /// Returns the stream for requests to the actor, and whether its instance certainly lives
+    /// there. If the instance's own stream has ended, this is the stream that serves the type: the
+    /// same process may have opened it, and may still have the instance.
     pub fn locate(&self, actor: &ActorName) -> Option<(StreamId, InstancePresence)> {
         match self.instances.get(actor) {
             Some(stream) => Some((*stream, InstancePresence::Known)),

@@ -1,4 +1,4 @@
-//! What the settings of a Component ask for, in the names of its broker.
+//! Interprets the broker-specific settings of a Component.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ pub(super) enum ExchangeKind {
     Topic,
 }
 
-/// Dapr binds a queue without arguments, so an exchange of the kind `headers` gives it all events.
+/// The exchange kinds by name. Dapr binds a queue without arguments, so an exchange of the kind
+/// `headers` gives it all events.
 const EXCHANGES: &[(&str, ExchangeKind)] = &[
     ("fanout", ExchangeKind::Fanout),
     ("headers", ExchangeKind::Fanout),
@@ -25,19 +26,19 @@ const EXCHANGES: &[(&str, ExchangeKind)] = &[
     ("topic", ExchangeKind::Topic),
 ];
 
-/// The rules of one Component. `None`: it does not have that setting.
+/// The rules of one Component. A field is `None` if the Component does not have that setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PubsubRules {
-    /// `builtInBroker: true`.
+    /// Whether `builtInBroker: true` is set.
     pub is_confirmed: bool,
-    /// Unless a setting gives a number, each instance gets one call at a time. That is Dapr's
-    /// default for `JetStream`.
+    /// Whether each instance gets one call at a time, unless a setting gives a number. That is
+    /// Dapr's default for `JetStream`.
     pub is_serial: bool,
     pub(crate) group: Option<String>,
     pub(crate) dead_letter_topic: Option<String>,
     pub(crate) concurrency: Option<u32>,
     pub(crate) max_attempts: Option<u32>,
-    /// After the first attempt, the second one, and so on.
+    /// The delays after the first attempt, the second one, and so on.
     pub(crate) retry_delays: Vec<Duration>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) default_ttl: Option<Duration>,
@@ -48,7 +49,7 @@ pub struct PubsubRules {
     pub(super) exchange: ExchangeKind,
     /// An upper limit for the concurrency. It never raises it.
     pub(super) max_calls: u32,
-    /// Whether `common_key` counts.
+    /// Whether `common_key` applies.
     pub(super) is_ordered: bool,
     pub(super) common_key: Option<String>,
 }
@@ -95,7 +96,7 @@ impl PubsubRules {
         common_key: None,
     };
 
-    /// `find` returns the value of a setting.
+    /// Reads the rules from a Component's settings. `find` returns the value of a setting.
     pub(crate) fn read<'a>(
         kind: BrokerKind,
         app_id: &str,
@@ -111,6 +112,7 @@ impl PubsubRules {
             common_key,
             ..Self::BUILT_IN
         };
+
         for (effect, value) in configured_rules(SETTINGS, kind, find) {
             rules.apply_setting(effect, value)?;
         }

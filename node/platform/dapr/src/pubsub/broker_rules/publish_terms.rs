@@ -1,4 +1,4 @@
-//! What the metadata of a publish asks for: an order key, and a time.
+//! Derives the ordering key and the delivery time from the metadata of a publish.
 
 use callboard_types::Timestamp;
 
@@ -10,16 +10,16 @@ use crate::pubsub::broker_kind::BrokerKind;
 /// The longest routing key of AMQP, in bytes.
 const MAX_ROUTING_KEY: usize = 255;
 
-/// In which order and when one event is delivered.
+/// The ordering key and delivery time of one event.
 pub(crate) struct PublishTerms {
     pub key: Option<String>,
-    /// Also a time in the past: the event must not overtake one with that time which still waits
-    /// for its release.
+    /// The delivery time. A time in the past is kept, too: the event must not overtake one with
+    /// that time which still waits for its release.
     pub due_at: Option<Timestamp>,
 }
 
 impl PubsubRules {
-    /// `find` returns a value of the event's metadata.
+    /// Reads the terms of one event. `find` returns a value of the event's metadata.
     pub(crate) fn publish_terms<'a>(
         &self,
         now: Timestamp,
@@ -38,6 +38,7 @@ impl PubsubRules {
             None
         };
         let mut due_at = None;
+
         for (effect, value) in configured_rules(PUBLISH, self.kind, &find) {
             match effect {
                 PublishEffect::Key => key = key.or_else(|| Some(value.text.to_owned())),
@@ -65,6 +66,7 @@ impl PubsubRules {
                 PublishEffect::Retain => value.refuse_retain()?,
             }
         }
+
         Ok(PublishTerms {
             key: key.or_else(common_key),
             due_at,

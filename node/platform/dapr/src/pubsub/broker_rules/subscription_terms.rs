@@ -1,5 +1,5 @@
-//! What the topic and the metadata of a subscription ask for: which events, in which group, and how
-//! many at once.
+//! Derives a subscription's event filter, consumer group and concurrency from its topic and
+//! metadata.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::table::{SUBSCRIBE, SubscribeEffect};
 use super::values::{RuleError, configured_rules};
 use crate::pubsub::broker_kind::BrokerKind;
 
-/// The most bytes of all binding keys of a subscription. Each event is compared with them.
+/// The maximum total size of all binding keys of a subscription. Each event is compared with them.
 const MAX_BINDINGS_BYTES: usize = 1_024;
 const MQTT_FILTER: &str =
     "a filter such as a/+/b/# or $share/group/a: a wildcard is a whole level, and # is the last";
@@ -22,24 +22,24 @@ const NATS_FILTER: &str = "a subject such as a.*.b.>, where > is the last level"
 pub struct SubscriptionTerms {
     /// The topics, for [`callboard_types::covers`].
     pub pattern: String,
-    /// `None`: the group of the Component.
+    /// The consumer group, or `None` for the Component's group.
     pub group: Option<String>,
-    /// Empty: the routing key of an event does not matter.
+    /// The binding keys. If empty, the routing key of an event does not matter.
     pub bindings: BTreeSet<BindingKey>,
-    /// An upper limit for the calls at once. At least 1.
+    /// The maximum number of concurrent calls. At least 1.
     pub max_calls: u32,
-    /// Events without a key are in order, too.
+    /// Whether events without a key are delivered in order, too.
     pub is_ordered: bool,
-    /// One instance of the group gets all events.
+    /// Whether one instance of the group gets all events.
     pub is_single_active: bool,
 }
 
 /// The routing keys that a group wants.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BindingKey {
-    /// Of a direct exchange: only this key.
+    /// A key of a direct exchange, which matches only itself.
     Exact(String),
-    /// Of a topic exchange: it may have `*` and `#`.
+    /// A filter of a topic exchange, which may contain `*` and `#`.
     Filter(String),
 }
 
@@ -54,7 +54,7 @@ impl BindingKey {
 }
 
 impl PubsubRules {
-    /// `find` returns a value of the subscription's metadata.
+    /// Reads the terms of a subscription. `find` returns a value of the subscription's metadata.
     pub(crate) fn subscription_terms<'a>(
         &self,
         topic: &str,
@@ -69,6 +69,7 @@ impl PubsubRules {
             is_ordered: false,
             is_single_active: false,
         };
+
         for (effect, value) in configured_rules(SUBSCRIBE, self.kind, find) {
             match effect {
                 SubscribeEffect::Group if self.kind == BrokerKind::ServiceBusQueues => {}
@@ -95,10 +96,11 @@ impl PubsubRules {
                 }
             }
         }
+
         Ok(terms)
     }
 
-    /// The pattern of a subscription's topic, and the group that it names with `$share`.
+    /// Parses a subscription's topic into its pattern and the group that it names with `$share`.
     pub(crate) fn read_topic(&self, topic: &str) -> Result<(String, Option<String>), RuleError> {
         if self.kind == BrokerKind::JetStream {
             let invalid = RuleError {
@@ -110,6 +112,7 @@ impl PubsubRules {
         if self.kind != BrokerKind::Mqtt {
             return Ok((topic.to_owned(), None));
         }
+
         let invalid = RuleError {
             name: "topic",
             expected: MQTT_FILTER,
@@ -117,6 +120,7 @@ impl PubsubRules {
         let Some(shared) = topic.strip_prefix("$share/") else {
             return Ok((WildcardSyntax::MQTT.pattern(topic).ok_or(invalid)?, None));
         };
+
         let parts = shared
             .split_once('/')
             .filter(|(group, filter)| !group.is_empty() && !filter.is_empty());

@@ -1,4 +1,5 @@
-//! The table of all names. If several names have one effect, the first one counts.
+//! The table of all broker-specific setting and metadata names. If several names have one effect,
+//! the first one wins.
 //!
 //! Sources: Dapr's reference pages of each broker, and `pubsub/` of dapr/components-contrib.
 
@@ -9,12 +10,13 @@ pub const ROUTING_KEY: &str = "routingKey";
 
 /// One line of the table.
 pub(super) struct BrokerRule<E> {
-    /// Empty: all brokers.
+    /// The brokers that the rule applies to. Empty means all.
     pub brokers: &'static [BrokerKind],
     pub names: &'static [&'static str],
-    /// `None`: the built-in broker knows the name itself, or has nothing to do for it.
+    /// The effect, or `None` if the built-in broker handles the name itself or has nothing to do
+    /// for it.
     pub effect: Option<E>,
-    /// The text for the page.
+    /// The description in `deploy/docs/brokers.md`.
     #[cfg_attr(not(test), allow(dead_code))]
     pub meaning: &'static str,
 }

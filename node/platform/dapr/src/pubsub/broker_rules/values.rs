@@ -1,4 +1,4 @@
-//! Finds the names of the table that are given, and reads their values.
+//! Finds the names of the table that a user has set, and parses their values.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use chrono::DateTime;
 use super::table::BrokerRule;
 use crate::pubsub::broker_kind::BrokerKind;
 
-/// A setting or metadata that the broker cannot obey. The text has no value, because that may come
-/// from a secret.
+/// A setting or metadata that the broker cannot honour. The message omits the value, because that
+/// may come from a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{name} must be {expected}")]
 pub struct RuleError {
-    /// As the table writes it.
+    /// The name as spelled in the table.
     pub name: &'static str,
-    /// What the broker can obey, in words.
+    /// A description of the accepted values.
     pub expected: &'static str,
 }
 
@@ -28,7 +28,8 @@ pub(super) struct RuleValue<'a> {
     pub text: &'a str,
 }
 
-/// The effect and the value of each rule for which `find` has a value, in the order of the table.
+/// Yields the effect and the value of each rule for which `find` has a value, in the order of the
+/// table.
 pub(super) fn configured_rules<'a, E: Copy>(
     rules: &'static [BrokerRule<E>],
     kind: BrokerKind,
@@ -52,6 +53,7 @@ pub(super) fn configured_rules<'a, E: Copy>(
 }
 
 impl RuleValue<'_> {
+    /// Returns the error that says what this value must be.
     pub fn must_be(self, expected: &'static str) -> RuleError {
         RuleError {
             name: self.name,
@@ -67,7 +69,7 @@ impl RuleValue<'_> {
         }
     }
 
-    /// The meaning of the word that is given.
+    /// Looks the value up in `choices`, ignoring case.
     pub fn choice<T: Copy>(
         self,
         choices: &[(&str, T)],
@@ -96,7 +98,7 @@ impl RuleValue<'_> {
         )
     }
 
-    /// `None` for 0, which means "the default".
+    /// Parses a whole number. Returns `None` for 0, which means "the default".
     pub fn count<T: FromStr + Default + PartialEq>(self) -> Result<Option<T>, RuleError> {
         let count: T = self
             .text
@@ -105,7 +107,7 @@ impl RuleValue<'_> {
         Ok((count != T::default()).then_some(count))
     }
 
-    /// A count for which -1 means "no limit".
+    /// Parses a count for which -1 means "no limit".
     pub fn limit(self) -> Result<Option<u32>, RuleError> {
         if self.text == "-1" {
             Ok(Some(u32::MAX))
@@ -114,7 +116,7 @@ impl RuleValue<'_> {
         }
     }
 
-    /// Whole seconds, or a duration of Go. `None` for 0.
+    /// Parses whole seconds or a Go duration. Returns `None` for 0.
     pub fn duration(self) -> Result<Option<Duration>, RuleError> {
         let seconds = self
             .text
@@ -127,7 +129,7 @@ impl RuleValue<'_> {
         Ok((!duration.is_zero()).then_some(duration))
     }
 
-    /// Spans with commas between them.
+    /// Parses a comma-separated list of durations.
     pub fn durations(self) -> Result<Vec<Duration>, RuleError> {
         self.text
             .split(',')
@@ -142,7 +144,7 @@ impl RuleValue<'_> {
             .collect()
     }
 
-    /// RFC 3339, or an HTTP date. As in Go, the day of the week need not fit the date.
+    /// Parses RFC 3339 or an HTTP date. As in Go, the day of the week need not fit the date.
     pub fn time(self) -> Result<Timestamp, RuleError> {
         let date = self
             .text

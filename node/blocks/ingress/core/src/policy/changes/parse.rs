@@ -10,7 +10,7 @@ use crate::compile::BundleCompiler;
 use crate::target::TargetUrl;
 use crate::template::{MessageTemplate, TemplateSyntax};
 
-/// The parts that `Copy` or `Remove` names. `None`: the whole message.
+/// Parses the parts that `Copy` or `Remove` selects. `None` means the whole message.
 pub fn parse_selected_parts(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -37,6 +37,7 @@ pub fn parse_selected_parts(
                 continue;
             }
         };
+
         // An empty element means `true`, except `Payload` in `Remove`: editors write this one
         // everywhere.
         let is_chosen = match (&*element.name, &simple) {
@@ -58,6 +59,7 @@ pub fn parse_selected_parts(
             parts.push(simple);
         }
     }
+
     (!element.children.is_empty()).then_some(parts)
 }
 
@@ -68,6 +70,7 @@ fn report_unread(change: &XmlElement, unread: &XmlElement, compiler: &mut Bundle
         "line {}: <{}> has no effect at this place in <{}>",
         unread.line, unread.name, change.name
     );
+
     let name = unread.name.to_ascii_lowercase();
     let is_pair = ["header", "queryparam", "formparam"]
         .iter()
@@ -79,6 +82,7 @@ fn report_unread(change: &XmlElement, unread: &XmlElement, compiler: &mut Bundle
         "Set" => is_pair && !is_empty,
         _ => false,
     };
+
     if is_error {
         compiler.problems.error(text);
     } else {
@@ -86,8 +90,8 @@ fn report_unread(change: &XmlElement, unread: &XmlElement, compiler: &mut Bundle
     }
 }
 
-/// The parts that the children of `Headers`, `QueryParams` or `FormParams` name. Without children:
-/// one for all.
+/// Parses the parts that the children of `Headers`, `QueryParams` or `FormParams` name. A list
+/// without children yields one part that stands for all.
 fn parse_list_parts<'a>(
     change: &XmlElement,
     list: &'a XmlElement,
@@ -149,7 +153,7 @@ fn parse_list_parts<'a>(
         .collect()
 }
 
-/// The parts of `Set` or `Add` with their texts. Content types of payloads go to `types`.
+/// Parses the parts of `Set` or `Add` with their texts. Content types of payloads go to `types`.
 pub fn parse_written_parts(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -175,6 +179,7 @@ pub fn parse_written_parts(
                 if child.trimmed_text().is_empty() {
                     continue;
                 }
+
                 let mark =
                     |name: &str, default: &str| child.attribute(name).unwrap_or(default).to_owned();
                 let (prefix, suffix) = (mark("variablePrefix", "{"), mark("variableSuffix", "}"));
@@ -203,9 +208,11 @@ pub fn parse_written_parts(
             parts.push((simple, compiler.template(child.trimmed_text())));
         }
     }
+
     parts
 }
 
+/// Parses an `AssignVariable`. Reports the problem and returns `None` if it is invalid.
 pub fn parse_assignment(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -230,6 +237,7 @@ pub fn parse_assignment(
             .map(str::to_owned);
         compiler.names.literal_urls.extend(urls);
     }
+
     let template = element.child("Template");
     let value = if let Some(url) = element.child_text("ResourceURL") {
         let path = url.replacen("://", "/", 1);
@@ -267,5 +275,6 @@ pub fn parse_assignment(
         // The variable gets its own value, so it stays as it is.
         AssignedValue::Copy(variable, None)
     };
+
     Some(MessageChange::Assign { variable, value })
 }

@@ -8,7 +8,8 @@ use crate::message::{HttpMessage, InvalidHeader, MessageKind, PathSuffix, header
 /// A part of a message that a change names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangedPart {
-    /// `None`: all of them. The number selects one of several values, from 1.
+    /// The header with this name, or all headers if it is `None`. The number selects one of several
+    /// values, from 1.
     Header(Option<HeaderName>, Option<usize>),
     Query(Option<String>, Option<usize>),
     Form(Option<String>, Option<usize>),
@@ -20,6 +21,7 @@ pub enum ChangedPart {
     Reason,
 }
 
+/// Copies a message. Between a request and a response, only the headers and the body are copied.
 pub fn copy_whole(from: HttpMessage, to: &mut HttpMessage) {
     if from.kind == to.kind {
         *to = from;
@@ -28,7 +30,7 @@ pub fn copy_whole(from: HttpMessage, to: &mut HttpMessage) {
     }
 }
 
-/// Parts that only requests or only responses have are not copied between the two.
+/// Copies one part. Parts that only requests or only responses have are not copied between the two.
 pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
     let are = |kind| from.kind == kind && to.kind == kind;
     let (are_requests, are_responses) = (are(MessageKind::Request), are(MessageKind::Response));
@@ -36,6 +38,7 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
         Some(nth) => values.into_iter().nth(nth - 1).into_iter().collect(),
         None => values,
     };
+
     match part {
         ChangedPart::Header(None, _) => to.headers = from.headers.clone(),
         ChangedPart::Header(Some(name), nth) => {
@@ -102,6 +105,7 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
     }
 }
 
+/// Removes `parts` from a message. `None` resets everything except its kind and status.
 pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
     let Some(parts) = parts else {
         let HttpMessage { kind, status, .. } = *message;
@@ -111,6 +115,7 @@ pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
         };
         return;
     };
+
     for part in parts {
         match part {
             ChangedPart::Header(None, _) => message.headers.clear(),
@@ -153,7 +158,8 @@ pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
     }
 }
 
-/// Parts that a message of this kind does not have are left out.
+/// Sets one part, or appends a value if `adds` is true. A part that this kind of message does not
+/// have is ignored.
 pub fn write(
     message: &mut HttpMessage,
     part: &ChangedPart,
@@ -162,6 +168,7 @@ pub fn write(
 ) -> Result<(), InvalidHeader> {
     let is_request = message.kind == MessageKind::Request;
     let write = if adds { pairs::add } else { pairs::set };
+
     match part {
         ChangedPart::Header(Some(name), _) if adds => {
             message.headers.append(name.clone(), header_value(&text)?);

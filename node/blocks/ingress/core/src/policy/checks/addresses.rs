@@ -37,7 +37,7 @@ pub struct AddressRules {
     rules: Vec<(RuleNetwork, bool)>,
     allows_others: bool,
     checked_addresses: CheckedAddresses,
-    /// Has the address of the client, in place of the header.
+    /// The variable that holds the client's address, instead of the header.
     variable: Option<VariableId>,
 }
 
@@ -52,6 +52,7 @@ impl AddressRules {
         let empty = XmlElement::default();
         let ip_rules = element.child("IPRules").unwrap_or(&empty);
         refuse_unknown_children(ip_rules, "", "MatchRule", compiler);
+
         let mut rules = Vec::new();
         for rule in ip_rules.children_named("MatchRule") {
             refuse_unknown_children(rule, "", "SourceAddress", compiler);
@@ -74,6 +75,7 @@ impl AddressRules {
                 }
             }
         }
+
         let checked_addresses = match element.child_text("ValidateBasedOn") {
             None | Some("X_FORWARDED_FOR_ALL_IP") => CheckedAddresses::All,
             Some("X_FORWARDED_FOR_FIRST_IP") => CheckedAddresses::First,
@@ -89,6 +91,7 @@ impl AddressRules {
         let variable = element
             .child_text("ClientIPVariable")
             .map(|name| compiler.variable(name));
+
         Self {
             rules,
             allows_others: parse_allow_action(ip_rules, "noRuleMatchAction", compiler),
@@ -119,7 +122,7 @@ impl AddressRules {
         Ok(())
     }
 
-    /// At least one text.
+    /// Returns the addresses to check, of which there is at least one.
     fn client_addresses(&self, state: &FlowState) -> Vec<String> {
         if let Some(variable) = self.variable {
             return vec![state.text(variable).unwrap_or_default().trim().to_owned()];
@@ -136,6 +139,7 @@ impl AddressRules {
         if addresses.last() == Some(peer) {
             addresses.pop();
         }
+
         match self.checked_addresses {
             CheckedAddresses::All => {}
             CheckedAddresses::First => addresses.truncate(1),
@@ -177,6 +181,7 @@ fn parse_allow_action(
         .attribute(attribute)
         .unwrap_or("ALLOW")
         .to_ascii_uppercase();
+
     if !["ALLOW", "DENY"].contains(&&*action)
         || element
             .attributes

@@ -1,4 +1,4 @@
-//! What `GenerateJWT` and `VerifyJWT` read in the same way: algorithms, secret keys, claims and
+//! The settings that `GenerateJWT` and `VerifyJWT` share: algorithms, secret keys, claims and
 //! times.
 
 use callboard_jwt::{ASYMMETRIC_ALGORITHMS, SYMMETRIC_ALGORITHMS, TokenFields};
@@ -55,19 +55,20 @@ impl JwtStep {
         self.handle_unresolved(setting.resolve(state))
     }
 
-    /// The value of a variable, which the trace does not show.
+    /// Reads a variable, and hides its value in the trace.
     pub fn secret(&self, variable: VariableId, state: &FlowState) -> Result<String, FlowFault> {
         let unresolved = || UnresolvedVariable(state.names().name(variable).to_owned());
         self.handle_unresolved(state.text(variable).ok_or_else(unresolved))
             .inspect(|secret| state.hide(secret))
     }
 
-    /// A time such as `30s`, in milliseconds.
+    /// Reads a duration such as `30s`, in milliseconds.
     pub fn duration(&self, setting: &TextOrRef, state: &FlowState) -> Result<i64, FlowFault> {
         parse_millis(&self.read(setting, state)?)
             .ok_or_else(|| self.fault(JwtError::InvalidConfiguration))
     }
 
+    /// Turns an unresolved variable into a fault, or into an empty text if the policy ignores it.
     fn handle_unresolved(
         &self,
         value: Result<String, UnresolvedVariable>,
@@ -90,8 +91,8 @@ impl JwtStep {
     }
 }
 
-/// The names in `<Algorithm>`. All of them have a secret, or none. `None`: they are invalid. This
-/// is reported.
+/// Parses the names in `<Algorithm>`. Either all of them use a shared secret, or none does. Reports
+/// the problem and returns `None` if they are invalid.
 pub fn parse_algorithms(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -107,6 +108,7 @@ pub fn parse_algorithms(
         ));
         return None;
     }
+
     let mut names = Vec::new();
     for name in split_list(element.child_text("Algorithm").unwrap_or_default()) {
         let Some(algorithm) = SYMMETRIC_ALGORITHMS
@@ -122,6 +124,7 @@ pub fn parse_algorithms(
         };
         names.push(algorithm);
     }
+
     let Some(has_secret) = names
         .first()
         .map(|name| SYMMETRIC_ALGORITHMS.contains(name))
@@ -142,11 +145,12 @@ pub fn parse_algorithms(
             .error_with_code("InvalidFamiliesForAlgorithm", text);
         return None;
     }
+
     Some(names)
 }
 
-/// The element with the key: `<SecretKey>`, or `pair_element` for an algorithm without a secret.
-/// `None`: this is reported.
+/// Finds the element with the key: `<SecretKey>`, or `pair_element` for an algorithm without a
+/// secret. Reports the problem and returns `None` if it is missing.
 pub fn key_element<'a>(
     element: &'a XmlElement,
     algorithm: &str,
@@ -158,6 +162,7 @@ pub fn key_element<'a>(
     } else {
         pair_element
     };
+
     let found = element.child(name);
     if found.is_none() {
         let text = format!("line {}: {algorithm} needs a <{name}>", element.line);
@@ -176,7 +181,7 @@ pub struct JwtSecret {
 }
 
 impl JwtSecret {
-    /// `None`: it is invalid. This is reported.
+    /// Parses a key element. Reports the problem and returns `None` if it is invalid.
     pub fn parse(key: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let XmlElement { line, name, .. } = key;
         refuse_unknown_children(key, "Value Id Password", "", compiler);
@@ -185,6 +190,7 @@ impl JwtSecret {
                 "line {line}: <Password> has no effect: the key may not be encrypted"
             ));
         }
+
         let Some(value) = key.child("Value") else {
             compiler.problems.error_with_code(
                 "InvalidKeyConfiguration",
@@ -192,6 +198,7 @@ impl JwtSecret {
             );
             return None;
         };
+
         let encoding = ByteEncoding::from_attribute(key, ByteEncoding::Utf8, compiler);
         Some(Self {
             variable: secret_variable(value, compiler)?,
@@ -215,7 +222,7 @@ enum ClaimType {
     Map,
 }
 
-/// A claim becomes a JSON tree, and a request may choose its text.
+/// Limits the size of a claim. It becomes a JSON tree, and a request may choose its text.
 fn check_size(text: &str, state: &FlowState) -> Result<(), OverBudget> {
     state
         .budget
@@ -223,7 +230,7 @@ fn check_size(text: &str, state: &FlowState) -> Result<(), OverBudget> {
 }
 
 impl ClaimType {
-    /// `None`: the text is no value of this type.
+    /// Parses `text` as a value of this type.
     fn parse_value(self, text: &str) -> Option<Value> {
         let parsed = || parse_json::<Value>(text.as_bytes()).ok();
         match self {
@@ -239,7 +246,7 @@ impl ClaimType {
         }
     }
 
-    /// `text`: a JSON array, or values with commas between them.
+    /// Parses a JSON array, or comma-separated values of this type.
     fn parse_array(self, text: &str) -> Option<Value> {
         let array = |text: &str| {
             parse_json::<Value>(text.as_bytes())
@@ -270,13 +277,13 @@ struct AdditionalClaim {
 /// `<AdditionalClaims>` or `<AdditionalHeaders>`.
 #[derive(Debug, Clone, Default)]
 pub struct AdditionalClaims {
-    /// Has a JSON object with further claims.
+    /// A reference to a JSON object with further claims.
     object: Option<TextOrRef>,
     claims: Vec<AdditionalClaim>,
 }
 
 impl AdditionalClaims {
-    /// `item_kind`: `Claim` or `Header`.
+    /// Parses the additional claims or headers of a policy. `item_kind` is `Claim` or `Header`.
     pub fn parse(policy: &XmlElement, item_kind: &str, compiler: &mut BundleCompiler<'_>) -> Self {
         let Some(element) = policy.child(&format!("Additional{item_kind}s")) else {
             return Self::default();
@@ -294,6 +301,7 @@ impl AdditionalClaims {
                 "InvalidTypeForAdditionalHeader",
             ),
         };
+
         let mut claims = Vec::new();
         for claim in element.children_named("Claim") {
             let (line, name) = (claim.line, claim.attribute("name").unwrap_or_default());
@@ -317,6 +325,7 @@ impl AdditionalClaims {
                     .problems
                     .error_with_code("InvalidValueOfArrayAttribute", text);
             }
+
             let kind = match &*claim
                 .attribute("type")
                 .unwrap_or("string")
@@ -334,6 +343,7 @@ impl AdditionalClaims {
                     continue;
                 }
             };
+
             let is_template = kind == ClaimType::Map && reference(claim).is_none();
             claims.push(AdditionalClaim {
                 name: name.to_owned(),
@@ -343,6 +353,7 @@ impl AdditionalClaims {
                 is_array: claim.attribute_flag("array", false),
             });
         }
+
         Self {
             object: reference(element).map(|_| TextOrRef::parse(element, compiler)),
             claims,
@@ -357,6 +368,7 @@ impl AdditionalClaims {
             fields =
                 parse_json(text.as_bytes()).map_err(|_| step.fault(JwtError::InvalidJsonFormat))?;
         }
+
         for AdditionalClaim {
             name,
             value,
@@ -372,6 +384,7 @@ impl AdditionalClaims {
                 None => step.read(value, state)?,
             };
             check_size(&text, state)?;
+
             let value = if *is_array {
                 kind.parse_array(&text)
             } else {
@@ -384,7 +397,7 @@ impl AdditionalClaims {
     }
 }
 
-/// The items of a list with commas.
+/// Splits a comma-separated list into its non-empty, trimmed items.
 pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',')
         .map(str::trim)
@@ -404,10 +417,11 @@ pub fn parse_millis(text: &str) -> Option<i64> {
         "w" => 604_800_000,
         _ => return None,
     };
+
     number.trim().parse::<i64>().ok()?.checked_mul(unit)
 }
 
-/// A child with a time. A text that is no time is reported.
+/// Parses a child that holds a duration. A literal that is not a duration is reported.
 pub fn duration_setting(
     element: &XmlElement,
     name: &str,

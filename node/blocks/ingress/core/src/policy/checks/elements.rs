@@ -36,6 +36,7 @@ pub(super) fn refuse_unknown_children(
             .is_some_and(|first| std::ptr::eq(first, child));
         let is_read = is_in(many) || (is_in(once) && is_first);
         let is_empty = child.is_blank() && child.attributes.is_empty();
+
         if !is_read && !is_empty && !WITHOUT_EFFECT.contains(&name.as_str()) {
             let qualifier = if is_in(once) { "a second " } else { "" };
             compiler.problems.error(format!(
@@ -46,7 +47,7 @@ pub(super) fn refuse_unknown_children(
     }
 }
 
-/// A child with a text or a `ref`. `None`: there is no such child, or it has neither.
+/// Parses a child with a text or a `ref`. Returns `None` if the child is missing or has neither.
 pub(super) fn optional_setting(
     element: &XmlElement,
     name: &str,
@@ -58,8 +59,8 @@ pub(super) fn optional_setting(
     Some(TextOrRef::parse(child, compiler))
 }
 
-/// The highest value that a child allows. There is no limit without the child, or with a negative
-/// number.
+/// Parses the highest value that a child allows. There is no limit without the child, or with a
+/// negative number.
 pub(super) fn parse_limit(
     element: &XmlElement,
     name: &str,
@@ -81,8 +82,8 @@ pub(super) fn reference(element: &XmlElement) -> Option<&str> {
     element.attribute("ref").filter(|name| !name.is_empty())
 }
 
-/// The variable that has a secret. A bundle may not have the secret itself. `None`: this is
-/// reported.
+/// Returns the variable that holds a secret. Reports the problem and returns `None` if the element
+/// has no `ref`, or contains the secret itself.
 pub(super) fn secret_variable(
     element: &XmlElement,
     compiler: &mut BundleCompiler<'_>,
@@ -97,6 +98,7 @@ pub(super) fn secret_variable(
             .error_with_code("InvalidSecretInConfig", text);
         return None;
     }
+
     let Some(variable) = reference(element) else {
         compiler.problems.error_with_code(
             "EmptyElementForKeyConfiguration",
@@ -107,7 +109,7 @@ pub(super) fn secret_variable(
     Some(compiler.variable(variable))
 }
 
-/// The message of a `<Source>`. `kind`: the part of the fault's code behind `steps.`.
+/// Returns the message of a `<Source>`. `kind` is the part of the fault's code after `steps.`.
 pub(super) fn source_message<'a>(
     source: VariableId,
     kind: &str,
@@ -120,6 +122,7 @@ pub(super) fn source_message<'a>(
             let text = format!("Variable {name} does not resolve to a Message");
             return FlowFault::for_step(kind, "NonMessageVariable", text);
         }
+
         let unavailable = if kind.ends_with("threatprotection") {
             "SourceUnavailable"
         } else {
@@ -133,7 +136,7 @@ pub(super) fn source_message<'a>(
     })
 }
 
-/// How a text spells bytes: the attribute `encoding`.
+/// The encoding of bytes as text, from the attribute `encoding`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ByteEncoding {
     Utf8,
@@ -143,7 +146,7 @@ pub(super) enum ByteEncoding {
 }
 
 impl ByteEncoding {
-    /// `default` counts without the attribute. An unknown value is reported.
+    /// Reads the attribute `encoding`, falling back to `default`. An unknown value is reported.
     pub(super) fn from_attribute(
         element: &XmlElement,
         default: Self,
@@ -170,7 +173,7 @@ impl ByteEncoding {
         }
     }
 
-    /// Base64 may have either alphabet, and needs no padding.
+    /// Decodes `text`. Base64 may have either alphabet, and needs no padding.
     pub(super) fn decode(self, text: &str) -> Option<Vec<u8>> {
         match self {
             Self::Utf8 => Some(text.as_bytes().to_vec()),

@@ -30,7 +30,7 @@ pub struct GenerateJwt {
     subject: Option<TextOrRef>,
     issuer: Option<TextOrRef>,
     audience: Option<TextOrRef>,
-    /// Without a value, the id is random.
+    /// The `jti` claim. If the element has no value, the id is random.
     id: Option<TextOrRef>,
     expires_in: Option<TextOrRef>,
     not_before: Option<TextOrRef>,
@@ -41,7 +41,7 @@ pub struct GenerateJwt {
 }
 
 impl GenerateJwt {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let names = parse_algorithms(element, compiler)?;
         let &[algorithm] = names.as_slice() else {
@@ -51,6 +51,7 @@ impl GenerateJwt {
                 .error_with_code("InvalidValueForElement", text);
             return None;
         };
+
         refuse_unknown_children(element, ELEMENTS, "", compiler);
         let key = key_element(element, algorithm, "PrivateKey", compiler)?;
         if let Some(text) = element
@@ -60,6 +61,7 @@ impl GenerateJwt {
             let text = format!("line {}: <NotBefore> cannot be {text:?}", element.line);
             compiler.problems.error_with_code("InvalidTimeFormat", text);
         }
+
         Some(Self {
             step: JwtStep::parse(element, compiler),
             algorithm,
@@ -90,6 +92,7 @@ impl GenerateJwt {
             &self.payload(state)?,
         );
         let token = token.map_err(|error| self.step.fault(error.into()))?;
+
         state.hide(&token);
         state.set(self.output, token);
         Ok(())
@@ -118,6 +121,7 @@ impl GenerateJwt {
             }
         };
         let seconds = |time: i64| Value::from(time.div_euclid(1_000));
+
         let lifetime = self
             .expires_in
             .as_ref()
@@ -130,6 +134,7 @@ impl GenerateJwt {
         let id = self
             .text(self.id.as_ref(), state)?
             .or_else(|| self.id.as_ref().map(|_| uuid(&*state.clock)));
+
         let registered = [
             (
                 "sub",
@@ -154,6 +159,7 @@ impl GenerateJwt {
             ),
             ("jti", id.map(Value::from)),
         ];
+
         let mut claims = self.claims.read(step, state)?;
         claims.extend(
             registered
@@ -163,7 +169,7 @@ impl GenerateJwt {
         Ok(claims)
     }
 
-    /// `None`: there is no such element, or its value is empty.
+    /// Reads a setting. Returns `None` if it is missing or empty.
     fn text(
         &self,
         setting: Option<&TextOrRef>,
@@ -194,6 +200,7 @@ fn parse_time(text: &str, now: i64) -> Option<i64> {
             )
         });
     let parse_asctime = || NaiveDateTime::parse_from_str(text, "%a %b %e %H:%M:%S %Y").ok();
+
     let date = with_zone.ok().map(|date| date.timestamp_millis());
     date.or_else(|| Some(parse_asctime()?.and_utc().timestamp_millis()))
         .or_else(|| now.checked_add(parse_millis(text)?))

@@ -44,7 +44,7 @@ impl JsonLimits {
         }
     }
 
-    /// As at the vendor, a body of another content type passes.
+    /// Checks the body against the limits. As at the vendor, a body of another content type passes.
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
         let is_json = message.content_type().to_ascii_lowercase().contains("json");
@@ -81,7 +81,7 @@ struct LimitedJson<'a> {
     limits: &'a JsonLimits,
     /// How many arrays and objects are around it.
     depth: usize,
-    /// Counts if it is a text.
+    /// The length limit that applies if the value is a string.
     length: JsonLimit,
     exceeded: &'a Cell<Option<&'static str>>,
 }

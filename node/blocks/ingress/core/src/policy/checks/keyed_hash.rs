@@ -21,17 +21,17 @@ pub struct HmacPolicy {
     hash: HashKind,
     key: (VariableId, ByteEncoding),
     message: MessageTemplate,
-    /// Has a template that replaces `message`.
+    /// A variable that holds a template that replaces `message`.
     template_variable: Option<VariableId>,
     expected: Option<(TextOrRef, ByteEncoding)>,
     output: (VariableId, ByteEncoding),
     ignores_unresolved: bool,
-    /// `hmac.<policy>.message` and `.outputencoding`
+    /// The variables `hmac.<policy>.message` and `hmac.<policy>.outputencoding`.
     info_variables: [VariableId; 2],
 }
 
 impl HmacPolicy {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let line = element.line;
         refuse_unknown_children(element, ELEMENTS, "", compiler);
@@ -55,6 +55,7 @@ impl HmacPolicy {
             );
             return None;
         };
+
         // A client writes the parts of a message, so they are never read as templates. White space
         // counts.
         let (template, template_variable) = match reference(message) {
@@ -70,6 +71,7 @@ impl HmacPolicy {
             }
             None => (compiler.template(&message.text), None),
         };
+
         let expected = element.child("VerificationValue").map(|value| {
             (
                 TextOrRef::parse(value, compiler),
@@ -83,6 +85,7 @@ impl HmacPolicy {
         let spelling = element
             .child("Output")
             .map(|child| ByteEncoding::from_attribute(child, ByteEncoding::Base64, compiler));
+
         Some(Self {
             hash,
             key: (
@@ -109,6 +112,7 @@ impl HmacPolicy {
         };
         let unresolved =
             |error: UnresolvedVariable| fault("UnresolvedVariable", &error.to_string());
+
         let secret = state
             .text(self.key.0)
             .ok_or_else(|| unresolved(unresolved_variable(self.key.0, state)))?;
@@ -121,10 +125,12 @@ impl HmacPolicy {
         if key.is_empty() {
             return Err(fault("EmptySecretKey", "The secret key is empty"));
         }
+
         let message = self.render(state).map_err(unresolved)?;
         let mac = self.hash.sign(&key, message.as_bytes());
         let mac = mac.ok_or_else(|| fault("HmacCalculationFailed", "Invalid secret key"))?;
         state.set(self.info_variables[0], message);
+
         if let Some((expected, spelling)) = &self.expected {
             let expected = expected.resolve(state).map_err(unresolved)?;
             if expected.is_empty() {
@@ -142,6 +148,7 @@ impl HmacPolicy {
                 return Err(fault("HmacVerificationFailed", "HMAC verification failed"));
             }
         }
+
         let (encoding, text) = match self.output.1 {
             ByteEncoding::Hex => ("base16", hex::encode(&mac)),
             ByteEncoding::Base64Url => ("base64url", BASE64_URL_SAFE_NO_PAD.encode(mac)),

@@ -1,6 +1,6 @@
 //! `OASValidation`: checks a request or a response against an OpenAPI 3 document of the bundle.
 //!
-//! The paths of the document are those behind the proxy's base path; its `servers` and `security`
+//! The paths of the document are those after the proxy's base path; its `servers` and `security`
 //! do not count.
 
 use std::sync::Arc;
@@ -23,19 +23,19 @@ use crate::message::{HttpMessage, MessageContent, MessageKind, PathSuffix, pairs
 use crate::variable::{FlowState, VariableId};
 
 const KIND: &str = "oasvalidation";
-/// Headers that OpenAPI does not list as parameters, or that HTTP and the ingress add. These are
-/// their beginnings.
+/// The name prefixes of headers that OpenAPI does not list as parameters, or that HTTP and the
+/// ingress add.
 const STANDARD_HEADERS: &str = "accept authorization content- cookie host transfer-encoding \
                              user-agent traceparent tracestate x-forwarded-";
 
-/// The parameters of a message in one place, such as its query: names and values.
+/// A parameter location, such as `query`, with the names and values that a message has there.
 type LocatedParameters = (&'static str, Vec<(String, String)>);
 
 /// A key of `paths`, such as `/orders/{id}`.
 #[derive(Debug)]
 struct ApiPath {
     key: String,
-    /// Has one group for each of `names`.
+    /// A regex with one capture group for each of `names`.
     pattern: Regex,
     names: Vec<String>,
 }
@@ -52,6 +52,7 @@ impl ApiPath {
             names.push(name.to_owned());
             pattern = format!("{pattern}([^/]+){}", regex::escape(plain));
         }
+
         let pattern = Regex::new(&format!("^{pattern}/?$")).map_err(|error| error.to_string())?;
         Ok(Self {
             key: key.to_owned(),
@@ -82,15 +83,15 @@ pub struct OpenApiCheck {
     source: VariableId,
     resource: String,
     document: Arc<ApiDocument>,
-    /// Those with fewer parameters are first.
+    /// The paths of the document, those with fewer parameters first.
     paths: Arc<[ApiPath]>,
     checks_body: bool,
-    /// The places in which only the parameters of the document may be.
+    /// The locations in which only the parameters of the document are allowed.
     closed_locations: Vec<&'static str>,
 }
 
 impl OpenApiCheck {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let (line, empty) = (element.line, XmlElement::default());
         let options = element.child("Options").unwrap_or(&empty);
@@ -105,6 +106,7 @@ impl OpenApiCheck {
             compiler,
         );
         refuse_unknown_children(unspecified, "Header Query Cookie", "", compiler);
+
         let resource = element.child_text("OASResource").unwrap_or_default();
         let file = resource
             .strip_prefix("oas://")
@@ -126,6 +128,7 @@ impl OpenApiCheck {
                 return None;
             }
         };
+
         // A value that is neither true nor false has the stricter meaning.
         let checks_body = options.child_text("ValidateMessageBody").is_some()
             && options.child_flag("ValidateMessageBody", true);
@@ -137,6 +140,7 @@ impl OpenApiCheck {
             ("Query", "query"),
             ("Cookie", "cookie"),
         ];
+
         // Schemas that contain themselves, and patterns that backtrack, can take long for a small
         // message.
         compiler.names.is_costly = true;
@@ -169,6 +173,7 @@ impl OpenApiCheck {
             PathSuffix::OfClient(path) | PathSuffix::Own(path) => path,
             PathSuffix::None => &request.path,
         };
+
         let api_path = self
             .paths
             .iter()
@@ -180,6 +185,7 @@ impl OpenApiCheck {
         }
         let api_path =
             api_path.ok_or_else(|| format!("No API path found that matches request '{path}'"));
+
         let check = |api_path| {
             self.check(api_path, path, &request.verb, message, &state.budget)?;
             let others = &request.other_verbs() | &request.verbs_in_form();
@@ -201,6 +207,7 @@ impl OpenApiCheck {
         ))
     }
 
+    /// Validates `message` against the operation for `verb` on the matched path.
     fn check(
         &self,
         api_path: &ApiPath,
@@ -216,10 +223,12 @@ impl OpenApiCheck {
             .filter(|operation| operation.is_object());
         let operation = operation
             .ok_or_else(|| format!("{verb} operation not allowed on path '{}'", api_path.key))?;
+
         let check = SchemaCheck::new(document, message.kind, budget);
         if message.kind == MessageKind::Response {
             return self.check_response(&operation["responses"], message, &check);
         }
+
         // Those of the operation are first, because they replace those of the path.
         let listed = items(&operation["parameters"])
             .iter()
@@ -236,6 +245,7 @@ impl OpenApiCheck {
         ] {
             self.check_location(&parameters, &located, &check)?;
         }
+
         let body = document.resolve(&operation["requestBody"]);
         match (has_body(message), body["required"] == true) {
             (true, _) => self.check_body(&body["content"], message, &check),
@@ -244,6 +254,7 @@ impl OpenApiCheck {
         }
     }
 
+    /// Validates the parameters in one location. A closed location refuses undeclared ones.
     fn check_location(
         &self,
         parameters: &[&Value],
@@ -261,6 +272,7 @@ impl OpenApiCheck {
                 name.to_owned()
             })
         };
+
         let mut declared: Vec<String> = Vec::new();
         for parameter in parameters {
             let Some(name) = parameter_name(parameter).filter(|name| !declared.contains(name))
@@ -269,6 +281,7 @@ impl OpenApiCheck {
             };
             declared.extend(check_parameter(parameter, &name, located, check)?);
         }
+
         if !self.closed_locations.contains(&location) {
             return Ok(());
         }
@@ -307,6 +320,7 @@ impl OpenApiCheck {
         let response = self
             .document
             .resolve(response.ok_or_else(|| format!("Response status {status} not defined"))?);
+
         let located = headers(message);
         for (name, header) in entries(&response["headers"]) {
             check_parameter(
@@ -316,6 +330,7 @@ impl OpenApiCheck {
                 check,
             )?;
         }
+
         if has_body(message) {
             self.check_body(&response["content"], message, check)
         } else {
@@ -323,8 +338,8 @@ impl OpenApiCheck {
         }
     }
 
-    /// Only JSON is checked against its schema. So a client may not choose a type that the document
-    /// does not have.
+    /// Validates the content type and the body. Only JSON is checked against its schema. So a
+    /// client may not choose a type that the document does not have.
     fn check_body(
         &self,
         content: &Value,
@@ -334,6 +349,7 @@ impl OpenApiCheck {
         if !self.checks_body || entries(content).next().is_none() {
             return Ok(());
         }
+
         let without_parameters = |kind: &str| {
             kind.split(';')
                 .next()
@@ -346,6 +362,7 @@ impl OpenApiCheck {
         } else {
             message.content_type()
         });
+
         let media_ranges = [
             kind.clone(),
             format!("{}/*", kind.split('/').next().unwrap_or_default()),
@@ -359,6 +376,7 @@ impl OpenApiCheck {
         if !kind.ends_with("json") {
             return Ok(());
         }
+
         let text = message.text().unwrap_or_default();
         let body = strict_json::parse(&text, check.budget);
         let body = body.map_err(|error| format!("Unable to parse JSON - {error}"))?;
@@ -456,6 +474,7 @@ fn check_parameter(
             .map(|text| coerce_value(text, schema, check))
             .collect()
     };
+
     if found.is_empty() && parameter["required"] == true && *location != "path" {
         return Err(format!(
             "The {location} parameter '{name}' is required but not found"
@@ -469,7 +488,8 @@ fn check_parameter(
         .map_err(|error| format!("The {location} parameter '{name}' is not valid: {error}"))
 }
 
-/// A parameter is a text. It stands for a number or a boolean if its schema takes no such text.
+/// Converts the text of a parameter to JSON. It becomes a number or a boolean if the schema does
+/// not accept it as a string.
 fn coerce_value(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
     let plain = Value::from(text);
     let scalar = parse_json::<Value>(text.as_bytes())

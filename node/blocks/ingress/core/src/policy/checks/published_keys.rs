@@ -21,7 +21,8 @@ use crate::variable::context::FlowClock;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT_BYTES: u64 = 256 << 10;
-/// A variable can name many URLs. The set that was used longest ago is dropped.
+/// The maximum number of cached sets, since a variable can name many URLs. The least recently used
+/// set is evicted.
 const MAX_SETS: usize = 64;
 
 /// The sets of one policy, by URL. Clones share them.
@@ -29,7 +30,8 @@ const MAX_SETS: usize = 64;
 pub struct PublishedKeys(Arc<Mutex<IndexMap<String, Arc<KeyCache>>>>);
 
 impl PublishedKeys {
-    /// The keys for a token with this `kid`. `None`: the server has not answered with a key set.
+    /// Returns the keys for a token with this `kid`, or `None` if the server has not responded with
+    /// a key set.
     pub async fn current(
         &self,
         url: TargetUrl,
@@ -49,6 +51,7 @@ impl PublishedKeys {
             .await
     }
 
+    /// Returns the cache for `url`, and marks it as the most recently used.
     fn cache_for(&self, url: &str) -> Arc<KeyCache> {
         let mut sets = self.0.lock();
         let (url, set) = sets
@@ -81,7 +84,7 @@ async fn fetch(
     parse_jwks(response.bytes().filter(|_| response.status.is_success())?)
 }
 
-/// `None`: the document is no key set.
+/// Parses a JSON Web Key Set. Returns `None` if the document is not one.
 pub fn parse_jwks(document: &[u8]) -> Option<Vec<WebKey>> {
     parse_key_set(&parse_json(document).ok()?)
 }

@@ -24,11 +24,11 @@ const UNKNOWN_KEYWORDS: &str = "if contains prefixItems patternProperties proper
 const COMBINATIONS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 /// How many references may lead from one to the next.
 const MAX_REFERENCES: usize = 16;
-/// How many schemas may be open at once. A schema can contain itself.
+/// The maximum nesting of schemas during a check. A schema can contain itself.
 const MAX_DEPTH: usize = 200;
-/// How many pairs of a schema and a value the checks of one message may look at.
+/// How many pairs of a schema and a value the checks of one message may visit.
 const MAX_STEPS: usize = 200_000;
-/// So many bytes of a text count as one more step.
+/// The number of bytes of a text that count as one more step.
 const BYTES_PER_STEP: usize = 256;
 
 #[derive(Debug)]
@@ -47,6 +47,7 @@ impl ApiDocument {
             Err(_) => serde_saphyr::from_str_with_options(text, options)
                 .map_err(|error| error.to_string())?,
         };
+
         let version = root["openapi"].to_string();
         if !version.trim_start_matches('"').starts_with('3') || !root["paths"].is_object() {
             return Err("it is no document of OpenAPI 3 with paths".to_owned());
@@ -55,7 +56,7 @@ impl ApiDocument {
         Ok(Self { root, patterns })
     }
 
-    /// The value, or what its `$ref` names. A reference that leads nowhere gives null.
+    /// Follows the `$ref`s of `value`. A broken reference yields null.
     pub fn resolve<'a>(&'a self, mut value: &'a Value) -> &'a Value {
         for _ in 0..MAX_REFERENCES {
             let Some(reference) = value["$ref"].as_str() else {
@@ -71,7 +72,8 @@ fn follow_reference<'a>(root: &'a Value, reference: &str) -> Option<&'a Value> {
     root.pointer(&percent_decode_str(reference.strip_prefix('#')?).decode_utf8_lossy())
 }
 
-/// Visits all that the paths use. It refuses broken references and unknown keywords.
+/// Compiles the patterns of all schemas that the paths use. It refuses broken references and
+/// unknown keywords.
 fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String> {
     let (mut patterns, mut seen) = (BTreeMap::new(), BTreeSet::new());
     // Each value, and whether it is a schema.
@@ -85,12 +87,14 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
                 .ok_or_else(|| format!("{reference} is not in the document"))?;
             pending.push((found, is_schema));
         }
+
         if !is_schema {
             let fields = entries(value).filter(|(name, field)| may_have_schemas(name, field));
             pending.extend(fields.map(|(name, field)| (field, name == "schema")));
             pending.extend(items(value).iter().map(|item| (item, false)));
             continue;
         }
+
         if let Some(keyword) = UNKNOWN_KEYWORDS
             .split_whitespace()
             .find(|keyword| value.get(*keyword).is_some())
@@ -100,6 +104,7 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
         if let Some(pattern) = value["pattern"].as_str() {
             patterns.insert(pattern.to_owned(), JavaRegex::new(pattern)?);
         }
+
         let inner = ["items", "not", "additionalProperties"]
             .into_iter()
             .filter_map(|name| value.get(name));
@@ -114,10 +119,12 @@ fn compile_patterns(root: &Value) -> Result<BTreeMap<String, JavaRegex>, String>
                 .map(|schema| (schema, true)),
         );
     }
+
     Ok(patterns)
 }
 
-/// Examples and extensions may look like schemas. A header may have a name like an extension.
+/// Whether a field may contain schemas. Examples and extensions may look like schemas. A header may
+/// have a name like an extension.
 fn may_have_schemas(name: &str, field: &Value) -> bool {
     let is_header = field["schema"].is_object()
         || field["$ref"]
@@ -147,7 +154,7 @@ pub struct SchemaCheck<'a> {
     pub document: &'a ApiDocument,
     pub budget: &'a WorkBudget,
     kind: MessageKind,
-    /// 0: a limit was reached.
+    /// The remaining steps. 0 means that a limit was reached.
     steps_left: Cell<usize>,
 }
 
@@ -180,6 +187,7 @@ impl<'a> SchemaCheck<'a> {
         if self.steps_left.get() == 0 || schema.as_bool() == Some(false) {
             return Err("it is not allowed".to_owned());
         }
+
         if value.is_null() && schema["nullable"] == true {
             return Ok(());
         }
@@ -190,6 +198,7 @@ impl<'a> SchemaCheck<'a> {
                 depth + 1,
             )?;
         }
+
         validate_type(schema, value)?;
         match value {
             Value::Null | Value::Bool(_) => {}
@@ -198,6 +207,7 @@ impl<'a> SchemaCheck<'a> {
             Value::Array(array) => self.validate_array(schema, array, depth + 1)?,
             Value::Object(object) => self.validate_object(schema, object, depth + 1)?,
         }
+
         items(&schema["allOf"])
             .iter()
             .try_for_each(|part| self.validate(part, value, depth + 1))?;
@@ -233,6 +243,7 @@ impl<'a> SchemaCheck<'a> {
             }
             require(found == Some(true), "pattern")?;
         }
+
         let is_uuid = || {
             let has_digits = text
                 .chars()
@@ -268,6 +279,7 @@ impl<'a> SchemaCheck<'a> {
                 "uniqueItems",
             )?;
         }
+
         let Some(item_schema) = schema.get("items") else {
             return Ok(());
         };
@@ -287,6 +299,7 @@ impl<'a> SchemaCheck<'a> {
         validate_count(schema, object.len(), "minProperties", "maxProperties")?;
         // The entries that have a schema are counted again.
         self.spend(object.len() / 8)?;
+
         let exempting_keyword = if self.kind == MessageKind::Request {
             "readOnly"
         } else {
@@ -299,6 +312,7 @@ impl<'a> SchemaCheck<'a> {
                 return Err(format!("the required property {name} is missing"));
             }
         }
+
         for (name, field) in object {
             if let Some(field_schema) = schema["properties"]
                 .get(name)
@@ -344,6 +358,7 @@ fn validate_type(schema: &Value, value: &Value) -> Result<(), String> {
         schema.get("type").is_none() || has_type(schema, name) || is_integer,
         "type",
     )?;
+
     let is_same = |allowed: &Value| {
         allowed == value || (value.is_number() && allowed.as_f64() == value.as_f64())
     };
@@ -395,6 +410,7 @@ fn validate_number(schema: &Value, number: f64) -> Result<(), String> {
             exclusive,
         )?;
     }
+
     // 0.3 / 0.1 is not exactly 3.
     let times = schema["multipleOf"].as_f64().map(|unit| number / unit);
     let is_whole = |times: f64| (times - times.round()).abs() <= times.abs() * 4.0 * f64::EPSILON;

@@ -12,9 +12,11 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use crate::extract::DocumentError;
 use crate::extract::json::JsonDocument;
 
+/// Parses a JSON document, refusing duplicate names.
+///
 /// # Errors
 ///
-/// The text is no JSON, is over the budget, or an object has a name twice.
+/// The text is not JSON, is over the budget, or an object has a name twice.
 pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<JsonDocument<'a>, DocumentError> {
     let document = JsonDocument::parse(text, budget)?;
     serde_json::from_str::<DistinctNames>(text).map_err(DocumentError::invalid)?;

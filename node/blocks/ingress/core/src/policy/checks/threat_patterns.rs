@@ -34,7 +34,7 @@ enum SearchedPart {
 #[derive(Debug, Clone)]
 struct ThreatRule {
     part: SearchedPart,
-    /// As the bundle writes them, and compiled.
+    /// Each pattern as the bundle writes it, and in compiled form.
     patterns: Vec<(String, JavaRegex)>,
 }
 
@@ -58,6 +58,7 @@ impl ThreatPatterns {
         let parts = "URIPath QueryParam FormParam Header Variable JSONPayload XMLPayload";
         refuse_unknown_children(element, "Source IgnoreUnresolvedVariables", parts, compiler);
         let source = compiler.variable(element.child_text("Source").unwrap_or("message"));
+
         let mut rules = Vec::new();
         for child in element.children.iter().filter(|child| !child.is_blank()) {
             if ["FormParam", "JSONPayload", "XMLPayload"].contains(&&*child.name) {
@@ -75,12 +76,14 @@ impl ThreatPatterns {
                 }
             }
         }
+
         if rules.is_empty() {
             compiler.problems.error_with_code(
                 "NothingToEnforce",
                 format!("line {}: it names no part to search", element.line),
             );
         }
+
         // Each pattern searches each value, all in one step.
         compiler.names.is_costly = true;
         Self {
@@ -100,6 +103,7 @@ impl ThreatPatterns {
             .rules
             .iter()
             .any(|rule| matches!(rule.part, SearchedPart::Xml(_)));
+
         let json = if has_json {
             body_text(message, "json")
         } else {
@@ -118,6 +122,7 @@ impl ThreatPatterns {
             .as_deref()
             .map(|xml_text| xml::parse(xml_text, &state.budget))
             .transpose();
+
         let searched = SearchedMessage {
             message,
             json: json
@@ -140,6 +145,7 @@ impl ThreatPatterns {
         let message = searched.message;
         let budget = &state.budget;
         let query_fault = |error: DocumentError| execution_failed(step, &error.to_string());
+
         match &rule.part {
             SearchedPart::Path => {
                 let decoded = percent_decode_str(&message.path)
@@ -198,7 +204,7 @@ impl ThreatPatterns {
     }
 }
 
-/// `None`: the body is empty, or its content type does not have `kind`.
+/// Returns the body as text, or `None` if it is empty or its content type does not contain `kind`.
 fn body_text(message: &HttpMessage, kind: &str) -> Option<String> {
     message
         .text()
@@ -241,6 +247,7 @@ fn searched_parts<'a>(
         path.child_text("Expression")
             .ok_or("it needs an Expression".to_owned())
     };
+
     let part = match &*child.name {
         "URIPath" => Ok(SearchedPart::Path),
         "QueryParam" => name.map(|name| SearchedPart::Query(name.to_owned())),
@@ -301,6 +308,7 @@ fn compile_patterns(
             format!("line {}: it needs a Pattern", holder.line),
         );
     }
+
     let mut compiled = Vec::new();
     for pattern in holder
         .children_named("Pattern")

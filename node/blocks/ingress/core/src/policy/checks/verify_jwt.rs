@@ -1,5 +1,5 @@
-//! `VerifyJWT` and `DecodeJWT`. Both show a token as variables `jwt.<policy>.*`; `VerifyJWT` only
-//! one that it accepts.
+//! `VerifyJWT` and `DecodeJWT`. Both expose a token as the variables `jwt.<policy>.*`. `VerifyJWT`
+//! does so only if it accepts the token.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ use crate::policy::TextOrRef;
 use crate::target::TargetUrl;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
-/// The last three belong to `GenerateJWT`. Authors copy them, and the vendor ignores them.
+/// The allowed children of `VerifyJWT`. The last three belong to `GenerateJWT`. Authors copy them,
+/// and the vendor ignores them.
 const ELEMENTS: &str = "Type Algorithm Source SecretKey PublicKey Subject Issuer Audience Id \
                         AdditionalClaims AdditionalHeaders RequiredClaims MaxLifespan \
                         TimeAllowance KnownHeaders IgnoreCriticalHeaders IgnoreIssuedAt \
@@ -40,7 +41,7 @@ const HEADERS: [(&str, &str); 2] = [("alg", "algorithm"), ("typ", "type")];
 const TOKEN_VARIABLES: &str = "header-json payload-json payload-claim-names is_expired seconds_remaining \
     time_remaining_formatted expiry_formatted";
 
-/// Takes the token out of its variable.
+/// `DecodeJWT`: reads a token from a variable and decodes it, without verifying it.
 #[derive(Debug, Clone)]
 pub struct DecodeJwt {
     step: JwtStep,
@@ -55,6 +56,7 @@ impl DecodeJwt {
                 format!("line {}: <Source> is empty", source.line),
             );
         }
+
         for name in TOKEN_VARIABLES.split_whitespace() {
             compiler
                 .names
@@ -67,8 +69,9 @@ impl DecodeJwt {
                 .sources
                 .write_family(format!("jwt.{}.{part}.", compiler.step));
         }
-        // With all its values: if a request had two tokens, the target might read the one that was
-        // not checked.
+
+        // Read all values of the header: if a request had two tokens, the target might read the one
+        // that was not checked.
         let source = element
             .child_text("Source")
             .unwrap_or("request.header.authorization.values.string");
@@ -92,11 +95,13 @@ impl DecodeJwt {
             .to_owned())
     }
 
+    /// Exposes the claims, the headers and the expiry of `token` as flow variables.
     fn set_variables(&self, token: &SignedToken<'_>, state: &mut FlowState) {
         let now = state.clock.now();
         let mut set = |name: &str, value: FlowValue| {
             state.set_named(&format!("jwt.{}.{name}", self.step.name), value)
         };
+
         let with_alias = [&TEXT_CLAIMS[..], &TIME_CLAIMS[..]].concat();
         let parts = [
             ("claim", &token.claims, with_alias.as_slice()),
@@ -123,6 +128,7 @@ impl DecodeJwt {
                 }
             }
         }
+
         set(
             "header-json",
             Value::Object(token.header.clone()).to_string().into(),
@@ -141,6 +147,7 @@ impl DecodeJwt {
                 .to_string()
                 .into(),
         );
+
         let end = time_claim(&token.claims, "exp");
         set("is_expired", end.is_some_and(|end| end <= now).into());
         let Some(end) = end else { return };
@@ -181,12 +188,13 @@ enum VerifyingKeys {
 }
 
 impl VerifyingKeys {
-    /// `None`: the element is invalid. This is reported.
+    /// Parses a key element. Reports the problem and returns `None` if it is invalid.
     fn parse(key: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let line = key.line;
         if key.name == "SecretKey" {
             return JwtSecret::parse(key, compiler).map(Self::Secret);
         }
+
         refuse_unknown_children(key, "Value Certificate JWKS Id", "", compiler);
         for name in ["Value", "Certificate"] {
             if key
@@ -201,6 +209,7 @@ impl VerifyingKeys {
                 return Some(Self::Pem(text));
             }
         }
+
         let attribute = |name: &str| {
             key.child("JWKS")?
                 .attribute(name)
@@ -223,6 +232,7 @@ impl VerifyingKeys {
                 sets: PublishedKeys::default(),
             });
         }
+
         if key
             .child_text("JWKS")
             .is_some_and(|text| parse_jwks(text.as_bytes()).is_none())
@@ -244,10 +254,11 @@ impl VerifyingKeys {
     }
 }
 
+/// `VerifyJWT`: checks the signature, the critical headers, the times and the claims of a token.
 #[derive(Debug, Clone)]
 pub struct VerifyJwt {
     decode: DecodeJwt,
-    /// The fault for a text that is no token.
+    /// The fault for a text that is not a token.
     no_token: JwtError,
     algorithms: Vec<&'static str>,
     keys: VerifyingKeys,
@@ -256,8 +267,9 @@ pub struct VerifyJwt {
     claims: AdditionalClaims,
     headers: AdditionalClaims,
     required: Option<TextOrRef>,
-    /// The longest life of a token, and the claim with its beginning.
+    /// The maximum lifespan of a token, and the claim from which it is measured.
     lifespan: Option<(TextOrRef, &'static str)>,
+    /// The tolerated clock skew.
     allowance: Option<TextOrRef>,
     known_headers: Option<TextOrRef>,
     ignores_critical: bool,
@@ -266,11 +278,12 @@ pub struct VerifyJwt {
 }
 
 impl VerifyJwt {
-    /// `None`: the policy is invalid. This is reported.
+    /// Compiles the policy. Reports the problem and returns `None` if it is invalid.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let algorithms = parse_algorithms(element, compiler)?;
         refuse_unknown_children(element, ELEMENTS, "", compiler);
         let key = key_element(element, algorithms.first()?, "PublicKey", compiler)?;
+
         let expected = [
             ("Issuer", "iss", JwtError::JwtIssuerMismatch),
             ("Subject", "sub", JwtError::JwtSubjectMismatch),
@@ -287,6 +300,7 @@ impl VerifyJwt {
             .child("MaxLifespan")
             .is_some_and(|setting| setting.attribute_flag("useIssueTime", false));
         let begin = if uses_issue_time { "iat" } else { "nbf" };
+
         Some(Self {
             decode: DecodeJwt::parse(element, compiler),
             no_token: if element.child("Source").is_some() {
@@ -317,6 +331,7 @@ impl VerifyJwt {
     ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         state.set(self.valid, false);
+
         let text = self.decode.read_token(state)?;
         let token = SignedToken::parse(&text);
         let token = token.map_err(|error| {
@@ -326,10 +341,12 @@ impl VerifyJwt {
                 self.no_token
             })
         })?;
+
         self.check_signature(&token, state, outside).await?;
         self.check_critical(&token.header, state)?;
         self.check_times(&token.claims, state)?;
         self.check_claims(&token, state)?;
+
         self.decode.set_variables(&token, state);
         state.set(self.valid, true);
         Ok(())
@@ -344,6 +361,7 @@ impl VerifyJwt {
         let step = &self.decode.step;
         let fault = |error: JwtError| step.fault(error);
         let token_fault = |error: TokenError| step.fault(error.into());
+
         let algorithm = token.algorithm().map_err(token_fault)?;
         if !self.algorithms.contains(&algorithm) {
             return Err(fault(match self.algorithms.len() {
@@ -351,6 +369,7 @@ impl VerifyJwt {
                 _ => JwtError::AlgorithmInTokenNotPresentInConfiguration,
             }));
         }
+
         let id = token.header.get("kid").and_then(Value::as_str);
         let keys: Option<Arc<[WebKey]>> = match &self.keys {
             VerifyingKeys::Secret(key) => {
@@ -374,6 +393,7 @@ impl VerifyJwt {
             },
         };
         let keys = keys.ok_or_else(|| fault(JwtError::InvalidKeyConfiguration))?;
+
         let mut candidates = find_by_id(&keys, id).take(MAX_KEYS_TRIED).peekable();
         let error = match (candidates.peek(), id) {
             (Some(_), _) => JwtError::InvalidToken,
@@ -392,6 +412,7 @@ impl VerifyJwt {
         let Some(critical) = header.get("crit").filter(|_| !self.ignores_critical) else {
             return Ok(());
         };
+
         let known = self
             .known_headers
             .as_ref()
@@ -416,6 +437,7 @@ impl VerifyJwt {
         {
             return Err(step.invalid_claim(name));
         }
+
         let allowance = self
             .allowance
             .as_ref()
@@ -426,6 +448,7 @@ impl VerifyJwt {
         if end.is_some_and(|end| end.saturating_add(allowance) <= now) {
             return Err(step.fault(JwtError::TokenExpired));
         }
+
         let begins = [
             time_claim(claims, "nbf"),
             time_claim(claims, "iat").filter(|_| !self.ignores_issued_at),
@@ -437,6 +460,7 @@ impl VerifyJwt {
         {
             return Err(step.fault(JwtError::TokenNotYetValid));
         }
+
         let Some((max_lifespan, begin)) = &self.lifespan else {
             return Ok(());
         };
@@ -469,6 +493,7 @@ impl VerifyJwt {
                 return Err(step.fault(*error));
             }
         }
+
         for (expected, found) in [
             (&self.claims, &token.claims),
             (&self.headers, &token.header),
@@ -479,6 +504,7 @@ impl VerifyJwt {
                 }
             }
         }
+
         let required = self
             .required
             .as_ref()
@@ -491,7 +517,8 @@ impl VerifyJwt {
     }
 }
 
-/// A URL is trusted if the bundle or a property set has it. Any other one may come from the client.
+/// Resolves the URL of the key set. A URL is trusted if the bundle or a property set has it. Any
+/// other one may come from the client.
 fn key_set_url(
     variable: Option<VariableId>,
     default_url: &str,
@@ -502,12 +529,13 @@ fn key_set_url(
     else {
         return TargetUrl::parse(default_url, true, None).ok();
     };
+
     let is_property = state.names().name(variable).starts_with("propertyset.")
         && state.written_text(variable).is_none();
     TargetUrl::parse(&url, is_property, None).ok()
 }
 
-/// A claim with seconds since 1970, in milliseconds.
+/// Reads a claim that holds seconds since 1970, and returns it in milliseconds.
 fn time_claim(claims: &TokenFields, name: &str) -> Option<i64> {
     claims
         .get(name)?
@@ -522,7 +550,7 @@ fn items(value: &Value) -> &[Value] {
         .map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-/// The order of an array does not count.
+/// Whether a claim has the expected value. Arrays are compared regardless of order.
 fn is_same(found: &Value, expected: &Value) -> bool {
     match (found.as_array(), expected.as_array()) {
         (Some(found), Some(expected)) => {
@@ -536,7 +564,8 @@ fn is_same(found: &Value, expected: &Value) -> bool {
     }
 }
 
-/// An array or an object is its JSON. `None`: null.
+/// Converts a claim to a flow value. An array or an object becomes JSON text, and null becomes
+/// `None`.
 fn flow_value(value: &Value) -> Option<FlowValue> {
     match value {
         Value::Null => None,

@@ -29,7 +29,7 @@ const GROUPS: [(&str, &str); 3] = [
         "Text Attribute NamespaceURI Comment ProcessingInstructionData",
     ),
 ];
-/// How the names of encodings begin that write markup as ASCII does.
+/// The name prefixes of encodings that encode markup as ASCII does.
 const ENCODINGS: [&str; 5] = ["utf-8", "utf8", "us-ascii", "iso-8859-", "windows-125"];
 
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ struct CountedChildren {
 #[derive(Debug, Clone, Copy)]
 struct XmlLimit {
     max: usize,
-    /// Its name in a fault.
+    /// The name of the limit in a fault.
     label: &'static str,
 }
 
@@ -92,6 +92,7 @@ impl XmlLimits {
             refuse_unknown_children(group, known, "", compiler);
             group
         });
+
         let source = compiler.message(element.child_text("Source").unwrap_or("request"));
         let counted = |name| {
             usize::from(
@@ -104,6 +105,7 @@ impl XmlLimits {
             max: parse_limit(group, name, compiler),
             label,
         };
+
         Self {
             source,
             fails_on_empty: element.child_flag("FailOnEmptyXml", false),
@@ -137,7 +139,7 @@ impl XmlLimits {
         }
     }
 
-    /// As at the vendor, a body of another content type passes.
+    /// Checks the body against the limits. As at the vendor, a body of another content type passes.
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
         // If the message has several types, a server may take any of them.
@@ -157,6 +159,7 @@ impl XmlLimits {
         if !types.split(',').any(is_xml) || (is_empty && !self.fails_on_empty) {
             return Ok(());
         }
+
         let title = format!("XMLThreatProtection stepDefinition {step}");
         let failed = |reason: String| {
             FlowFault::for_step(
@@ -165,16 +168,19 @@ impl XmlLimits {
                 format!("{title}: Execution failed. reason: {reason}"),
             )
         };
+
         let mut charsets = types
             .split([';', ','])
             .filter_map(|part| part.trim().strip_prefix("charset"));
         charsets
             .try_for_each(check_encoding)
             .map_err(|threat| failed(threat.to_string()))?;
+
         let text = message.text().unwrap_or_default();
         state.budget.spend(2 * text.len() as u64)?;
         let shape = XmlShape::measure(&text).map_err(|error| failed(error.to_string()))?;
         state.budget.spend(shape.reading_steps())?;
+
         let mut scan = XmlScan {
             limits: self,
             child_counts: Vec::new(),
@@ -219,7 +225,8 @@ impl XmlLimit {
     }
 }
 
-/// `encoding` may begin with the `=` and the quote of a parameter.
+/// Refuses an encoding that is not ASCII-compatible. `encoding` may begin with the `=` and the
+/// quote of a parameter.
 fn check_encoding(encoding: &str) -> Result<(), XmlThreat> {
     let name = encoding
         .trim_start_matches([' ', '=', '"'])
@@ -237,7 +244,7 @@ struct XmlScan<'a> {
     /// How many children each open element has so far.
     child_counts: Vec<usize>,
     text: TextRun,
-    /// The byte behind the latest node.
+    /// The byte offset just after the latest node.
     position: usize,
 }
 
@@ -246,7 +253,8 @@ struct XmlScan<'a> {
 #[derive(Default)]
 struct TextRun {
     length: usize,
-    /// It has more than white space. As at the vendor, indentation is no child, and has no limit.
+    /// Whether it has more than white space. As at the vendor, indentation does not count as a
+    /// child, and has no limit.
     has_content: bool,
 }
 
@@ -271,6 +279,7 @@ impl XmlScan<'_> {
                 self.add_child(limits.counted.element, byte_end)?;
                 self.text = TextRun::default();
                 self.child_counts.push(0);
+
                 limits.depth.check(self.child_counts.len())?;
                 limits.check_name(&name, limits.element_name)?;
                 limits.attributes.check(attributes.len())?;

@@ -1,4 +1,4 @@
-//! The flow as a script sees it.
+//! Gives a script access to the flow's variables and messages, and to outbound calls.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,19 +20,20 @@ use crate::template::java_time;
 use crate::variable::part::MAX_HEADERS;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
-/// Bytes that one step may write into variables, messages and calls. They are outside of the
-/// engine's memory limit.
+/// The maximum number of bytes that one step may write to variables, messages and calls. The
+/// engine's memory limit does not cover them.
 const MAX_WRITTEN_BYTES: usize = 64 << 20;
-/// What each written value costs besides its bytes.
+/// The overhead that is charged for each written value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
-/// Parameters of a query or a form that a script can list. The list is many times larger than its
-/// text.
+/// The maximum number of query or form parameters that a script can list. The list is many times
+/// larger than its text.
 const MAX_PARAMETERS: usize = 10_000;
 /// The time limit of a call. It may outlast its script.
 const CALL_TIMEOUT: Duration = Duration::from_secs(55);
-/// Up to this number, a float has every whole number.
+/// The limit up to which an `f64` represents every integer exactly.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
+/// The `ScriptHost` for one run of a `Javascript` step.
 pub struct FlowHost {
     state: Arc<Mutex<FlowState>>,
     runner: Rc<dyn ScriptRunner>,
@@ -48,6 +49,7 @@ impl FlowHost {
         }
     }
 
+    /// Charges `bytes` against the step's write limit, and reports the total to the runner.
     fn count_written(&self, bytes: usize) -> Result<(), String> {
         self.written_bytes.set(
             self.written_bytes
@@ -60,6 +62,7 @@ impl FlowHost {
                 MAX_WRITTEN_BYTES >> 20
             ));
         }
+
         self.runner
             .hold_written(self.written_bytes.get() as u64)
             .map_err(|failure| failure.to_string())
@@ -75,6 +78,7 @@ impl FlowHost {
             .as_ref()
             .filter(|target| target.is_trusted)
             .map(|target| &target.url);
+
         let urls = state.names().literal_urls.iter().chain(target);
         urls.filter_map(|url| TargetUrl::parse(url, true, None).ok())
             .any(|url| match (&url.destination, destination) {
@@ -101,6 +105,7 @@ impl ScriptHost for FlowHost {
         if find_message(&state, name).is_some() {
             return ScriptValue::Message;
         }
+
         match state.read_named(name) {
             Some(FlowValue::Text(text)) => ScriptValue::Text(text),
             Some(FlowValue::Integer(number)) => ScriptValue::Number(number as f64),
@@ -126,6 +131,7 @@ impl ScriptHost for FlowHost {
                     0
                 },
         )?;
+
         let value = match value {
             ScriptValue::Null | ScriptValue::Message => None,
             ScriptValue::Boolean(value) => Some(FlowValue::Boolean(value)),
@@ -137,6 +143,7 @@ impl ScriptHost for FlowHost {
             ScriptValue::Number(number) => Some(FlowValue::Float(number)),
             ScriptValue::Text(text) => Some(FlowValue::Text(text)),
         };
+
         let mut state = self.state.lock();
         if value.is_none()
             && let Some((message, family, field)) = split_parameter_name(name)
@@ -145,14 +152,16 @@ impl ScriptHost for FlowHost {
         {
             return replace_field(message, family, field, &[]);
         }
+
         if state
             .names()
             .find(name)
             .is_some_and(VariableId::is_flow_message)
         {
-            // A text must not take the place of the flow's own messages.
+            // A string must not replace the flow's own messages.
             return Ok(());
         }
+
         state.facts.echoes_body |= name == "message.content";
         state
             .write_named(name, value)
@@ -164,11 +173,13 @@ impl ScriptHost for FlowHost {
         let Some(message) = find_message(&state, message) else {
             return Ok(Vec::new());
         };
+
         let text = match family {
             FieldFamily::Headers => return Ok(header_pairs(message)),
             FieldFamily::Query => message.query.as_str(),
             FieldFamily::Form => message.form().unwrap_or_default(),
         };
+
         let fields: Vec<_> = pairs::pairs(text).take(MAX_PARAMETERS + 1).collect();
         if fields.len() > MAX_PARAMETERS {
             return Err(format!(
@@ -191,6 +202,7 @@ impl ScriptHost for FlowHost {
                 .map(|value| name.len() + value.len() + ENTRY_OVERHEAD_BYTES)
                 .sum::<usize>(),
         )?;
+
         let mut state = self.state.lock();
         let kind = match family {
             FieldFamily::Headers => "header",
@@ -198,6 +210,7 @@ impl ScriptHost for FlowHost {
             FieldFamily::Form => "formparam",
         };
         state.record_in_trace(&format!("{message}.{kind}.{name}"), || values.join(","));
+
         let Some(id) = state.names().find(message) else {
             return Ok(());
         };
@@ -226,13 +239,15 @@ impl ScriptHost for FlowHost {
             .map(|(name, value)| name.len() + value.len())
             .sum();
         self.count_written(url.len() + header_bytes + body.as_ref().map_or(0, String::len))?;
-        // The client may get this text, and the URL may have keys.
+
+        // The error omits the URL, which may contain keys, because the client may see it.
         let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), false, None);
         let url = url.map_err(|error| format!("the URL is not valid: {}", error.1))?;
         let url = TargetUrl {
             is_trusted: self.is_declared_destination(&url.destination),
             ..url
         };
+
         let mut message = HttpMessage {
             verb: method,
             ..HttpMessage::request()
@@ -243,6 +258,7 @@ impl ScriptHost for FlowHost {
         for (name, value) in &headers {
             add_header(&mut message, name, value)?;
         }
+
         self.state
             .lock()
             .record_in_trace("(call)", || url.text.clone());
@@ -300,6 +316,7 @@ fn header_pairs(message: &HttpMessage) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Replaces all values of a header or parameter. Empty `values` remove the field.
 fn replace_field(
     message: &mut HttpMessage,
     family: FieldFamily,
@@ -312,6 +329,7 @@ fn replace_field(
             pairs::add(text, name, value);
         }
     };
+
     match family {
         FieldFamily::Query => message.change_query(replace),
         FieldFamily::Form if values.is_empty() && message.form().is_none() => {}
@@ -330,6 +348,7 @@ fn add_header(message: &mut HttpMessage, name: &str, value: &str) -> Result<(), 
     if message.headers.len() >= MAX_HEADERS {
         return Err(format!("a message has at most {MAX_HEADERS} headers"));
     }
+
     let header_name = HeaderName::from_bytes(name.as_bytes())
         .map_err(|_| format!("{name:?} is no name of a header"))?;
     message.headers.append(

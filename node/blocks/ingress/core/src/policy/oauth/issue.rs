@@ -1,12 +1,12 @@
 //! Issues codes and tokens: the grants of RFC 6749, with PKCE (RFC 7636).
 //!
 //! The tokens are stored before the code or the refresh token is marked as used. So a crash between
-//! the two writes loses nothing, and a request that loses the race for the mark never shows its
+//! the two writes loses nothing, and a request that loses the race for the mark never reveals its
 //! tokens.
 //!
 //! A second use revokes the family of tokens, because the node cannot tell the client from a thief.
-//! Only a request that is right in all else does that. Otherwise a used code from a log would be
-//! enough to end the session of a user.
+//! Only a request that is valid in every other respect does that. Otherwise a used code from a log
+//! would be enough to end the session of a user.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -36,6 +36,7 @@ use crate::variable::{FlowState, VariableId};
 const INVALID_CODE: &str = "Invalid Authorization Code";
 const INVALID_REFRESH_TOKEN: &str = "Invalid Refresh Token";
 
+/// What an issuing policy hands out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IssueOperation {
     Token,
@@ -46,11 +47,12 @@ pub enum IssueOperation {
     ByRequest,
 }
 
+/// An `OAuthV2` policy that issues tokens or authorization codes.
 #[derive(Debug, Clone)]
 pub struct TokenIssuer {
     pub operation: IssueOperation,
     pub settings: IssueSettings,
-    /// Signs access tokens. `None`: they are random texts.
+    /// The key that signs access tokens. Without one, they are random strings.
     pub key: Option<AccessTokenKey>,
 }
 
@@ -73,6 +75,7 @@ struct GrantRequest<'a, O> {
 }
 
 impl TokenIssuer {
+    /// Issues a token or a code, and sets the flow's response if the policy generates one.
     pub async fn run(
         &self,
         step: &str,
@@ -81,6 +84,7 @@ impl TokenIssuer {
     ) -> Result<(), FlowFault> {
         let issued = self.issue(step, state, outside).await;
         let response = issued.map_err(|refusal| refusal.into_fault(self.settings.refusal_form))?;
+
         if self.settings.generates_response {
             let current = state.resolve(VariableId::MESSAGE);
             if current == VariableId::REQUEST {
@@ -102,6 +106,7 @@ impl TokenIssuer {
         let (settings, now) = (&self.settings, state.clock.now());
         let grant = self.requested_grant(state)?;
         let client = self.authenticate_client(grant, state, outside)?;
+
         let mut request = GrantRequest {
             step,
             settings,
@@ -121,7 +126,7 @@ impl TokenIssuer {
         }
     }
 
-    /// What the request asks for, if the policy allows it.
+    /// Returns the requested grant if the policy allows it.
     fn requested_grant(&self, state: &FlowState) -> Result<OAuthGrant, GrantRefusal> {
         let settings = &self.settings;
         let require_response_type =
@@ -130,6 +135,7 @@ impl TokenIssuer {
                 Some(_) => Err(GrantRefusal::UnsupportedResponse(expected)),
                 None => Err(missing_parameter("response_type")),
             };
+
         match self.operation {
             IssueOperation::Code => return require_response_type("code", OAuthGrant::CodeRequest),
             IssueOperation::Implicit => {
@@ -144,6 +150,7 @@ impl TokenIssuer {
             },
             IssueOperation::Token | IssueOperation::Refresh => {}
         }
+
         let name = settings.grant_type.read_required(state)?;
         let is_supported = if self.operation == IssueOperation::Refresh {
             name == "refresh_token"
@@ -162,8 +169,9 @@ impl TokenIssuer {
         grant.ok_or(GrantRefusal::UnsupportedGrant(name))
     }
 
-    /// The client of the request. It must show its secret, unless it has none or the request comes
-    /// from a browser.
+    /// Identifies and authenticates the client of the request.
+    ///
+    /// The client must present its secret, unless it has none or the request comes from a browser.
     fn authenticate_client<'a>(
         &self,
         grant: OAuthGrant,
@@ -177,12 +185,14 @@ impl TokenIssuer {
         {
             return Err(GrantRefusal::InvalidClient);
         }
+
         let (client_id, now) = (settings.client_id.read(state), state.clock.now());
         let find_client = |id: &str| outside.directory().client(id, now).ok();
         if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Implicit) {
             return find_client(&client_id.ok_or_else(|| missing_parameter("client_id"))?)
                 .ok_or(GrantRefusal::InvalidClient);
         }
+
         let basic = state
             .text(settings.authorization)
             .and_then(|header| parse_basic_credentials(&header));
@@ -194,6 +204,7 @@ impl TokenIssuer {
             ))?;
             return find_client(&id).ok_or(GrantRefusal::InvalidClient);
         }
+
         let candidate = basic
             .as_ref()
             .map(|(id, _)| id.as_str())
@@ -204,11 +215,13 @@ impl TokenIssuer {
         {
             return Ok(candidate);
         }
+
         let credentials = basic.or_else(|| client_id.zip(settings.client_secret.read(state)));
         let (id, secret) = credentials.ok_or(GrantRefusal::InvalidClient)?;
         let authenticate =
             |id: &str, secret: &str| find_client(id).filter(|client| client.has_secret(secret));
-        // RFC 6749, section 2.3.1, wants both parts escaped. Many clients do not escape them.
+        // RFC 6749, section 2.3.1, requires both parts to be escaped. Many clients do not escape
+        // them.
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let client =
             authenticate(&id, &secret).or_else(|| authenticate(&decode(&id), &decode(&secret)));
@@ -218,10 +231,12 @@ impl TokenIssuer {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OAuthGrant {
+    /// A request for an authorization code.
     CodeRequest,
     Implicit,
     ClientCredentials,
     Password,
+    /// The exchange of an authorization code for tokens.
     Code,
     Refresh,
 }
@@ -239,6 +254,7 @@ impl OAuthGrant {
 }
 
 impl<O: Outside> GrantRequest<'_, O> {
+    /// Issues an authorization code, and returns the redirect that delivers it.
     async fn issue_code(&mut self) -> Result<HttpMessage, GrantRefusal> {
         let mut binding = self.validate_redirect()?;
         binding.challenge = self.read_challenge()?;
@@ -248,14 +264,17 @@ impl<O: Outside> GrantRequest<'_, O> {
             OAuthTokenKind::Code,
             self.settings.code_lifetime_ms(self.state),
         );
+
         let is_challenge = |name: &str| name.contains("challenge") && !name.contains("method");
         binding.is_checked_by_bundle = record
             .attributes
             .iter()
             .any(|(name, value)| is_challenge(name) && !value.is_empty());
         record.binding = Some(binding.clone());
+
         let code = self.external_or_random_token(self.settings.external_code.as_ref());
         self.store(&code, &record).await?;
+
         let mut fields = attribute_fields(&record, "");
         fields.extend([
             field("code", &code),
@@ -270,6 +289,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             self.state,
         );
         self.client.set_identity(self.state);
+
         let separator = if binding.redirect_uri.contains('?') {
             '&'
         } else {
@@ -282,11 +302,13 @@ impl<O: Outside> GrantRequest<'_, O> {
         )
     }
 
+    /// Issues an access token, and returns a redirect that carries it in the fragment.
     async fn issue_implicit_token(&mut self) -> Result<HttpMessage, GrantRefusal> {
         let binding = self.validate_redirect()?;
         let mut record = self.first_record(OAuthGrant::Implicit).await?;
         let token = self.generate_access_token(&mut record)?;
         self.store(&token, &record).await?;
+
         let fields = self.publish(&record, vec![field("access_token", &token)]);
         let shown = ["access_token", "token_type", "expires_in", "scope"];
         let shown = fields
@@ -298,12 +320,14 @@ impl<O: Outside> GrantRequest<'_, O> {
         redirect(&binding, '#', &shown)
     }
 
+    /// Issues an access token and, except for client credentials, a refresh token.
     async fn issue_tokens(&mut self, grant: OAuthGrant) -> Result<HttpMessage, GrantRefusal> {
         if grant == OAuthGrant::Password {
-            // The flow checks them, before this step.
+            // Only their presence is required. The flow verifies them in an earlier step.
             self.settings.user_name.read_required(self.state)?;
             self.settings.password.read_required(self.state)?;
         }
+
         let exchanged = match grant {
             OAuthGrant::Code => Some(self.verify_code().await?),
             OAuthGrant::Refresh => Some(self.load_refresh_token().await?),
@@ -312,12 +336,14 @@ impl<O: Outside> GrantRequest<'_, O> {
             | OAuthGrant::ClientCredentials
             | OAuthGrant::Password => None,
         };
+
         let mut record = match &exchanged {
             Some(exchanged) => self.next_record(&exchanged.record).await?,
             None => self.first_record(grant).await?,
         };
         let token = self.generate_access_token(&mut record)?;
         let mut token_fields = vec![field("access_token", &token)];
+
         let mut to_spend = exchanged;
         if grant != OAuthGrant::ClientCredentials {
             let refresh_token =
@@ -328,6 +354,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             });
             let is_reused = reused.is_some();
             let refresh_token = reused.map_or(refresh_token, |old| old.text);
+
             let key = OAuthTokenKind::Refresh.key(&refresh_token);
             let mut refresh = record.clone();
             refresh.partner = Some(record.as_partner(&OAuthTokenKind::Access.key(&token)));
@@ -338,19 +365,23 @@ impl<O: Outside> GrantRequest<'_, O> {
                 refresh.expires_at = self.now + self.settings.refresh_lifetime_ms(self.state);
                 self.store(&refresh_token, &refresh).await?;
             }
+
             record.partner = Some(refresh.as_partner(&key));
             token_fields.push(field("refresh_token", refresh_token));
         }
+
         self.store(&token, &record).await?;
         if let Some(to_spend) = to_spend {
             self.spend(to_spend, &record).await?;
         }
+
         let fields = self.publish(&record, token_fields);
         Ok(self.token_response(&record, fields))
     }
 
-    /// Where the browser is sent. If the app has callback URLs, with commas between them, no other
-    /// one is accepted.
+    /// Validates the redirect URI, and returns it with the request's `state`.
+    ///
+    /// If the app has registered callback URLs (separated by commas), only those are accepted.
     fn validate_redirect(&self) -> Result<CodeBinding, GrantRefusal> {
         let (requested, registered) = (
             self.settings.redirect_uri.read_bounded(self.state)?,
@@ -370,6 +401,7 @@ impl<O: Outside> GrantRequest<'_, O> {
                 "Redirection URI is required".to_owned(),
             ));
         }
+
         let allows_any = registered.is_empty() && self.settings.allows_any_uri;
         let is_unregistered = !allows_any && !registered_uris.any(|uri| uri == redirect_uri);
         if is_unregistered || redirect_uri.contains('#') || header_value(&redirect_uri).is_err() {
@@ -377,6 +409,7 @@ impl<O: Outside> GrantRequest<'_, O> {
                 "Invalid redirection uri {redirect_uri}"
             )));
         }
+
         let state = self
             .settings
             .state
@@ -390,7 +423,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         })
     }
 
-    /// The digest that the code verifier must have.
+    /// Returns the digest that the code verifier must have, if the request uses PKCE.
     fn read_challenge(&self) -> Result<Option<String>, GrantRefusal> {
         let Some(challenge) = self.settings.challenge.read_bounded(self.state)? else {
             return Ok(None);
@@ -404,10 +437,12 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
     }
 
+    /// Loads the request's authorization code, and checks the redirect URI and the PKCE verifier.
     async fn verify_code(&self) -> Result<ExchangedGrant, GrantRefusal> {
         let unresolved = GrantRefusal::Unresolved("FailedToResolveAuthorizationCode", "code");
         let text = self.settings.code.read(self.state).ok_or(unresolved)?;
         let code = self.load_grant(OAuthTokenKind::Code, text).await?;
+
         let binding = code.record.binding.clone().unwrap_or_default();
         match self.settings.redirect_uri.read(self.state) {
             None if binding.is_uri_given => return Err(GrantRefusal::Missing("redirect_uri")),
@@ -416,6 +451,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             }
             Some(_) | None => {}
         }
+
         let verifier = self.settings.verifier.read(self.state);
         let requires_pkce = self.client.is_public() && self.settings.external_status.is_none();
         if requires_pkce && (binding.challenge.is_none() || verifier.is_none()) {
@@ -423,6 +459,7 @@ impl<O: Outside> GrantRequest<'_, O> {
                 "A client without a secret must use PKCE",
             ));
         }
+
         if let Some(verifier) = &verifier {
             self.state.hide(verifier);
         }
@@ -451,7 +488,9 @@ impl<O: Outside> GrantRequest<'_, O> {
         self.load_grant(OAuthTokenKind::Refresh, text).await
     }
 
-    /// A code or a refresh token that belongs to this client, and has not expired. It may be used.
+    /// Loads a code or a refresh token that belongs to this client and has not expired.
+    ///
+    /// One that is already used is returned too, so that the caller can detect the replay.
     async fn load_grant(
         &self,
         kind: OAuthTokenKind,
@@ -463,6 +502,7 @@ impl<O: Outside> GrantRequest<'_, O> {
                 .await?;
         let owned_by_client = stored.filter(|(record, _)| record.client_id == self.client.id);
         let (mut record, revision) = owned_by_client.ok_or_else(|| invalid_grant(kind))?;
+
         if record.is_used() {
             return Ok(ExchangedGrant {
                 text,
@@ -470,8 +510,9 @@ impl<O: Outside> GrantRequest<'_, O> {
                 revision,
             });
         }
+
         if record.family.is_empty() {
-            // It comes from the backup of an earlier version.
+            // The record comes from the backup of an earlier version.
             record.family = digest(&text);
         }
         if record.expires_at <= self.now {
@@ -483,6 +524,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             };
             return Err(GrantRefusal::InvalidGrant(text));
         }
+
         Ok(ExchangedGrant {
             text,
             record,
@@ -490,7 +532,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         })
     }
 
-    /// Refuses a code or a refresh token that is used, and revokes its family.
+    /// Refuses a code or a refresh token that is already used, and revokes its family.
     async fn refuse_replay(&self, record: &TokenRecord) -> Result<(), GrantRefusal> {
         if !record.is_used() {
             return Ok(());
@@ -501,7 +543,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         Err(invalid_grant(record.kind))
     }
 
-    /// The record for a grant that begins with this request.
+    /// Creates the record for a grant that begins with this request.
     async fn first_record(&self, grant: OAuthGrant) -> Result<TokenRecord, GrantRefusal> {
         let mut record = TokenRecord {
             client_id: self.client.id.to_owned(),
@@ -512,6 +554,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             products: self.product_names(),
             ..TokenRecord::default()
         };
+
         let marks = read_marks(self.outside, &record, TokenFreshness::Latest).await?;
         record.approve(&marks, self.now);
         if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Password) {
@@ -520,9 +563,10 @@ impl<O: Outside> GrantRequest<'_, O> {
         Ok(record)
     }
 
-    /// The record that follows a code or a refresh token.
+    /// Creates the record that succeeds an exchanged code or refresh token.
     async fn next_record(&self, old: &TokenRecord) -> Result<TokenRecord, GrantRefusal> {
         self.refuse_replay(old).await?;
+
         let mut record = TokenRecord {
             binding: None,
             partner: None,
@@ -533,7 +577,8 @@ impl<O: Outside> GrantRequest<'_, O> {
         } else if record.end_user.is_empty() {
             record.end_user = self.end_user()?;
         }
-        // One reading serves the check and the new record, so no revocation falls between them.
+
+        // One read serves both the check and the new record, so no revocation falls between them.
         let marks = read_marks(self.outside, &record, TokenFreshness::Latest).await?;
         let old_mark_count = if old.end_user == record.end_user {
             marks.len()
@@ -543,6 +588,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         if old.is_revoked(&marks[..old_mark_count]) {
             return Err(invalid_grant(old.kind));
         }
+
         // A client does not keep a scope that it has lost.
         let allowed = self.client.scopes();
         let retained: Vec<&str> = old
@@ -569,7 +615,9 @@ impl<O: Outside> GrantRequest<'_, O> {
         Ok(parameter.read_bounded(self.state)?.unwrap_or_default())
     }
 
-    /// Those of the allowed scopes that the client asks for, or all of them.
+    /// Returns the requested scopes that are allowed.
+    ///
+    /// If there are none, returns all allowed scopes, unless the policy refuses invalid ones.
     fn granted_scope(&self, allowed: &[String]) -> Result<String, GrantRefusal> {
         let requested = self.settings.scope.read(self.state).unwrap_or_default();
         let mut granted: Vec<&str> = Vec::new();
@@ -578,6 +626,7 @@ impl<O: Outside> GrantRequest<'_, O> {
                 granted.push(name);
             }
         }
+
         if !granted.is_empty() {
             return Ok(granted.join(" "));
         }
@@ -589,7 +638,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
     }
 
-    /// Gives a record its kind, its times and the attributes of the policy.
+    /// Sets the record's kind, its validity period and the policy's attributes.
     fn init_record(&self, record: &mut TokenRecord, kind: OAuthTokenKind, lifetime_ms: i64) {
         (record.kind, record.issued_at, record.expires_at) =
             (kind, self.now, self.now + lifetime_ms);
@@ -598,13 +647,14 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
     }
 
-    /// Makes the record one of an access token, and returns the text of that token.
+    /// Initializes `record` as an access token, and returns the token.
     fn generate_access_token(&self, record: &mut TokenRecord) -> Result<String, GrantRefusal> {
         self.init_record(
             record,
             OAuthTokenKind::Access,
             self.settings.access_lifetime_ms(self.state),
         );
+
         let Some(key) = self.key else {
             return Ok(self.external_or_random_token(self.settings.external_access.as_ref()));
         };
@@ -613,7 +663,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         Ok(token)
     }
 
-    /// The text that another server has made, or a random one.
+    /// Returns the token that an external server generated, or else a random one.
     fn external_or_random_token(&self, external: Option<&OAuthParameter>) -> String {
         let external = external.and_then(|parameter| parameter.read(self.state));
         let text = external.unwrap_or_else(|| random_text(&*self.state.clock));
@@ -621,10 +671,12 @@ impl<O: Outside> GrantRequest<'_, O> {
         text
     }
 
+    /// Stores a new token within the app's storage quota, unless the policy disables storing.
     async fn store(&self, text: &str, record: &TokenRecord) -> Result<(), GrantRefusal> {
         if !self.settings.is_stored {
             return Ok(());
         }
+
         if !self
             .outside
             .count(record.storage_quota_request(self.now))
@@ -639,6 +691,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             )
             .into());
         }
+
         if add_record(self.outside, &record.kind.key(text), record).await? {
             return Ok(());
         }
@@ -647,7 +700,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         ))
     }
 
-    /// Notes the next access token in a refresh token that stays valid.
+    /// Links a refresh token that stays valid to the next access token.
     async fn reuse_refresh_token(
         &self,
         key: &str,
@@ -658,6 +711,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             (stored.partner, stored.attributes) = (next.partner.clone(), next.attributes.clone());
             stored.hidden.clone_from(&next.hidden);
         };
+
         let changed = change_record(self.outside, key, &change).await?;
         let approved = changed.filter(|record| record.status == OAuthTokenStatus::Approved);
         approved.ok_or(GrantRefusal::InvalidGrant(INVALID_REFRESH_TOKEN))
@@ -680,6 +734,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             expires_at,
             ..
         } = record;
+
         let refreshable_until = issued
             .partner
             .as_ref()
@@ -696,6 +751,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             expires_at: expires_at.max(issued.expires_at).max(refreshable_until),
             ..TokenRecord::default()
         };
+
         let is_first = write_record(self.outside, &kind.key(&text), Some(revision), &used).await?;
         if !is_first {
             self.refuse_replay(&self.load_grant(kind, text).await?.record)
@@ -708,8 +764,8 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
     }
 
-    /// Sets the variables of an access token, and returns its fields. `token_fields`: the tokens
-    /// themselves.
+    /// Sets the variables of an access token, and returns its fields. `token_fields` holds the
+    /// tokens themselves.
     fn publish(&mut self, record: &TokenRecord, token_fields: OAuthFields) -> OAuthFields {
         let mut fields = standard_fields(record, Some(self.client), self.state);
         fields.extend(token_fields);
@@ -718,6 +774,7 @@ impl<O: Outside> GrantRequest<'_, O> {
                 "Bearer".clone_into(value);
             }
         }
+
         let prefix = variable_prefix(OAuthTokenKind::Access, self.step);
         set_fields(&prefix, &attribute_fields(record, ""), self.state);
         set_fields(&prefix, &fields, self.state);
@@ -728,7 +785,9 @@ impl<O: Outside> GrantRequest<'_, O> {
         fields
     }
 
-    /// The vendor sends all values as texts. RFC 6749 wants times as numbers.
+    /// Builds the JSON response with the tokens.
+    ///
+    /// The vendor sends all values as strings, whereas RFC 6749 requires lifetimes to be numbers.
     fn token_response(&self, record: &TokenRecord, fields: OAuthFields) -> HttpMessage {
         let visible_attributes = attribute_fields(record, "")
             .into_iter()
@@ -739,6 +798,7 @@ impl<O: Outside> GrantRequest<'_, O> {
             let number = value.parse::<i64>().ok().filter(|_| is_number);
             body.insert(name, number.map_or(Value::String(value), Value::from));
         }
+
         body.insert(
             "api_product_list_json".to_owned(),
             record.products.clone().into(),
@@ -761,7 +821,7 @@ fn invalid_grant(kind: OAuthTokenKind) -> GrantRefusal {
     })
 }
 
-/// Sends the browser back to the app, with these parameters and its state behind `separator`.
+/// Builds the redirect back to the app, with the parameters and the `state` after `separator`.
 fn redirect(
     binding: &CodeBinding,
     separator: char,
@@ -777,6 +837,7 @@ fn redirect(
             pairs::add(&mut query, name, value);
         }
     }
+
     let location = header_value(&format!("{}{separator}{query}", binding.redirect_uri));
     let location = location.map_err(|error| GrantRefusal::InvalidRequest(error.to_string()))?;
     let mut response = HttpMessage::response(StatusCode::FOUND);
@@ -797,7 +858,7 @@ fn parse_basic_credentials(header: &str) -> Option<(String, String)> {
         .map(|(id, secret)| (id.to_owned(), secret.to_owned()))
 }
 
-/// 32 letters and digits, which are 190 random bits.
+/// Returns 32 random letters and digits, which carry 190 bits.
 fn random_text(clock: &dyn FlowClock) -> String {
     const LETTERS: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
     let letters = |bits: u128| {

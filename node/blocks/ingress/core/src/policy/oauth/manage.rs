@@ -1,6 +1,6 @@
-//! Policies that read, change or revoke tokens which exist.
+//! Policies that read, change or revoke existing tokens.
 //!
-//! They do not ask who sends the request. The flow must check that in an earlier step.
+//! They do not authenticate the caller. The flow must do that in an earlier step.
 
 use http::StatusCode;
 
@@ -21,7 +21,8 @@ use crate::outside::tokens::TokenFreshness;
 use crate::policy::TextOrRef;
 use crate::variable::{FlowState, VariableId};
 
-/// 1 January 2014. An earlier `RevokeBeforeTimestamp` is probably in seconds.
+/// The earliest valid `RevokeBeforeTimestamp`, 1 January 2014. A smaller value is probably in
+/// seconds.
 const EARLIEST_TIMESTAMP: i64 = 1_388_534_400_000;
 
 /// A `<Token>` of `InvalidateToken` or `ValidateToken`.
@@ -32,6 +33,7 @@ pub struct ListedToken {
     cascades: bool,
 }
 
+/// A compiled policy that operates on existing tokens or clients.
 #[derive(Debug, Clone)]
 pub enum TokenManagement {
     Invalidate(Vec<ListedToken>),
@@ -88,6 +90,7 @@ impl ListedToken {
                 cascades,
             });
         }
+
         if tokens.is_empty() {
             compiler.problems.error_with_code(
                 "TokenValueRequired",
@@ -97,7 +100,9 @@ impl ListedToken {
         tokens
     }
 
-    /// The key and the record. The type is only a hint, as in RFC 7009, section 2.1.
+    /// Looks up the token, and returns its key and record.
+    ///
+    /// The type is only a hint, as in RFC 7009, section 2.1.
     async fn find(
         &self,
         state: &FlowState,
@@ -115,6 +120,7 @@ impl ListedToken {
             ));
         };
         state.hide(&text);
+
         let other = if self.kind == OAuthTokenKind::Access {
             OAuthTokenKind::Refresh
         } else {
@@ -128,8 +134,10 @@ impl ListedToken {
         Ok(None)
     }
 
-    /// An unknown token is no error. A revoked access token always takes its refresh token with it:
-    /// otherwise its holder could get another one.
+    /// Revokes the token. An unknown token is not an error.
+    ///
+    /// Revoking an access token always revokes its refresh token too. Otherwise its holder could
+    /// get another one.
     async fn invalidate(&self, state: &FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
         let Some((key, _)) = self.find(state, outside).await? else {
             return Ok(());
@@ -137,6 +145,7 @@ impl ListedToken {
         let Some(record) = change_record(outside, &key, &TokenRecord::revoke).await? else {
             return Ok(());
         };
+
         let cascades = self.cascades || record.kind == OAuthTokenKind::Access;
         if let Some(partner) = record.partner.filter(|_| cascades) {
             change_record(outside, &partner.key, &TokenRecord::revoke).await?;
@@ -144,6 +153,7 @@ impl ListedToken {
         Ok(())
     }
 
+    /// Approves the token again and, with `cascade`, its partner.
     async fn validate(&self, state: &FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
         let (key, record) = self
             .find(state, outside)
@@ -153,6 +163,7 @@ impl ListedToken {
             read_marks(outside, &record, TokenFreshness::Latest).await?,
             state.clock.now(),
         );
+
         let approve = |record: &mut TokenRecord| record.approve(&marks, now);
         change_record(outside, &key, &approve).await?;
         if let Some(partner) = record.partner.filter(|_| self.cascades) {
@@ -163,8 +174,9 @@ impl ListedToken {
 }
 
 impl TokenManagement {
-    /// Reads `GetOAuthV2Info`, `SetOAuthV2Info` or `DeleteOAuthV2Info`. `None`: it names no token.
-    /// This is reported.
+    /// Parses `GetOAuthV2Info`, `SetOAuthV2Info` or `DeleteOAuthV2Info`.
+    ///
+    /// Reports a problem and returns `None` if the policy names no token.
     pub fn parse_info(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let is_get = element.name == "GetOAuthV2Info";
         let kinds = [
@@ -177,6 +189,7 @@ impl TokenManagement {
             ),
             ("ClientId", None, "client_id"),
         ];
+
         let mut present = kinds.to_vec();
         present
             .retain(|(name, kind, _)| element.child(name).is_some() && (is_get || kind.is_some()));
@@ -191,6 +204,7 @@ impl TokenManagement {
             ));
             return None;
         };
+
         let token = child_or_form_parameter(element, name, parameter, compiler);
         Some(match kind {
             None => Self::GetClient(token),
@@ -259,7 +273,7 @@ impl TokenManagement {
                 let request_id = state.facts.message_id.clone();
                 let delete = |record: &mut TokenRecord| {
                     record.status = OAuthTokenStatus::Used(request_id.clone());
-                    // It was not exchanged, so a later use is no replay.
+                    // The token was not exchanged, so a later use is not a replay.
                     record.family.clear();
                 };
                 change_record(outside, &kind.key(&text), &delete)
@@ -321,6 +335,7 @@ struct FoundToken {
 }
 
 impl FoundToken {
+    /// Looks up an unused token. Revokes its family if the request replays a used one.
     async fn read(
         kind: OAuthTokenKind,
         token: &TextOrRef,
@@ -332,12 +347,14 @@ impl FoundToken {
         let found =
             read_stored::<TokenRecord>(outside, &kind.key(&text), TokenFreshness::Latest).await?;
         let (record, _) = found.ok_or_else(|| unknown_token_fault(kind))?;
+
         if is_replay(&record, state) {
             revoke_family(outside, &record.family, state.clock.now()).await?;
         }
         if record.is_used() {
             return Err(unknown_token_fault(kind));
         }
+
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
         Ok(Self {
             text,
@@ -346,6 +363,7 @@ impl FoundToken {
         })
     }
 
+    /// Fails if the token has expired or, unless it is a refresh token, is revoked.
     fn check(&self, now: i64) -> Result<(), FlowFault> {
         let (name, text) = match self.record.kind {
             OAuthTokenKind::Access => ("access_token_expired", "Access Token expired"),
@@ -355,14 +373,17 @@ impl FoundToken {
         if self.record.expires_at <= now {
             return Err(key_fault(StatusCode::INTERNAL_SERVER_ERROR, name, text));
         }
-        // The vendor shows a revoked refresh token, with its status.
+
+        // The vendor returns a revoked refresh token, with its status.
         if self.is_revoked && self.record.kind != OAuthTokenKind::Refresh {
             return Err(unknown_token_fault(self.record.kind));
         }
         Ok(())
     }
 
-    /// The refresh token gets the attributes, too, so that the next access token has them.
+    /// Stores the attributes in the token.
+    ///
+    /// Its refresh token gets them too, so that the next access token inherits them.
     async fn set_attributes(
         &mut self,
         attributes: &[TokenAttribute],
@@ -378,6 +399,7 @@ impl FoundToken {
                 attribute.add_to(record, value.clone());
             }
         };
+
         let kind = self.record.kind;
         self.record = change_record(outside, &kind.key(&self.text), &add)
             .await?
@@ -388,6 +410,7 @@ impl FoundToken {
         Ok(())
     }
 
+    /// Sets the flow variables that describe the token.
     fn publish(&self, step: &str, state: &mut FlowState, outside: &impl Outside) {
         let (record, client) = (
             &self.record,
@@ -398,6 +421,7 @@ impl FoundToken {
             (false, true) => "expired",
             (false, false) => "approved",
         };
+
         let mut fields = attribute_fields(record, "");
         fields.extend(attribute_fields(record, "accesstoken."));
         fields.extend(standard_fields(record, client, state));
@@ -409,6 +433,7 @@ impl FoundToken {
             fields.push(field("developer.id", &client.developer.developer_id));
             fields.push(field("developer.app.name", &client.app.name));
         }
+
         match record.kind {
             OAuthTokenKind::Access => fields.push(field("access_token", &self.text)),
             OAuthTokenKind::Refresh => {
@@ -428,6 +453,7 @@ impl FoundToken {
                 fields.push(field("code", &self.text));
             }
         }
+
         set_fields(&variable_prefix(record.kind, step), &fields, state);
     }
 }
@@ -442,6 +468,7 @@ fn is_replay(record: &TokenRecord, state: &FlowState) -> bool {
     let Some(request) = state.message(VariableId::REQUEST) else {
         return false;
     };
+
     let grant_type = if record.kind == OAuthTokenKind::Code {
         "authorization_code"
     } else {
@@ -453,6 +480,7 @@ fn is_replay(record: &TokenRecord, state: &FlowState) -> bool {
     is_exchange && !record.family.is_empty() && *used_by != state.facts.message_id
 }
 
+/// Sets the `oauthv2client` variables that describe the client with this id.
 fn publish_client(
     step: &str,
     id: &str,
@@ -466,6 +494,7 @@ fn publish_client(
             "ClientId is Invalid",
         ));
     };
+
     let mut fields: Vec<_> = client
         .app
         .attributes
@@ -486,6 +515,7 @@ fn publish_client(
         .as_ref()
         .and_then(|secret| secret.text());
     fields.extend(secret.map(|secret| field("client_secret", secret)));
+
     set_fields(&format!("oauthv2client.{step}."), &fields, state);
     Ok(())
 }
@@ -497,7 +527,7 @@ fn has_value(element: &XmlElement) -> bool {
             .is_some_and(|name| !name.is_empty())
 }
 
-/// The value of a child. If the child gives none, it is this parameter of the request's form.
+/// Parses the child `name`, which defaults to the request's form parameter `parameter`.
 fn child_or_form_parameter(
     element: &XmlElement,
     name: &str,

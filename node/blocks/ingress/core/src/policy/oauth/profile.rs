@@ -1,5 +1,5 @@
-//! What a flow and a client see of a token: its fields, as the vendor names them, and its custom
-//! attributes.
+//! The fields and custom attributes of a token that flows and clients see, under the vendor's
+//! names.
 
 use super::records::{OAuthTokenKind, TokenRecord};
 use crate::bundle::XmlElement;
@@ -8,22 +8,23 @@ use crate::directory::KnownClient;
 use crate::policy::TextOrRef;
 use crate::variable::FlowState;
 
-/// Names and values. Of two with the same name, the later one counts.
+/// A list of names and values. A later entry overrides an earlier one of the same name.
 pub type OAuthFields = Vec<(String, String)>;
 
 pub fn field(name: &str, value: impl ToString) -> (String, String) {
     (name.to_owned(), value.to_string())
 }
 
-/// The fields of a record. `client`: its client, if that still exists.
+/// Returns the standard fields of a record. `client` is its client, if that still exists.
 pub fn standard_fields(
     record: &TokenRecord,
     client: Option<KnownClient<'_>>,
     state: &FlowState,
 ) -> OAuthFields {
     let now = state.clock.now();
-    // The vendor rounds down, and has already spent a moment: an hour is 3599.
+    // The vendor rounds down after some time has elapsed, so an hour is reported as 3599.
     let seconds_until = |until: i64| (until - now - 1).max(0) / 1_000;
+
     let own_times = Some((record.issued_at, record.expires_at));
     let partner = record
         .partner
@@ -35,6 +36,7 @@ pub fn standard_fields(
         (own_times, partner)
     };
     let (issued_at, expires_at) = access.unwrap_or_default();
+
     let mut fields = vec![
         field("client_id", &record.client_id),
         field("application_name", &record.app_id),
@@ -55,6 +57,7 @@ pub fn standard_fields(
             refresh.map_or(0, |(_, until)| seconds_until(until)),
         ),
     ];
+
     if let Some((issued_at, _)) = refresh {
         fields.extend([
             field("refresh_token_issued_at", issued_at),
@@ -68,7 +71,7 @@ pub fn standard_fields(
     fields
 }
 
-/// The custom attributes of a record, each with `prefix` before its name.
+/// Returns the custom attributes of a record, each with `prefix` before its name.
 pub fn attribute_fields(record: &TokenRecord, prefix: &str) -> OAuthFields {
     record
         .attributes
@@ -87,7 +90,7 @@ pub fn set_fields(prefix: &str, fields: &[(String, String)], state: &mut FlowSta
     }
 }
 
-/// How the variables of a policy begin that describe a token of this kind.
+/// Returns the prefix of the step's variables for a token of this kind.
 pub fn variable_prefix(kind: OAuthTokenKind, step: &str) -> String {
     match kind {
         OAuthTokenKind::Access => format!("oauthv2accesstoken.{step}."),

@@ -1,12 +1,12 @@
-//! What is stored of tokens and codes. The key is the SHA-256 of the token, so the store cannot
-//! give a token away.
+//! The stored records of tokens and codes. The key is the SHA-256 of the token, so the store cannot
+//! leak a token.
 //!
 //! `RevokeOAuthV2` does not search for tokens. It raises a [`RevocationMark`] of the app, of the
-//! end user, or of both. A token notes the generations of its marks when it is issued, and is
+//! end user, or of both. A token records the generations of its marks when it is issued, and is
 //! revoked when one of them is higher. So the result does not depend on the clocks of the nodes.
 //!
 //! The tokens that come from one code or one login are a *family*, which has a mark, too. A second
-//! use of its code or of one of its refresh tokens sets that mark for good (RFC 9700, sections
+//! use of its code or of one of its refresh tokens sets that mark permanently (RFC 9700, sections
 //! 4.2.4 and 4.14.2).
 //!
 //! Records are JSON. Keys and field names are part of the disk format.
@@ -27,12 +27,12 @@ use crate::outside::{QuotaKind, QuotaRequest, ScopedKey};
 
 pub const MINUTE: i64 = 60_000;
 pub const DAY: i64 = 24 * 60 * MINUTE;
-/// No token is valid for more milliseconds.
+/// The maximum lifetime of a token.
 pub const MAX_LIFETIME_MS: i64 = 730 * DAY;
-/// The largest sum of the names and values of a token's attributes, in bytes.
+/// The maximum total size of the names and values of a token's attributes.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
-/// The bytes of one app's records of one kind that a node adds to the store, during the time for
-/// which they are kept.
+/// The maximum size of the records that a node stores for one app and token kind within their
+/// retention period.
 const MAX_STORED_BYTES: u64 = 1 << 30;
 /// How often a change is tried while other requests change the same key.
 const MAX_ATTEMPTS: usize = 8;
@@ -46,8 +46,8 @@ pub enum OAuthTokenKind {
 }
 
 impl OAuthTokenKind {
-    /// The key of a token. Each kind has its own keys, so a refresh token is not valid as an access
-    /// token.
+    /// Returns the store key of a token. Each kind has its own keys, so a refresh token is not
+    /// valid as an access token.
     pub fn key(self, token: &str) -> String {
         format!("{}/{}", self.letter(), digest(token))
     }
@@ -61,7 +61,7 @@ impl OAuthTokenKind {
     }
 }
 
-/// SHA-256 in base64url, which is also the method `S256` of RFC 7636.
+/// Returns the SHA-256 of `text` in base64url, which is also the method `S256` of RFC 7636.
 pub fn digest(text: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(text.as_bytes()))
 }
@@ -70,10 +70,10 @@ pub fn digest(text: &str) -> String {
 pub enum OAuthTokenStatus {
     #[default]
     Approved,
-    /// `ValidateToken` can approve it again.
+    /// The token is revoked. `ValidateToken` can approve it again.
     Revoked,
-    /// It was exchanged or deleted, and counts as absent. The id of that request makes its write
-    /// unlike any other.
+    /// The token was exchanged or deleted, and counts as absent. Holds the id of that request,
+    /// which makes its write unique.
     Used(String),
 }
 
@@ -85,17 +85,19 @@ pub struct PartnerToken {
     pub expires_at: i64,
 }
 
-/// What the request for a code has said. The request that exchanges the code must fit it.
+/// The parameters of an authorization request. The request that exchanges the code must match them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CodeBinding {
     pub redirect_uri: String,
-    /// The client has sent the URI, so it must send it again (RFC 6749, section 4.1.3).
+    /// Whether the client sent the URI, in which case it must send it again (RFC 6749, section
+    /// 4.1.3).
     pub is_uri_given: bool,
     pub state: String,
     /// The [`digest`] of the code verifier (RFC 7636).
     pub challenge: Option<String>,
-    /// The bundle keeps the challenge in an attribute, and may get the verifier from another place.
+    /// Whether the bundle keeps the challenge in an attribute. It may then get the verifier from
+    /// elsewhere.
     pub is_checked_by_bundle: bool,
 }
 
@@ -108,21 +110,21 @@ pub struct TokenRecord {
     pub app_id: String,
     pub end_user: String,
     pub grant_type: String,
-    /// Names with spaces between them.
+    /// The granted scopes, separated by spaces.
     pub scope: String,
-    /// The token opens only these products, and only while its key has them.
+    /// The products that the token grants access to, as long as its key still has them.
     pub products: Vec<String>,
     pub attributes: BTreeMap<String, String>,
-    /// The attributes that answers do not show.
+    /// The attributes that are omitted from responses.
     pub hidden: BTreeSet<String>,
     pub issued_at: i64,
     pub expires_at: i64,
     pub status: OAuthTokenStatus,
     /// When it was issued, or approved again.
     pub approved_at: i64,
-    /// Of its marks at that time, in the order of [`read_marks`].
+    /// The generations of its marks at `approved_at`, in the order of [`read_marks`].
     pub generations: Vec<i64>,
-    /// The id of its family. Empty: its grant has neither a code nor a refresh token, or it was
+    /// The id of its family. Empty if its grant has neither a code nor a refresh token, or it was
     /// deleted.
     pub family: String,
     pub refresh_count: u64,
@@ -135,7 +137,8 @@ impl TokenRecord {
         matches!(self.status, OAuthTokenStatus::Used(_))
     }
 
-    /// `marks`: from [`read_marks`].
+    /// Returns whether the token is revoked by its status or by one of the `marks` from
+    /// [`read_marks`].
     pub fn is_revoked(&self, marks: &[RevocationMark]) -> bool {
         let is_marked = marks.iter().enumerate().any(|(index, mark)| {
             let level = if self.kind == OAuthTokenKind::Access {
@@ -149,7 +152,7 @@ impl TokenRecord {
         is_marked || self.status != OAuthTokenStatus::Approved
     }
 
-    /// Earlier revocations do not count for it. A token that was used stays so.
+    /// Approves the token, which exempts it from earlier revocations. A used token stays used.
     pub fn approve(&mut self, marks: &[RevocationMark], now: i64) {
         if !self.is_used() {
             (self.status, self.approved_at) = (OAuthTokenStatus::Approved, now);
@@ -171,7 +174,7 @@ impl TokenRecord {
         }
     }
 
-    /// Counts the record against [`MAX_STORED_BYTES`].
+    /// Returns the request that counts the record against `MAX_STORED_BYTES`.
     pub fn storage_quota_request(&self, now: i64) -> QuotaRequest {
         let key = format!("{} {}", self.kind.letter(), self.app_id);
         QuotaRequest {
@@ -188,7 +191,9 @@ impl TokenRecord {
         }
     }
 
-    /// A record outlasts its token, so that a client is told that the token has expired.
+    /// Returns when the store may drop the record.
+    ///
+    /// A record outlasts its token, so that a client can learn that the token has expired.
     fn retain_until(&self) -> i64 {
         self.expires_at
             .saturating_add(if self.kind == OAuthTokenKind::Code {
@@ -199,9 +204,10 @@ impl TokenRecord {
     }
 }
 
+/// The thresholds below which tokens of one kind are revoked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevocationLevel {
-    /// Tokens that have noted a lower one are revoked.
+    /// Tokens that recorded a lower generation are revoked.
     generation: i64,
     /// Tokens that were approved before this time are revoked.
     before: i64,
@@ -211,21 +217,22 @@ pub struct RevocationLevel {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevocationMark {
     access: RevocationLevel,
-    /// Also for codes. It is never above `access`.
+    /// The level for refresh tokens and codes. It is never above `access`.
     refresh: RevocationLevel,
 }
 
-/// What `RevokeOAuthV2` asks for. One of the ids may be empty.
+/// A revocation by `RevokeOAuthV2`. One of the ids may be empty.
 pub struct TokenRevocation {
     pub app_id: String,
     pub end_user: String,
-    /// `None`: all tokens that exist.
+    /// The time before which tokens are revoked, or `None` for all existing tokens.
     pub before: Option<i64>,
-    /// Refresh tokens and codes are revoked, too.
+    /// Whether refresh tokens and codes are revoked, too.
     pub cascades: bool,
 }
 
 impl TokenRevocation {
+    /// Raises the revocation mark in the store, retrying if another request changes it first.
     pub async fn store(&self, store: &impl TokenStore, now: i64) -> Result<(), FlowFault> {
         let key = mark_key(&self.app_id, &self.end_user);
         for _ in 0..MAX_ATTEMPTS {
@@ -243,16 +250,18 @@ impl TokenRevocation {
                 return Ok(());
             }
         }
+
         Err(TokenStoreUnavailable.into())
     }
 
     fn raise_mark(&self, mut mark: RevocationMark, now: i64) -> RevocationMark {
-        // With the time in it, a generation also rises after the store has forgotten the mark.
+        // Using the time keeps generations increasing even after the store has dropped the mark.
         let generation = now.max(mark.access.generation.saturating_add(1));
         let raise = |level: &mut RevocationLevel| match self.before {
             Some(before) => level.before = level.before.max(before),
             None => level.generation = generation,
         };
+
         raise(&mut mark.access);
         if self.cascades {
             raise(&mut mark.refresh);
@@ -261,7 +270,7 @@ impl TokenRevocation {
     }
 }
 
-/// Revokes all tokens of a family, also those that another request is issuing at this moment.
+/// Revokes all tokens of a family, including those that another request is issuing at this moment.
 pub async fn revoke_family(
     store: &impl TokenStore,
     family: &str,
@@ -298,8 +307,10 @@ fn mark_key(app_id: &str, end_user: &str) -> String {
     )
 }
 
-/// The marks that count for a token: that of its app; then, if it has an end user, that of the user
-/// and that of both; then, if it has a family, that of the family.
+/// Reads the revocation marks that apply to a token.
+///
+/// The order is: the app; the end user and the pair of both, if there is an end user; the family,
+/// if there is one.
 pub async fn read_marks(
     store: &impl TokenStore,
     record: &TokenRecord,
@@ -315,6 +326,7 @@ pub async fn read_marks(
     if !record.family.is_empty() {
         keys.push(family_key(&record.family));
     }
+
     let mut marks = Vec::new();
     for key in keys {
         let stored = read_stored::<RevocationMark>(store, &key, freshness).await?;
@@ -323,7 +335,7 @@ pub async fn read_marks(
     Ok(marks)
 }
 
-/// A record that is not used, and its revision.
+/// Returns the record and its revision, unless it is missing or used.
 pub async fn find_record(
     store: &impl TokenStore,
     key: &str,
@@ -334,7 +346,7 @@ pub async fn find_record(
         .filter(|(record, _)| !record.is_used()))
 }
 
-/// `false`: the key does not have the revision `replaces`.
+/// Writes a record. Returns `false` if the key does not have the revision `replaces`.
 pub async fn write_record(
     store: &impl TokenStore,
     key: &str,
@@ -355,11 +367,14 @@ pub async fn write_record(
             text,
         ));
     }
+
     write_stored(store, key, replaces, record, record.retain_until()).await
 }
 
-/// Stores a token that is issued. `false`: another server has chosen its text, and it is revoked
-/// here or belongs to another client.
+/// Stores a newly issued token.
+///
+/// Returns `false` if an external server chose the token, and it is revoked here or belongs to
+/// another client.
 pub async fn add_record(
     store: &impl TokenStore,
     key: &str,
@@ -368,6 +383,7 @@ pub async fn add_record(
     if write_record(store, key, None, record).await? {
         return Ok(true);
     }
+
     let Some((stored, revision)) =
         read_stored::<TokenRecord>(store, key, TokenFreshness::Latest).await?
     else {
@@ -381,7 +397,8 @@ pub async fn add_record(
     )
 }
 
-/// Changes a record, and returns the result. `None`: there is no such record.
+/// Applies `change` to a record, retrying on conflicts. Returns the result, or `None` if there is
+/// no such record.
 pub async fn change_record(
     store: &impl TokenStore,
     key: &str,
@@ -392,16 +409,18 @@ pub async fn change_record(
         else {
             return Ok(None);
         };
+
         let mut record = stored.clone();
         change(&mut record);
         if record == stored || write_record(store, key, Some(revision), &record).await? {
             return Ok(Some(record));
         }
     }
+
     Err(TokenStoreUnavailable.into())
 }
 
-/// A value and its revision.
+/// Reads and decodes a value, and returns it with its revision.
 pub async fn read_stored<T: DeserializeOwned>(
     store: &impl TokenStore,
     key: &str,

@@ -1,4 +1,4 @@
-//! Why a client gets no token or code, and the three forms in which it is told.
+//! The reasons for refusing a token or a code, and the three formats of the error response.
 //!
 //! Sources: Apigee's "OAuth HTTP error response reference", and RFC 6749, section 5.2.
 
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use crate::fault::FlowFault;
 use crate::message::HttpMessage;
 
-/// How a policy tells a client about an error.
+/// The format of a policy's error responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalForm {
-    /// As other policies do.
+    /// An ordinary fault, as other policies raise.
     Fault,
     /// `{"ErrorCode": .., "Error": ..}`
     Vendor,
@@ -20,21 +20,22 @@ pub enum RefusalForm {
     Standard,
 }
 
+/// The reason why a request for a token or a code is refused.
 #[derive(Debug)]
 pub enum GrantRefusal {
     InvalidClient,
-    /// The name of the parameter.
+    /// The required parameter of this name is missing.
     Missing(&'static str),
-    /// The name of the fault, and that of the parameter.
+    /// A parameter cannot be resolved. Holds the names of the fault and the parameter.
     Unresolved(&'static str, &'static str),
     InvalidRequest(String),
     /// The code or the refresh token is not valid for this request.
     InvalidGrant(&'static str),
     InvalidScope,
     UnsupportedGrant(String),
-    /// The response type that the policy wants.
+    /// The response type is wrong. Holds the one that the policy expects.
     UnsupportedResponse(&'static str),
-    /// The request itself may be right.
+    /// Processing failed, although the request itself may be valid.
     Failed(FlowFault),
 }
 
@@ -80,6 +81,7 @@ impl GrantRefusal {
                 format!("Response type must be {expected}"),
             ),
         };
+
         let status = if is_invalid_client {
             StatusCode::UNAUTHORIZED
         } else {
@@ -93,6 +95,7 @@ impl GrantRefusal {
             }
             RefusalForm::Standard => json!({ "error": standard_name, "error_description": text }),
         };
+
         let mut response = json_response(status, &body);
         if is_invalid_client && form == RefusalForm::Standard {
             response.headers.insert(
@@ -107,17 +110,17 @@ impl GrantRefusal {
     }
 }
 
-/// A fault `steps.oauth.v2.<name>`.
+/// Creates the fault `steps.oauth.v2.<name>`.
 pub fn oauth_fault(status: StatusCode, name: &str, text: impl Into<String>) -> FlowFault {
     FlowFault::new(status, format!("steps.oauth.v2.{name}"), text)
 }
 
-/// A fault `keymanagement.service.<name>`: it is about what is stored.
+/// Creates the fault `keymanagement.service.<name>`, which concerns stored tokens and apps.
 pub fn key_fault(status: StatusCode, name: &str, text: &str) -> FlowFault {
     FlowFault::new(status, format!("keymanagement.service.{name}"), text)
 }
 
-/// A response that no cache may keep.
+/// Builds a JSON response that must not be cached.
 pub fn json_response(status: StatusCode, body: &Value) -> HttpMessage {
     let mut response = HttpMessage::response(status);
     response.set_content(body.to_string());

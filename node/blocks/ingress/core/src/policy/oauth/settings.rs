@@ -14,19 +14,20 @@ const GRANT_TYPES: [&str; 5] = [
     "password",
     "refresh_token",
 ];
-/// The longest parameter that is stored with a token, in bytes. Strangers can ask for codes.
+/// The maximum size of a parameter that is stored with a token. Unauthenticated clients can request
+/// codes.
 const MAX_PARAMETER_BYTES: usize = 4_096;
 
 /// A parameter of the client's request, or the variable that the policy names in its place.
 #[derive(Debug, Clone)]
 pub struct OAuthParameter {
     name: &'static str,
-    /// The first one that has a value counts.
+    /// The variables to read. The first non-empty one wins.
     sources: Vec<VariableId>,
 }
 
 impl OAuthParameter {
-    /// Without `variable`, the parameter is in the form or in the query.
+    /// Creates a parameter that is read from `variable`, or else from the form or the query.
     fn new(name: &'static str, variable: Option<&str>, compiler: &mut BundleCompiler<'_>) -> Self {
         let sources = match variable {
             Some(variable) => vec![variable.to_owned()],
@@ -54,7 +55,7 @@ impl OAuthParameter {
         self.read(state).ok_or(GrantRefusal::Missing(self.name))
     }
 
-    /// For a value that is stored.
+    /// Reads a value that will be stored, and refuses it if it is too long.
     pub fn read_bounded(&self, state: &FlowState) -> Result<Option<String>, GrantRefusal> {
         match self.read(state) {
             Some(text) if text.len() > MAX_PARAMETER_BYTES => Err(GrantRefusal::InvalidRequest(
@@ -84,6 +85,7 @@ impl TokenLifetime {
                 literal: None,
             };
         };
+
         let literal = parse_lifetime_ms(element.trimmed_text());
         if literal.is_none() && !element.trimmed_text().is_empty() {
             let text = format!(
@@ -92,6 +94,7 @@ impl TokenLifetime {
             );
             compiler.problems.error_with_code(error, text);
         }
+
         let reference = element.attribute("ref").filter(|name| !name.is_empty());
         Self {
             reference: reference.map(|name| compiler.variable(name)),
@@ -106,7 +109,9 @@ impl TokenLifetime {
     }
 }
 
-/// -1 is the longest time. A script may have computed the number, so it may have a fraction.
+/// Parses a lifetime, where -1 means the maximum.
+///
+/// A script may have computed the number, so it may have a fraction.
 fn parse_lifetime_ms(text: &str) -> Option<i64> {
     match text.trim().parse::<f64>().ok()? as i64 {
         -1 => Some(MAX_LIFETIME_MS),
@@ -114,6 +119,7 @@ fn parse_lifetime_ms(text: &str) -> Option<i64> {
     }
 }
 
+/// The settings of an issuing policy, and where it finds each request parameter.
 #[derive(Debug, Clone)]
 pub struct IssueSettings {
     pub grant_types: Vec<String>,
@@ -124,7 +130,8 @@ pub struct IssueSettings {
     pub client_secret: OAuthParameter,
     pub code: OAuthParameter,
     pub redirect_uri: OAuthParameter,
-    /// The policy has a `<RedirectUri>`. Only then can an app without a callback URL name a URI.
+    /// Whether the policy has a `<RedirectUri>`. Only then can an app without a callback URL name a
+    /// URI.
     pub allows_any_uri: bool,
     pub refresh_token: OAuthParameter,
     pub user_name: OAuthParameter,
@@ -134,16 +141,16 @@ pub struct IssueSettings {
     pub challenge_method: OAuthParameter,
     pub verifier: OAuthParameter,
     pub scope: OAuthParameter,
-    /// The policy has a `<Scope>`. Otherwise a client that asks only for unknown scopes gets all
-    /// its own.
+    /// Whether the policy has a `<Scope>`. Without one, a client that requests only unknown scopes
+    /// gets all the scopes it is allowed.
     pub checks_scope: bool,
     pub end_user: Option<OAuthParameter>,
-    /// Texts that another server has made.
+    /// An access token that an external server generated.
     pub external_access: Option<OAuthParameter>,
     pub external_refresh: Option<OAuthParameter>,
     pub external_code: Option<OAuthParameter>,
-    /// With `ExternalAuthorization`: the variable that says whether the flow has authenticated the
-    /// client.
+    /// The variable that says whether the flow has authenticated the client. Set only with
+    /// `ExternalAuthorization`.
     pub external_status: Option<VariableId>,
     pub is_stored: bool,
     pub reuses_refresh_token: bool,
@@ -172,6 +179,7 @@ impl IssueSettings {
                 .child_text(child)
                 .map(|variable| OAuthParameter::new(name, Some(variable), compiler))
         };
+
         Self {
             grant_types: parse_grant_types(element, compiler),
             grant_type: parameter("GrantType", "grant_type", compiler),
@@ -262,6 +270,7 @@ fn parse_grant_types(element: &XmlElement, compiler: &mut BundleCompiler<'_>) ->
         }
         types.push(entry.trimmed_text().to_owned());
     }
+
     if types.is_empty() {
         vec!["authorization_code".to_owned(), "implicit".to_owned()]
     } else {

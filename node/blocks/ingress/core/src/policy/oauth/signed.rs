@@ -14,11 +14,12 @@ use crate::policy::checks::jwt_error::JwtError;
 use crate::variable::FlowState;
 use crate::variable::context::uuid;
 
-/// With these, a token has only one valid signature. So its holder cannot change the text under
-/// which it is revoked.
+/// The supported algorithms. With these, a token has only one valid signature, so its holder cannot
+/// evade a revocation by changing the token's text.
 const ALGORITHMS: [&str; 6] = ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512"];
 const TOKEN_TYPE: &str = "at+JWT";
 
+/// The algorithm and the key that sign or verify JWT access tokens.
 #[derive(Debug, Clone)]
 pub struct AccessTokenKey {
     algorithm: String,
@@ -27,7 +28,8 @@ pub struct AccessTokenKey {
 }
 
 impl AccessTokenKey {
-    /// `None`: the algorithm or the key is not valid for this operation. This is reported.
+    /// Parses the algorithm and the key. Reports a problem and returns `None` if either is invalid
+    /// for `operation`.
     pub fn parse(
         element: &XmlElement,
         operation: &str,
@@ -47,6 +49,7 @@ impl AccessTokenKey {
                 .error_with_code("InvalidValueForJWTAlgorithm", text);
             return None;
         };
+
         let key_element = match (algorithm.starts_with("HS"), operation.starts_with("Verify")) {
             (true, _) => "SecretKey",
             (false, true) => "PublicKey",
@@ -62,7 +65,8 @@ impl AccessTokenKey {
                 .error_with_code("MissingKeyConfiguration", text);
             return None;
         };
-        // Traces hide only such variables.
+
+        // Traces mask only `private.` variables.
         if key_element != "PublicKey"
             && !value
                 .attribute("ref")
@@ -77,6 +81,7 @@ impl AccessTokenKey {
                 .error_with_code("InvalidVariableNameForKey", text);
             return None;
         }
+
         Some(Self {
             algorithm: algorithm.to_owned(),
             key: TextOrRef::parse(value, compiler),
@@ -90,6 +95,7 @@ impl AccessTokenKey {
         } else {
             &record.end_user
         };
+
         let claims = [
             (
                 "iss",
@@ -109,6 +115,7 @@ impl AccessTokenKey {
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
+
         let header = Map::from_iter([("typ".to_owned(), Value::from(TOKEN_TYPE))]);
         callboard_jwt::sign(
             &self.algorithm,
@@ -119,12 +126,14 @@ impl AccessTokenKey {
         .map_err(jwt_fault)
     }
 
-    /// What the claims of a token say, if its signature is right. The caller checks its time.
+    /// Verifies the signature, and returns a record built from the claims. The caller checks the
+    /// expiry.
     pub fn verify(&self, token: &str, state: &FlowState) -> Result<TokenRecord, FlowFault> {
         let token = SignedToken::parse(token).map_err(jwt_fault)?;
         token
             .verify(&self.algorithm, self.key.read(state).as_bytes())
             .map_err(jwt_fault)?;
+
         // The same key may sign other JWTs, such as ID tokens.
         let kind = token
             .header
@@ -141,6 +150,7 @@ impl AccessTokenKey {
                 "The type must be at+JWT",
             ));
         }
+
         let text = |name: &str| {
             token
                 .claims
@@ -155,6 +165,7 @@ impl AccessTokenKey {
                 .and_then(Value::as_f64)
                 .map(|time| (time * 1_000.0) as i64)
         };
+
         if time("nbf").is_some_and(|not_before| not_before > state.clock.now()) {
             return Err(jwt_fault(JwtError::TokenNotYetValid));
         }
@@ -168,6 +179,7 @@ impl AccessTokenKey {
                 text,
             ));
         };
+
         let scope = text("scope").unwrap_or_default();
         Ok(TokenRecord {
             client_id,
@@ -196,6 +208,7 @@ fn jwt_fault(error: impl Into<JwtError>) -> FlowFault {
         .iter()
         .find(|(known, _)| *known == error)
         .map_or("InvalidAccessToken", |(_, name)| *name);
+
     FlowFault::new(
         StatusCode::UNAUTHORIZED,
         format!("oauth.v2.{name}"),

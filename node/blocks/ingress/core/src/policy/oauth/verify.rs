@@ -1,4 +1,4 @@
-//! `VerifyAccessToken` and `VerifyJWTAccessToken`: may this token call this proxy?
+//! `VerifyAccessToken` and `VerifyJWTAccessToken`, which check that a token may call the proxy.
 
 use http::StatusCode;
 use http::header::{HeaderValue, WWW_AUTHENTICATE};
@@ -17,14 +17,15 @@ use crate::outside::tokens::TokenFreshness;
 use crate::policy::TextOrRef;
 use crate::variable::{FlowState, VariableId};
 
+/// An `OAuthV2` policy that verifies the access token of a request.
 #[derive(Debug, Clone)]
 pub struct TokenVerifier {
     source: VariableId,
-    /// The word before the token.
+    /// The scheme before the token, such as `Bearer`.
     prefix: Option<String>,
-    /// The token needs one of these scopes.
+    /// The scopes of which the token needs at least one.
     scopes: Option<TextOrRef>,
-    /// `None`: tokens are not signed, and must be in the store.
+    /// The key for signed tokens. Without one, tokens must be in the store.
     key: Option<AccessTokenKey>,
 }
 
@@ -46,6 +47,7 @@ impl TokenVerifier {
         let scope = element
             .child("Scope")
             .filter(|scope| scope.has_text() || scope.attribute("ref").is_some());
+
         Self {
             source: compiler.variable(source),
             prefix: element
@@ -67,6 +69,7 @@ impl TokenVerifier {
             .read_token(state)
             .map_err(|fault| with_challenge(fault, "Bearer"))?;
         state.hide(&token);
+
         let record = self.load_record(&token, state, outside).await;
         let result = record.and_then(|record| self.admit(step, &token, &record, state, outside));
         result.map_err(|fault| match fault.status {
@@ -86,7 +89,7 @@ impl TokenVerifier {
         token.ok_or_else(|| FlowFault::new(StatusCode::UNAUTHORIZED, code, "Invalid access token"))
     }
 
-    /// The record of a token that is not revoked.
+    /// Loads the token's record. Fails if the token is unknown or revoked.
     async fn load_record(
         &self,
         token: &str,
@@ -112,6 +115,7 @@ impl TokenVerifier {
                 }
             }
         };
+
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
         if record.is_revoked(&marks) {
             return Err(unauthorized(
@@ -122,7 +126,7 @@ impl TokenVerifier {
         Ok(record)
     }
 
-    /// Checks the time, the client, its products and the scope. Then it sets the variables.
+    /// Checks the expiry, the client, its products and the scope, and then sets the variables.
     fn admit(
         &self,
         step: &str,
@@ -135,6 +139,7 @@ impl TokenVerifier {
         if record.expires_at <= now {
             return Err(unauthorized("access_token_expired", "Access Token expired"));
         }
+
         let client = outside
             .directory()
             .client(&record.client_id, now)
@@ -152,6 +157,7 @@ impl TokenVerifier {
         if !is_foreign && client.app.app_id != record.app_id {
             return Err(unknown_token());
         }
+
         let grant = client.find_grant(state, |product| {
             is_foreign || record.products.contains(&product.name)
         })?;
@@ -159,6 +165,7 @@ impl TokenVerifier {
             let text = "Invalid API call as no apiproduct match found";
             return Err(unauthorized("InvalidAPICallAsNoApiProductMatchFound", text));
         };
+
         if let Some(required) = self.scopes.as_ref().map(|scopes| scopes.read(state))
             && !required
                 .split_whitespace()
@@ -171,6 +178,7 @@ impl TokenVerifier {
                 text,
             ));
         }
+
         client.set_variables(step, Some(&grant), state);
         let mut fields = standard_fields(record, Some(client), state);
         fields.extend([
@@ -192,11 +200,13 @@ fn unknown_token() -> FlowFault {
     unauthorized("invalid_access_token", "Invalid Access Token")
 }
 
-/// Adds the header by which a client knows that it needs another token (RFC 6750, section 3).
+/// Adds `WWW-Authenticate` to a 401 or 403, so that the client knows it needs another token (RFC
+/// 6750, section 3).
 fn with_challenge(fault: FlowFault, challenge: &'static str) -> FlowFault {
     if ![StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&fault.status) {
         return fault;
     }
+
     let mut response = fault.message();
     response
         .headers

@@ -1,5 +1,5 @@
-//! Turns the state and the history of an instance into lines for operators. An app chooses each
-//! text, so each is cut.
+//! Turns the state and the history of an instance into lines for operators. The texts come from
+//! apps, so each is truncated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,12 +20,14 @@ use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_server::Error;
 use callboard_workflow_server::search::FoundInstance;
 
-/// The most characters of the input, the output and the error of an instance.
+/// The maximum length of the input, the output and the error of an instance.
 const MAX_DETAIL_CHARS: usize = 64 << 10;
-/// The most characters of a text in a list.
+/// The maximum length of a text in a list.
 const MAX_LINE_CHARS: usize = 2 << 10;
 
-/// All but the sentence. `page` has the positions of the events that the response shows.
+/// Returns the details of an instance, except for the sentence on what it waits for.
+///
+/// `page` has the positions of the events to include.
 pub fn details(
     key: &InstanceKey,
     description: &InstanceDescription,
@@ -45,6 +47,7 @@ pub fn details(
             .unwrap_or_else(|| key.app.to_string()),
         id,
     };
+
     WorkflowDetails {
         instance: instance_line(key, state),
         parent: state
@@ -64,8 +67,9 @@ pub fn details(
     }
 }
 
-/// `None`: the instance is purged by now. One that cannot be read shows what the search knows, and
-/// the error.
+/// Returns the line for a search result, or `None` if the instance has been purged since.
+///
+/// If the instance cannot be read, the line has the data of the search and the error.
 pub fn found_line(
     found: &FoundInstance,
     result: Result<Option<WorkflowState>, Error>,
@@ -119,7 +123,8 @@ pub const fn wire_status(phase: WorkflowPhase) -> OrchestrationStatus {
     }
 }
 
-/// No instance has one of the two further statuses of the protocol.
+/// Converts a status of the protocol to a phase. No instance has one of the protocol's two other
+/// statuses.
 pub fn phase(status: OrchestrationStatus) -> WorkflowPhase {
     WorkflowPhase::ALL
         .into_iter()
@@ -127,6 +132,7 @@ pub fn phase(status: OrchestrationStatus) -> WorkflowPhase {
         .unwrap_or(WorkflowPhase::Terminated)
 }
 
+/// Returns the lines for one page of the history, which is followed by the inbox.
 fn event_lines(
     own_app: &str,
     description: &InstanceDescription,
@@ -148,6 +154,7 @@ fn event_lines(
         .chain(inbox)
         .filter_map(|event| EventFacts::from_event(event).ends)
         .collect();
+
     let with_turns = history.iter().scan(0, |turn, event| {
         *turn += u32::from(matches!(
             event.event_type,
@@ -155,6 +162,7 @@ fn event_lines(
         ));
         Some((Some(*turn), event))
     });
+
     let line = |(turn, event): (Option<u32>, &HistoryEvent)| {
         let facts = EventFacts::from_event(event);
         // A result has only the number of its step.
@@ -168,6 +176,7 @@ fn event_lines(
             .as_ref()
             .and_then(|router| router.target_app_id.as_deref())
             .unwrap_or(own_app);
+
         WorkflowEventLine {
             turn,
             kind: facts.kind.to_owned(),
@@ -193,6 +202,7 @@ fn event_lines(
                 .and_then(|failure| line_text(&error_text(failure))),
         }
     };
+
     with_turns
         .chain(inbox.iter().map(|event| (None, event)))
         .take(page.end)
@@ -201,14 +211,14 @@ fn event_lines(
         .collect()
 }
 
-/// What one event says by itself. An empty text is a missing one.
+/// The facts that one event provides without its context. An empty text means that it is missing.
 #[derive(Default)]
 struct EventFacts<'a> {
     kind: &'static str,
     title: &'static str,
     step: Option<i32>,
     ends: Option<i32>,
-    /// The step is a timeout. If the awaited event comes first, no event ends the step.
+    /// Whether the step is a timeout. If the awaited event comes first, no event ends the step.
     may_lapse: bool,
     name: &'a str,
     instance: &'a str,
@@ -232,6 +242,7 @@ impl<'a> EventFacts<'a> {
             ..new(kind, title, data)
         };
         let step = Some(event.event_id);
+
         let Some(kind) = &event.event_type else {
             return new("Unknown", "", &None);
         };
@@ -345,6 +356,7 @@ impl<'a> EventFacts<'a> {
             timer.origin,
             Some(Origin::ActivityRetry(_) | Origin::ChildWorkflowRetry(_))
         );
+
         match awaited_event(timer) {
             Some(name) => Self {
                 title: "Event awaited",
@@ -376,7 +388,7 @@ fn error_text(failure: &TaskFailureDetails) -> String {
     causes.map(text).collect::<Vec<_>>().join("\nCaused by ")
 }
 
-/// `None`: the text is empty.
+/// Truncates a text for a list. Returns `None` if it is empty.
 fn line_text(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| human::ellipsize(text, MAX_LINE_CHARS))
 }

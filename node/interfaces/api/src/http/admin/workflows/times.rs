@@ -5,14 +5,14 @@ use callboard_types::Timestamp;
 use callboard_util::parse::duration::parse_go_duration;
 use chrono::DateTime;
 
-/// A duration counts back from `now`.
+/// Parses a time, where a duration counts back from `now`.
 pub fn parse_past(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
     parse_time(parameter, text, |micros| {
         now.as_micros().saturating_sub(micros)
     })
 }
 
-/// A duration counts on from `now`.
+/// Parses a time, where a duration counts forward from `now`.
 pub fn parse_future(parameter: &str, text: &str, now: Timestamp) -> Result<Timestamp, ApiError> {
     parse_time(parameter, text, |micros| {
         now.as_micros().saturating_add(micros)
@@ -32,6 +32,7 @@ fn parse_time(
     let duration = parse_go_duration(text)
         .ok()
         .and_then(|span| i64::try_from(span.as_micros()).ok());
+
     let expected = "a time such as 2025-01-31T08:00:00Z, a date, or a duration such as 90m or 720h";
     let time = instant
         .or(duration.map(from_now))

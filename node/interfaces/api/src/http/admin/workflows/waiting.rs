@@ -1,23 +1,24 @@
-//! The one sentence on what an instance waits for. The command and the console show it as it is.
+//! Describes in one sentence what an instance waits for. The command and the console show it as it
+//! is.
 
 use callboard_types::Timestamp;
 use callboard_util::human;
 use callboard_workflow_core::description::{InstanceWait, WaitReason};
 use chrono::DateTime;
 
-/// The most characters of a name or a description.
+/// The maximum length of a name or a description.
 const MAX_NAME_CHARS: usize = 300;
 
 pub struct WaitSentence {
     pub text: String,
-    /// The instance goes on only when a fitting worker connects, or an operator acts.
+    /// Whether the instance can continue only when a suitable worker connects or an operator acts.
     pub is_blocked: bool,
 }
 
-/// `None`: the instance waits for nothing.
+/// Describes what an instance waits for. Returns `None` if it waits for nothing.
 ///
-/// `absence` says since when an app has no worker. It gets the time since when the work waits, as a
-/// default. `limit` gives the lowest concurrency limit that an app has for an activity.
+/// `absence` returns since when an app has had no worker; it receives the start of the wait as a
+/// default. `limit` returns the lowest concurrency limit that an app has for an activity.
 pub fn sentence(
     own_app: &str,
     waits: &[InstanceWait],
@@ -35,6 +36,7 @@ pub fn sentence(
         WaitReason::Stalled { .. } | WaitReason::LostChild { .. }
     );
     let is_stopped = is_blocked || matches!(first.reason, WaitReason::Suspended);
+
     if let Some((wait, app, since)) = without_worker.filter(|_| !is_stopped) {
         let subject = describe_reason(&wait.reason, now);
         let text = format!(
@@ -47,6 +49,7 @@ pub fn sentence(
             is_blocked: true,
         });
     }
+
     let others = match waits.len() - 1 {
         others if others == 0 || is_stopped => String::new(),
         others => format!(
@@ -62,6 +65,7 @@ pub fn sentence(
     let limit = limit
         .map(|limit| format!(", which is under a concurrency limit of {limit}"))
         .unwrap_or_default();
+
     let text = format!(
         "Since {} it waits for {}{limit}{others}.",
         format_time(first.since, now),
@@ -70,7 +74,7 @@ pub fn sentence(
     Some(WaitSentence { text, is_blocked })
 }
 
-/// The app whose worker ends the wait.
+/// Returns the app whose worker ends the wait.
 fn worker_app<'a>(reason: &'a WaitReason, own_app: &'a str) -> Option<&'a str> {
     match reason {
         WaitReason::Turn => Some(own_app),
@@ -124,7 +128,7 @@ fn quoted(name: &str) -> String {
     format!("`{}`", human::ellipsize(name, MAX_NAME_CHARS))
 }
 
-/// A time of today has no date.
+/// Formats a time, without the date if that is today.
 fn format_time(at: Timestamp, now: Timestamp) -> String {
     let [at, now] =
         [at, now].map(|time| DateTime::from_timestamp_micros(time.as_micros()).unwrap_or_default());
