@@ -88,12 +88,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     egress::set_own_apis(listeners.api_addresses());
 
     let tasks = Tasks::new();
-    let api_tls = config
-        .api_tls
-        .clone()
-        .map(|certificate| tls::acceptor(certificate, &tasks))
-        .transpose();
-    let api_tls = api_tls.context("--api-tls-cert, --api-tls-key")?;
+    let api_tls = api_tls_acceptor(&config, &tasks)?;
     let resources = follow_resources(&config, reload, &tasks)?;
     config.requires_bearer = resources.current().api_pipeline.requires_token();
     let process = ProcessContext {
@@ -108,7 +103,12 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     if let Some(directory) = data.shared() {
         tokio::select! {
             biased;
-            listened = founding::check_before_shared_store(directory, data.path(), &config, &peer_listeners) => listened?,
+            result = founding::check_before_shared_store(
+                directory,
+                data.path(),
+                &config,
+                &peer_listeners,
+            ) => result?,
             () = process.shutdown.graceful.cancelled() => return Ok(0),
         }
     }
@@ -180,6 +180,34 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
 
     tracing::info!("draining");
     data.mark_draining();
+    let code = drain_and_leave(&node, &servers, app, code).await;
+    drop(single_holder);
+    stop_tasks_and_storage(&node).await;
+
+    // The next process waits for the data directory, and must find both free.
+    drop(app_dir);
+    drop(data);
+    announcer.print_stopped();
+    Ok(code)
+}
+
+/// Creates the TLS acceptor for the APIs, if a certificate is configured.
+fn api_tls_acceptor(config: &Config, tasks: &Tasks) -> anyhow::Result<Option<TlsAcceptor>> {
+    config
+        .api_tls
+        .clone()
+        .map(|certificate| tls::acceptor(certificate, tasks))
+        .transpose()
+        .context("--api-tls-cert, --api-tls-key")
+}
+
+/// Hands over the shared store, drains the node and leaves the gossip. Returns the final exit code.
+async fn drain_and_leave(
+    node: &Arc<NodeContext>,
+    servers: &RunningServers,
+    app: Option<SupervisedApp>,
+    code: u8,
+) -> u8 {
     if let Some(shared) = &node.shared {
         // The apps of other processes still need the store while this process's app ends.
         let grace = node.config.shutdown.grace;
@@ -187,22 +215,22 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
             .hand_over(grace, callboard_actors::turn_deadline(grace))
             .await;
     }
-    let code = stop::drain(&node, &servers, app).await.exit_code(code);
+
+    let code = stop::drain(node, servers, app).await.exit_code(code);
     export::flush(SPAN_FLUSH_TIMEOUT).await;
+
     node.cluster.gossip.leave().await;
     node.cluster.joined.local.hide_from_neighbours();
-    drop(single_holder);
+    code
+}
+
+/// Stops the node's tasks, then its Raft groups and the shared store.
+async fn stop_tasks_and_storage(node: &NodeContext) {
     stop::end_tasks(node.tasks()).await;
     node.cluster.joined.groups().clone().shutdown().await;
     if let Some(shared) = &node.shared {
         shared.close(node.config.shutdown.grace).await;
     }
-
-    // The next process waits for the data directory, and must find both free.
-    drop(app_dir);
-    drop(data);
-    announcer.print_stopped();
-    Ok(code)
 }
 
 /// Reads the node's resources, and follows changes of their files.

@@ -84,16 +84,16 @@ pub fn main() -> ExitCode {
     {
         argv.remove(0);
     }
-    if argv.get(1).is_some_and(|arg| arg == supervisor::SUBCOMMAND) {
+
+    // Helper processes of a node run this binary with an internal subcommand.
+    let is_subcommand = |name: &str| argv.get(1).is_some_and(|arg| arg == name);
+    if is_subcommand(supervisor::SUBCOMMAND) {
         return supervisor::main(argv.into_iter().skip(2));
     }
-    if argv
-        .get(1)
-        .is_some_and(|arg| arg == script_process::SUBCOMMAND)
-    {
+    if is_subcommand(script_process::SUBCOMMAND) {
         return script_process::main();
     }
-    if argv.get(1).is_some_and(|arg| arg == evaluator::SUBCOMMAND) {
+    if is_subcommand(evaluator::SUBCOMMAND) {
         return evaluator::main(callboard_ingress_core::extract::evaluate);
     }
 
@@ -276,22 +276,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
     } else {
         DataDir::Path(data.path().to_owned())
     };
-    if let Some(name) = data.node_name() {
-        if name != config.node_name {
-            let (wanted, store) = (
-                &config.node_name,
-                if data.shared().is_some() {
-                    ""
-                } else {
-                    ", with a store of its own"
-                },
-            );
-            tracing::info!(
-                "a node named {wanted} is already running; this one is named {name}{store}"
-            );
-        }
-        name.clone_into(&mut config.node_name);
-    }
+    adopt_node_name(&mut config, &data);
 
     config.metrics =
         callboard_resources::metrics(&config.configurations, |name| std::env::var(name).ok())?;
@@ -299,22 +284,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         config.ports.metrics = None;
     }
     let listeners = listeners::bind(&config)?;
-    tracing::info!(
-        app_id = config.app_id,
-        node = config.node_name,
-        cluster = config.cluster,
-        http = listeners.ports.http,
-        grpc = listeners.ports.grpc,
-        peer = listeners.ports.peer,
-        metrics = listeners.ports.metrics,
-        console = listeners.ports.console,
-        registry = listeners.ports.registry,
-        nacos = listeners.ports.nacos,
-        ingress = listeners.ports.ingress,
-        data = %data.shared().unwrap_or(data.path()).display(),
-        "callboard {} starts",
-        env!("CARGO_PKG_VERSION")
-    );
+    log_start(&config, &listeners, &data);
 
     let entry = RunningNode {
         node_log: launch
@@ -343,6 +313,45 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         announcer,
         reload,
     })
+}
+
+/// Takes the node's name from its data directory. The name differs from the configured one if
+/// another running node has that.
+fn adopt_node_name(config: &mut Config, data: &data_dir::HeldDataDir) {
+    let Some(name) = data.node_name() else {
+        return;
+    };
+
+    if name != config.node_name {
+        let wanted = &config.node_name;
+        let store = if data.shared().is_some() {
+            ""
+        } else {
+            ", with a store of its own"
+        };
+        tracing::info!("a node named {wanted} is already running; this one is named {name}{store}");
+    }
+    name.clone_into(&mut config.node_name);
+}
+
+/// Logs the node's version, identity, ports and data directory.
+fn log_start(config: &Config, listeners: &listeners::BoundListeners, data: &data_dir::HeldDataDir) {
+    tracing::info!(
+        app_id = config.app_id,
+        node = config.node_name,
+        cluster = config.cluster,
+        http = listeners.ports.http,
+        grpc = listeners.ports.grpc,
+        peer = listeners.ports.peer,
+        metrics = listeners.ports.metrics,
+        console = listeners.ports.console,
+        registry = listeners.ports.registry,
+        nacos = listeners.ports.nacos,
+        ingress = listeners.ports.ingress,
+        data = %data.shared().unwrap_or(data.path()).display(),
+        "callboard {} starts",
+        env!("CARGO_PKG_VERSION")
+    );
 }
 
 /// Chooses a temporary directory if the default one does not exist and cannot be made. Users of
@@ -411,7 +420,8 @@ fn resolve_launch(
     program: ProgramName,
     output: AppOutput,
 ) -> (resolve::NodeLaunch, UsageErrors) {
-    let (mut errors, ignored) = (run.errors, run.ignored);
+    let mut errors = run.errors;
+    let ignored = run.ignored;
     let (mut launch, value_errors) = resolve::resolve_lenient(
         run.flags,
         env,
@@ -620,11 +630,11 @@ fn with_remedy(error: anyhow::Error, data: &Path) -> anyhow::Error {
     if !corrupt_data::is_corruption(&error) && callboard_storage::corruption_count() == 0 {
         return error;
     }
-    let (text, aside) = (
-        describe_error(&error),
-        format!("{}.damaged-{}", data.display(), unix_seconds()),
-    );
-    let (data, aside) = (quote(data), quote(aside));
+
+    let text = describe_error(&error);
+    let aside = format!("{}.damaged-{}", data.display(), unix_seconds());
+    let data = quote(data);
+    let aside = quote(aside);
     anyhow::anyhow!(
         "{text}. If other nodes of the cluster run, they have the data: `mv {data} {aside}`, and \
          start this node again, with --join and the address of one of them. Otherwise restore a \

@@ -43,7 +43,9 @@ macro_rules! records {
             }
 
             fn decode(body: &[u8]) -> Result<Self, Error> {
-                $module::$message::decode(body).map(RecordBody).map_err(|error| corrupt($name, error))
+                $module::$message::decode(body)
+                    .map(RecordBody)
+                    .map_err(|error| corrupt($name, error))
             }
 
             fn migrate(previous: NoPrevious) -> Self {
@@ -134,7 +136,9 @@ macro_rules! stores {
             fn decode(record: &[u8]) -> Result<Self, callboard_storage::Error> {
                 use crate::convert::{FromDisk, Stored};
                 let message = callboard_proto::disk::$message::from_record(record)?;
-                Self::from_disk(message).map_err(|why| crate::convert::corrupt(callboard_proto::disk::$message::NAME, why))
+                Self::from_disk(message).map_err(|reason| {
+                    crate::convert::corrupt(callboard_proto::disk::$message::NAME, reason)
+                })
             }
         }
     )*};

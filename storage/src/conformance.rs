@@ -30,7 +30,8 @@ pub struct ConformanceCase {
 macro_rules! cases {
     ($($name:ident),* $(,)?) => {
         /// All tests.
-        pub const CASES: &[ConformanceCase] = &[$(ConformanceCase { name: stringify!($name), run: $name }),*];
+        pub const CASES: &[ConformanceCase] =
+            &[$(ConformanceCase { name: stringify!($name), run: $name }),*];
     };
 }
 

@@ -185,8 +185,11 @@ impl MemoryDisk {
     /// Returns a second disk with the contents of this one.
     pub fn copy(&self) -> Self {
         let data = self.disk.data.lock();
-        let (log, flushed) = (data.log.clone(), data.flushed.clone());
-        let (marks, synced_marks) = (data.marks.clone(), data.marks.clone());
+        let log = data.log.clone();
+        let flushed = data.flushed.clone();
+        let marks = data.marks.clone();
+        let synced_marks = data.marks.clone();
+
         let copied = DiskData {
             log,
             marks,
@@ -345,10 +348,8 @@ impl TableCopies {
         table: StateTable,
         key: &[u8],
     ) -> Result<Option<Bytes>, Error> {
-        if health
-            .unreadable_range(table, &(Bytes::copy_from_slice(key)..keyspace::after(key)))
-            .is_some()
-        {
+        let single_key = Bytes::copy_from_slice(key)..keyspace::after(key);
+        if health.unreadable_range(table, &single_key).is_some() {
             return Err(health.read_error());
         }
         Ok(self.table(table).get(key).cloned())
@@ -706,11 +707,11 @@ impl StateDb for MemoryStores {
         data.health.flush()?;
 
         let span = first.clone()..keyspace::after(last);
-        if data
+        let overlaps_unflushed = data
             .state
             .range(table, span.clone())
-            .ne(data.flushed.range(table, span))
-        {
+            .ne(data.flushed.range(table, span));
+        if overlaps_unflushed {
             data.flushed = data.state.clone();
         }
 

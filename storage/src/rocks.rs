@@ -118,7 +118,10 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     }
 
     if !options.sync {
-        tracing::warn!(dir = %dir.display(), "the log is not synced: a power cut loses acknowledged writes");
+        tracing::warn!(
+            dir = %dir.display(),
+            "the log is not synced: a power cut loses acknowledged writes"
+        );
     }
 
     for store_dir in [directory.log_dir(), directory.state_dir()] {
@@ -137,7 +140,10 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
 
     let paired = check_pairing(&log, &state)?;
     if !paired {
-        tracing::error!(dir = %dir.display(), "log store and state store do not belong together: one of them was replaced");
+        tracing::error!(
+            dir = %dir.display(),
+            "log store and state store do not belong together: one of them was replaced"
+        );
     }
 
     Ok(StorePair {

@@ -324,7 +324,8 @@ impl LogCommitter {
         // If the thread ends for any reason, such as a panic in a `done`, submissions must not wait
         // for capacity any more.
         let _close = CloseOnDrop(self.shared.free_bytes.clone());
-        let (mut policy, mut began) = (GatherPolicy::default(), Instant::now());
+        let mut policy = GatherPolicy::default();
+        let mut began = Instant::now();
 
         while let Ok(first) = self.jobs.recv() {
             let wait = policy.period().saturating_sub(began.elapsed());
@@ -357,7 +358,8 @@ impl LogCommitter {
         wait: Duration,
         mut sleep: impl FnMut(Duration),
     ) -> (Vec<WriteJob>, BatchEnd, Option<usize>) {
-        let (mut jobs, mut late_writes) = (Vec::new(), None);
+        let mut jobs = Vec::new();
+        let mut late_writes = None;
         let mut end = self.fill_batch([first].into_iter().chain(self.jobs.try_iter()), &mut jobs);
 
         for _half in 0..2 {

@@ -74,10 +74,8 @@ impl MealResponse {
 
 impl Audience {
     pub fn start(endpoints: &[SocketAddr]) -> Self {
-        let (is_stopping, log) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(Mutex::new(MealLog::default())),
-        );
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let log = Arc::new(Mutex::new(MealLog::default()));
         let callers = (0..CATS).map(|cat| {
             tokio::spawn(run_caller(
                 cat,

@@ -42,12 +42,11 @@ impl DemoStage {
     }
 
     pub fn start(&self, number: u16) -> DemoNode {
-        let (name, http, app) = (
-            format!("node-{number}"),
-            port_or_free(3500 + number),
-            port_or_free(8000 + number),
-        );
-        let (ingress, console) = (port_or_free(8100 + number), port_or_free(9640 + number));
+        let name = format!("node-{number}");
+        let http = port_or_free(3500 + number);
+        let app = port_or_free(8000 + number);
+        let ingress = port_or_free(8100 + number);
+        let console = port_or_free(9640 + number);
         let args = format!(
             "run --cluster {} --app-id {APP_ID} --app-port {app} --dapr-http-port {http} \
              --ingress-port {ingress} --console-port {console} -- callboard-demo app",

@@ -23,173 +23,21 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(1);
 /// Runs all steps, and checks that no meal was lost or stored twice.
 pub async fn run() -> anyhow::Result<()> {
     let stage = DemoStage::new()?;
-    let begun = Instant::now();
-    let mut nodes: Vec<_> = (1..=3).map(|number| stage.start(number)).collect();
-    println!("Watch it in the console: {}", nodes[0].console_url());
-    println!(
-        "One node will be killed. The others show the same: {} and {}",
-        nodes[1].console_url(),
-        nodes[2].console_url()
-    );
-
-    print_title(
-        "1. Three nodes, each with an actor app as its child. They find each other by the \
-         cluster's name.",
-    );
-    for node in &nodes {
-        println!("   $ {}", node.command_line());
-    }
-
-    let mut serving = Duration::ZERO;
-    for node in &mut nodes {
-        serving = serving.max(node.wait_ready(begun).await);
-    }
-    nodes[0].wait_settled().await;
-    println!(
-        "   All serve after {}; after {} everything is there three times.",
-        format_seconds(serving),
-        format_seconds(begun.elapsed())
-    );
-
-    print_title(
-        "2. Cats are actors: each lives in one place, has its own turns, and durable state. Any \
-         node takes any call.",
-    );
-    feed(&nodes[0], "fish").await;
-    let home = feed(&nodes[2], "milk").await;
-    let mut audience = Audience::start(&nodes.iter().map(|node| node.http).collect::<Vec<_>>());
-    let started = Instant::now();
-    audience.wait_all_served(started).await;
-    tokio::time::sleep(OBSERVATION_TIME).await;
-
-    let summary = audience.summary_since(started);
-    let rate = summary.succeeded as f64 / summary.duration.as_secs_f64();
-    println!(
-        "   {CATS} more cats are fed from here on, through all nodes: {rate:.0} durable calls a \
-         second."
-    );
+    let mut nodes = start_cluster(&stage).await;
+    let (mut audience, home) = introduce_cats(&nodes).await;
 
     let victim = nodes
         .iter()
         .position(|node| node.name == home)
         .context("tom lives nowhere")?;
-    print_title(&format!(
-        "3. tom's dinner is due in a second. His node, {}, does not live to see it.",
-        nodes[victim].name
-    ));
     let witness = (victim + 1) % nodes.len();
-    let dinner = json!({"dueTime": format!("{}s", DINNER_DELAY.as_secs())});
-    send_and_print(
-        &nodes[witness],
-        "PUT",
-        "/v1.0/actors/cat/tom/reminders/dinner",
-        &dinner,
-        204,
-    )
-    .await;
-    let due = Instant::now() + DINNER_DELAY;
+    kill_node(&mut nodes, victim, witness, &audience).await?;
+    restart_node(&mut nodes, victim, witness, &audience).await;
 
-    println!("   $ kill -9 {}", nodes[victim].id());
-    nodes[victim].kill();
-    let killed = Instant::now();
-    audience.wait_all_served(killed).await;
-
-    let summary = audience.summary_since(killed);
-    let verdict = audience.check(nodes[witness].http).await?;
-    println!(
-        "   {} lost, {} double, served again after {:.0} ms. {} of {CATS} callers noticed \
-         nothing; {} calls failed.",
-        verdict.lost,
-        verdict.duplicated,
-        summary.max_wait.as_secs_f64() * 1e3,
-        CATS - summary.delayed,
-        summary.failed
-    );
-    let (host, late) = wait_for_dinner(&nodes, due).await;
-    println!(
-        "   tom had his dinner on {host}, {} after it was due.",
-        format_seconds(late)
-    );
-
-    print_title("4. It comes back, with its data.");
-    println!("   $ {}", nodes[victim].command_line());
-    let begun = Instant::now();
-    nodes[victim].respawn();
-    let ready = nodes[victim].wait_ready(begun).await;
-    nodes[witness].wait_settled().await;
-
-    println!(
-        "   Serving after {}, and everything is there three times again after {}.",
-        format_seconds(ready),
-        format_seconds(begun.elapsed())
-    );
-    print_call_summary(&audience, begun);
-
-    print_title("5. A fourth node joins.");
-    let begun = Instant::now();
-    let mut fourth = stage.start(4);
-    println!("   $ {}", fourth.command_line());
-    fourth.wait_ready(begun).await;
-    let owned = fourth.wait_owned_partitions().await;
-
-    println!(
-        "   After {} it owns {owned} of the {} partitions.",
-        format_seconds(begun.elapsed()),
-        fourth.partitions().await
-    );
-    print_call_summary(&audience, begun);
-    nodes.push(fourth);
-
-    print_title(
-        "6. The partitions split while they serve. The cluster began with one, and has doubled \
-         them as nodes came.",
-    );
-    let begun = Instant::now();
-    run_cli(&format!(
-        "partitions split --address localhost:{}",
-        nodes[0].http.port()
-    ))
-    .await?;
-
-    println!("   It took {}.", format_seconds(begun.elapsed()));
-    print_call_summary(&audience, begun);
-
-    print_title("7. The first one is drained, as for repairs. It stays a way in.");
-    let begun = Instant::now();
-    run_cli(&format!(
-        "drain --address localhost:{}",
-        nodes[0].http.port()
-    ))
-    .await?;
-
-    println!("   It took {}.", format_seconds(begun.elapsed()));
-    print_call_summary(&audience, begun);
-
-    print_title(
-        "8. The ingress: a request from outside, a look at the menu on its way, and an actor \
-         that answers.",
-    );
-    let dinner = concat!(env!("CARGO_MANIFEST_DIR"), "/demo/dinner");
-    run_cli(&format!(
-        "proxies deploy {dinner} --address localhost:{}",
-        nodes[1].http.port()
-    ))
-    .await?;
-
-    let ingress = nodes[2].ingress;
-    println!("   $ curl localhost:{ingress}/dinner/tom");
-    let served = eventually(
-        Duration::from_secs(30),
-        "every node serves the proxy",
-        async || {
-            let response = request(([127, 0, 0, 1], ingress).into(), "GET", "/dinner/tom")
-                .try_send()
-                .await
-                .ok()?;
-            (response.status == 200).then(|| response.text())
-        },
-    );
-    println!("     {}", served.await.trim());
+    nodes.push(join_fourth_node(&stage, &audience).await);
+    split_partitions(&nodes, &audience).await?;
+    drain_first_node(&nodes, &audience).await?;
+    call_through_ingress(&nodes).await?;
 
     audience.stop().await?;
     let verdict = audience.check(nodes[0].http).await?;
@@ -218,9 +66,204 @@ pub async fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn start_cluster(stage: &DemoStage) -> Vec<DemoNode> {
+    let begun = Instant::now();
+    let mut nodes: Vec<_> = (1..=3).map(|number| stage.start(number)).collect();
+    println!("Watch it in the console: {}", nodes[0].console_url());
+    println!(
+        "One node will be killed. The others show the same: {} and {}",
+        nodes[1].console_url(),
+        nodes[2].console_url()
+    );
+
+    print_title(
+        "1. Three nodes, each with an actor app as its child. They find each other by the \
+         cluster's name.",
+    );
+    for node in &nodes {
+        println!("   $ {}", node.command_line());
+    }
+
+    let mut serving = Duration::ZERO;
+    for node in &mut nodes {
+        serving = serving.max(node.wait_ready(begun).await);
+    }
+    nodes[0].wait_settled().await;
+    println!(
+        "   All serve after {}; after {} everything is there three times.",
+        format_seconds(serving),
+        format_seconds(begun.elapsed())
+    );
+    nodes
+}
+
+/// Feeds tom and starts the background callers. Returns them and the name of tom's node.
+async fn introduce_cats(nodes: &[DemoNode]) -> (Audience, String) {
+    print_title(
+        "2. Cats are actors: each lives in one place, has its own turns, and durable state. Any \
+         node takes any call.",
+    );
+    feed(&nodes[0], "fish").await;
+    let home = feed(&nodes[2], "milk").await;
+
+    let audience = Audience::start(&nodes.iter().map(|node| node.http).collect::<Vec<_>>());
+    let started = Instant::now();
+    audience.wait_all_served(started).await;
+    tokio::time::sleep(OBSERVATION_TIME).await;
+
+    let summary = audience.summary_since(started);
+    let rate = summary.succeeded as f64 / summary.duration.as_secs_f64();
+    println!(
+        "   {CATS} more cats are fed from here on, through all nodes: {rate:.0} durable calls a \
+         second."
+    );
+    (audience, home)
+}
+
+/// Kills tom's node, `victim`, just before his reminder is due. Requests go through `witness`.
+async fn kill_node(
+    nodes: &mut [DemoNode],
+    victim: usize,
+    witness: usize,
+    audience: &Audience,
+) -> anyhow::Result<()> {
+    print_title(&format!(
+        "3. tom's dinner is due in a second. His node, {}, does not live to see it.",
+        nodes[victim].name
+    ));
+    let dinner = json!({"dueTime": format!("{}s", DINNER_DELAY.as_secs())});
+    send_and_print(
+        &nodes[witness],
+        "PUT",
+        "/v1.0/actors/cat/tom/reminders/dinner",
+        &dinner,
+        204,
+    )
+    .await;
+    let due = Instant::now() + DINNER_DELAY;
+
+    println!("   $ kill -9 {}", nodes[victim].id());
+    nodes[victim].kill();
+    let killed = Instant::now();
+    audience.wait_all_served(killed).await;
+
+    let summary = audience.summary_since(killed);
+    let verdict = audience.check(nodes[witness].http).await?;
+    println!(
+        "   {} lost, {} double, served again after {:.0} ms. {} of {CATS} callers noticed \
+         nothing; {} calls failed.",
+        verdict.lost,
+        verdict.duplicated,
+        summary.max_wait.as_secs_f64() * 1e3,
+        CATS - summary.delayed,
+        summary.failed
+    );
+
+    let (host, late) = wait_for_dinner(nodes, due).await;
+    println!(
+        "   tom had his dinner on {host}, {} after it was due.",
+        format_seconds(late)
+    );
+    Ok(())
+}
+
+async fn restart_node(nodes: &mut [DemoNode], victim: usize, witness: usize, audience: &Audience) {
+    print_title("4. It comes back, with its data.");
+    println!("   $ {}", nodes[victim].command_line());
+    let begun = Instant::now();
+    nodes[victim].respawn();
+    let ready = nodes[victim].wait_ready(begun).await;
+    nodes[witness].wait_settled().await;
+
+    println!(
+        "   Serving after {}, and everything is there three times again after {}.",
+        format_seconds(ready),
+        format_seconds(begun.elapsed())
+    );
+    print_call_summary(audience, begun);
+}
+
+async fn join_fourth_node(stage: &DemoStage, audience: &Audience) -> DemoNode {
+    print_title("5. A fourth node joins.");
+    let begun = Instant::now();
+    let mut fourth = stage.start(4);
+    println!("   $ {}", fourth.command_line());
+    fourth.wait_ready(begun).await;
+    let owned = fourth.wait_owned_partitions().await;
+
+    println!(
+        "   After {} it owns {owned} of the {} partitions.",
+        format_seconds(begun.elapsed()),
+        fourth.partitions().await
+    );
+    print_call_summary(audience, begun);
+    fourth
+}
+
+async fn split_partitions(nodes: &[DemoNode], audience: &Audience) -> anyhow::Result<()> {
+    print_title(
+        "6. The partitions split while they serve. The cluster began with one, and has doubled \
+         them as nodes came.",
+    );
+    let begun = Instant::now();
+    run_cli(&format!(
+        "partitions split --address localhost:{}",
+        nodes[0].http.port()
+    ))
+    .await?;
+
+    println!("   It took {}.", format_seconds(begun.elapsed()));
+    print_call_summary(audience, begun);
+    Ok(())
+}
+
+async fn drain_first_node(nodes: &[DemoNode], audience: &Audience) -> anyhow::Result<()> {
+    print_title("7. The first one is drained, as for repairs. It stays a way in.");
+    let begun = Instant::now();
+    run_cli(&format!(
+        "drain --address localhost:{}",
+        nodes[0].http.port()
+    ))
+    .await?;
+
+    println!("   It took {}.", format_seconds(begun.elapsed()));
+    print_call_summary(audience, begun);
+    Ok(())
+}
+
+async fn call_through_ingress(nodes: &[DemoNode]) -> anyhow::Result<()> {
+    print_title(
+        "8. The ingress: a request from outside, a look at the menu on its way, and an actor \
+         that answers.",
+    );
+    let dinner = concat!(env!("CARGO_MANIFEST_DIR"), "/demo/dinner");
+    run_cli(&format!(
+        "proxies deploy {dinner} --address localhost:{}",
+        nodes[1].http.port()
+    ))
+    .await?;
+
+    let ingress = nodes[2].ingress;
+    println!("   $ curl localhost:{ingress}/dinner/tom");
+    let served = eventually(
+        Duration::from_secs(30),
+        "every node serves the proxy",
+        async || {
+            let response = request(([127, 0, 0, 1], ingress).into(), "GET", "/dinner/tom")
+                .try_send()
+                .await
+                .ok()?;
+            (response.status == 200).then(|| response.text())
+        },
+    );
+    println!("     {}", served.await.trim());
+    Ok(())
+}
+
 /// Leaves the nodes running, and prints what the user can do with them.
 fn leave_running(stage: &DemoStage, nodes: Vec<DemoNode>) {
-    let (port, other) = (nodes[0].http.port(), &nodes[2]);
+    let port = nodes[0].http.port();
+    let other = &nodes[2];
     let directory = binary::callboard()
         .parent()
         .map(|directory| directory.display().to_string())

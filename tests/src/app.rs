@@ -147,12 +147,8 @@ impl Inner {
     /// Records that the response to the call at `index` is ready.
     fn record_response(&self, index: usize, begun: Instant) {
         // A test may have cleared the list meanwhile.
-        if let Some(call) = self
-            .calls
-            .lock()
-            .get_mut(index)
-            .filter(|call| call.begun == begun)
-        {
+        let mut calls = self.calls.lock();
+        if let Some(call) = calls.get_mut(index).filter(|call| call.begun == begun) {
             call.ended = Some(Instant::now());
         }
     }
@@ -440,7 +436,10 @@ impl App {
         let port = format!(":{:04X}", self.address.port());
         let is_open_client = |line: &str| {
             let fields: Vec<_> = line.split_whitespace().collect();
-            matches!(fields[..], [_, _, remote, state, ..] if remote.ends_with(&port) && OPEN_STATES.contains(&state))
+            matches!(
+                fields[..],
+                [_, _, remote, state, ..] if remote.ends_with(&port) && OPEN_STATES.contains(&state)
+            )
         };
 
         eventually(
@@ -551,7 +550,8 @@ async fn handle(
             .map(|(_, route)| route.clone())
     };
 
-    let (begun, version) = (call.begun, call.version);
+    let begun = call.begun;
+    let version = call.version;
     let (index, reply) = match route.as_deref() {
         Some(Route::Stream(handler)) => {
             let index = inner.record(call);
@@ -586,10 +586,8 @@ async fn serve_raw(
 ) -> Result<(), Error> {
     let request = read_request(&mut stream).await?;
     let mut line = request.split(' ');
-    let (method, path) = (
-        line.next().unwrap_or_default(),
-        line.next().unwrap_or_default(),
-    );
+    let method = line.next().unwrap_or_default();
+    let path = line.next().unwrap_or_default();
     let (head, ()) = Request::builder()
         .method(method)
         .uri(path)

@@ -128,10 +128,8 @@ impl Cluster {
             .iter()
             .map(|(_, setup)| setup.peer().to_string())
             .collect();
-        let (expect, join) = (
-            format!("--bootstrap-expect={}", peers.len()),
-            format!("--join={}", peers.join(",")),
-        );
+        let expect = format!("--bootstrap-expect={}", peers.len());
+        let join = format!("--join={}", peers.join(","));
 
         let spawned = apps.into_iter().map(|(app, setup)| {
             let node = setup.arg(&expect).arg(&join).spawn();
@@ -150,13 +148,12 @@ impl Cluster {
         prepare: impl Fn(usize, Setup) -> Setup + Send + Sync + 'static,
     ) -> Self {
         let slot = Slot::for_cluster().await;
-        let (prepare, members, killed) = (Box::new(prepare), Vec::new(), Vec::new());
         Self {
-            members,
-            prepare,
+            members: Vec::new(),
+            prepare: Box::new(prepare),
             actor_installer: None,
             app_ip,
-            killed,
+            killed: Vec::new(),
             _slot: slot,
         }
     }
@@ -312,16 +309,9 @@ impl Cluster {
         let (kind, id) = actor;
         let relay_request = relay_body(verb, path, body);
         let path = format!("/v1.0/actors/{kind}/{id}/method/relay");
-        parse_relayed(
-            &self
-                .node(entry_node)
-                .post(&path)
-                .json(&relay_request)
-                .send()
-                .await
-                .expect(200)
-                .json(),
-        )
+
+        let request = self.node(entry_node).post(&path).json(&relay_request);
+        parse_relayed(&request.send().await.expect(200).json())
     }
 
     /// Calls actors of a type through the given nodes until each has responded. Returns the longest
@@ -391,11 +381,11 @@ impl Cluster {
             for (index, call) in calls {
                 // A call without an end has lost its caller, so its turn has no effect.
                 let Some(ended) = call.ended else { continue };
-                if self
+                let was_killed = self
                     .killed
                     .iter()
-                    .any(|(node, when)| *node == index && call.begun <= *when && ended >= *when)
-                {
+                    .any(|(node, when)| *node == index && call.begun <= *when && ended >= *when);
+                if was_killed {
                     continue;
                 }
 
@@ -442,13 +432,13 @@ impl Cluster {
         &self,
         entry_nodes: &[usize],
         kind: &str,
-        told: &[WriterLog],
+        logs: &[WriterLog],
     ) -> Vec<String> {
-        let each = told.iter().enumerate().map(async |(n, told)| {
+        let checks = logs.iter().enumerate().map(async |(n, log)| {
             let address = self.node(entry_nodes[n % entry_nodes.len()]).http();
-            told.compare(address, kind).await
+            log.compare(address, kind).await
         });
-        join_all(each).await.concat()
+        join_all(checks).await.concat()
     }
 }
 
@@ -586,7 +576,8 @@ impl WriterLog {
         };
 
         let mut violations = Vec::new();
-        let (a, b) = (read("a").await, read("b").await);
+        let a = read("a").await;
+        let b = read("b").await;
         if a != b {
             violations.push(format!("{actor}: a and b are {a:?} and {b:?}"));
         }
@@ -624,9 +615,9 @@ impl Writers {
         logs: Vec<WriterLog>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let writers = logs.into_iter().enumerate().map(|(n, logs)| {
+        let writers = logs.into_iter().enumerate().map(|(n, log)| {
             let address = cluster.node(entry_nodes[n % entry_nodes.len()]).http();
-            tokio::spawn(write(address, kind, logs, stop.clone()))
+            tokio::spawn(write(address, kind, log, stop.clone()))
         });
         Self {
             writers: writers.collect(),
@@ -682,7 +673,7 @@ async fn write(
 
 /// Returns the total number of acknowledged transactions.
 pub fn acknowledged(logs: &[WriterLog]) -> usize {
-    logs.iter().map(|logs| logs.acknowledged.len()).sum()
+    logs.iter().map(|log| log.acknowledged.len()).sum()
 }
 
 /// Returns `count` ids of the form `{prefix}-{n}`.

@@ -141,7 +141,10 @@ impl Page {
 
 /// Splits a shell line into words, up to a comment, a pipe or a redirection.
 pub fn split_shell_words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+
     for c in line.chars() {
         match quote {
             Some(open) if c == open => quote = None,

@@ -29,7 +29,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Adds a Subscription file for a topic of the component `pubsub`. Its route is `/TOPIC`.
 pub fn subscribed(setup: Setup, topic: &str, metadata: Value) -> Setup {
-    let spec = json!({"pubsubname": "pubsub", "topic": topic, "route": format!("/{topic}"), "metadata": metadata});
+    let spec = json!({
+        "pubsubname": "pubsub",
+        "topic": topic,
+        "route": format!("/{topic}"),
+        "metadata": metadata,
+    });
     setup.resource(
         &format!("{topic}.yaml"),
         &document("Subscription", topic, spec),
@@ -43,8 +48,12 @@ pub fn keyed_bulk(
     events: impl IntoIterator<Item = (String, Value)>,
 ) -> TestRequest {
     let entries = events.into_iter().enumerate().map(|(index, (key, data))| {
-        let (id, metadata) = (index.to_string(), json!({"partitionKey": key}));
-        json!({"entryId": id, "event": data, "contentType": "application/json", "metadata": metadata})
+        json!({
+            "entryId": index.to_string(),
+            "event": data,
+            "contentType": "application/json",
+            "metadata": {"partitionKey": key},
+        })
     });
     request(
         address,
@@ -141,8 +150,8 @@ impl EventLedger {
         let ledger = self.clone();
         app.on(&format!("/{TOPIC}"), move |call| {
             let data = call.json()["data"].take();
-            if let Some((publisher, number)) =
-                data["publisher"].as_u64().zip(data["number"].as_u64())
+            if let Some(publisher) = data["publisher"].as_u64()
+                && let Some(number) = data["number"].as_u64()
             {
                 ledger.counts.lock().on_delivery(group, publisher, number);
             }

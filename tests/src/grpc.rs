@@ -215,8 +215,9 @@ impl StreamHost {
         );
 
         let requests = Arc::<Mutex<Vec<ResponseType>>>::default();
-        let (record, replies, handler): (_, _, Handler) =
-            (requests.clone(), responses.clone(), Box::new(handler));
+        let record = requests.clone();
+        let replies = responses.clone();
+        let handler: Handler = Box::new(handler);
         let task = tokio::spawn(async move {
             loop {
                 let request = match stream.message().await {

@@ -29,7 +29,8 @@ pub fn bundles() -> PathBuf {
 impl IngressNode {
     /// Starts a node with `environment` as its environment file. `configure` adds further settings.
     pub async fn start(environment: &Value, configure: impl FnOnce(Setup) -> Setup) -> Self {
-        let (port, directory) = (ports::free(), TempDir::new().expect("make a folder"));
+        let port = ports::free();
+        let directory = TempDir::new().expect("make a folder");
         let file = directory.path().join("environment.yaml");
         // JSON is YAML, too.
         std::fs::write(&file, environment.to_string()).expect("write the environment");
@@ -98,9 +99,9 @@ impl IngressCluster {
             let setup = Setup::new(&format!("edge-{index}"))
                 .arg(format!("--ingress-port={port}"))
                 .arg("--role=storage");
-            cluster
-                .nodes
-                .push(join.into_iter().fold(setup, Setup::arg).ready().await);
+
+            let node = join.into_iter().fold(setup, Setup::arg).ready().await;
+            cluster.nodes.push(node);
             cluster.ports.push(port);
         }
 
@@ -164,11 +165,11 @@ impl IngressCluster {
 
         async move {
             let output = task.await.expect("no panic");
-            output
-                .status
-                .success()
-                .then_some(())
-                .ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
+            if output.status.success() {
+                Ok(())
+            } else {
+                Err(String::from_utf8_lossy(&output.stderr).into_owned())
+            }
         }
     }
 

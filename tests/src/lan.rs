@@ -133,24 +133,8 @@ impl Lan {
 
     /// Puts a node into a namespace of its own.
     pub fn attach(&self, index: usize, setup: Setup) -> Setup {
-        let mut holders = self.holders.lock();
-        assert_eq!(holders.len(), index, "nodes come in order");
+        let id = self.create_namespace(index, &setup);
 
-        let mut command = Command::new("unshare");
-        command.args(["--net", "sleep", "infinity"]);
-        let holder = Process::start(&mut command, &setup.home().join("namespace"));
-        let id = holder.id().to_string();
-        let (theirs, ours) = (
-            format!("/proc/{id}/ns/net"),
-            Path::new("/proc/self/ns/net").read_link().ok(),
-        );
-        // This takes only a moment, and there is no event to wait for.
-        while Path::new(&theirs).read_link().ok() == ours {
-            std::thread::sleep(Duration::from_millis(2));
-        }
-
-        holders.push(holder);
-        drop(holders);
         let port = format!("port{index}");
         run(
             "ip",
@@ -185,7 +169,29 @@ impl Lan {
 
         setup
             .listen_on(Self::address(index))
-            .wrapped_by(&["nsenter", &format!("--net={theirs}")])
+            .wrapped_by(&["nsenter", &format!("--net=/proc/{id}/ns/net")])
+    }
+
+    /// Starts a process that holds a new network namespace, and returns its pid once the namespace
+    /// exists.
+    fn create_namespace(&self, index: usize, setup: &Setup) -> String {
+        let mut holders = self.holders.lock();
+        assert_eq!(holders.len(), index, "nodes come in order");
+
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sleep", "infinity"]);
+        let holder = Process::start(&mut command, &setup.home().join("namespace"));
+        let id = holder.id().to_string();
+
+        let holder_namespace = format!("/proc/{id}/ns/net");
+        let test_namespace = Path::new("/proc/self/ns/net").read_link().ok();
+        // This takes only a moment, and there is no event to wait for.
+        while Path::new(&holder_namespace).read_link().ok() == test_namespace {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+
+        holders.push(holder);
+        id
     }
 
     /// Runs a command in the namespace of a node.

@@ -279,10 +279,9 @@ impl Setup {
     pub fn spawn(self) -> Node {
         DATA_DIRS.lock().insert(self.peer, self.data());
         let log = self.home.path().join("log");
-        let (started, process) = (
-            Instant::now(),
-            Process::start(&mut self.command_line(), &log),
-        );
+        let started = Instant::now();
+        let process = Process::start(&mut self.command_line(), &log);
+
         Node {
             process,
             started,
@@ -307,6 +306,14 @@ impl Setup {
 
     /// Builds the command that starts the node, with its arguments and environment.
     pub fn command_line(&self) -> Command {
+        let mut command = self.base_command();
+        self.apply_args(&mut command);
+        self.apply_environment(&mut command);
+        command
+    }
+
+    /// Returns a command that runs the binary, through the wrapper if there is one.
+    fn base_command(&self) -> Command {
         let binary = match self.invoked_as {
             InvokedAs::Run => binary::callboard(),
             InvokedAs::Daprd => {
@@ -317,14 +324,18 @@ impl Setup {
                 link
             }
         };
-        let mut command = match self.wrapper.split_first() {
+
+        match self.wrapper.split_first() {
             Some((program, args)) => {
                 let mut command = Command::new(program);
                 command.args(args).arg(binary);
                 command
             }
             None => Command::new(binary),
-        };
+        }
+    }
+
+    fn apply_args(&self, command: &mut Command) {
         if self.invoked_as == InvokedAs::Run {
             command.arg("run");
         }
@@ -348,11 +359,11 @@ impl Setup {
         }
 
         if self.user_home.is_none() {
-            if !self
+            let has_storage_flag = self
                 .args
                 .iter()
-                .any(|arg| arg.starts_with("--ephemeral") || arg.starts_with("--data-dir"))
-            {
+                .any(|arg| arg.starts_with("--ephemeral") || arg.starts_with("--data-dir"));
+            if !has_storage_flag {
                 command.arg("--data-dir").arg(self.data());
             }
             command.arg("--standalone");
@@ -362,6 +373,10 @@ impl Setup {
         if !self.command.is_empty() {
             command.arg("--").args(&self.command);
         }
+    }
+
+    /// Sets the environment variables and the working directory.
+    fn apply_environment(&self, command: &mut Command) {
         for name in CLEARED_ENV_VARS {
             command.env_remove(name);
         }
@@ -376,21 +391,16 @@ impl Setup {
 
         command.current_dir(self.home.path());
         set_home(
-            &mut command,
+            command,
             self.user_home.as_deref().unwrap_or(self.home.path()),
         );
         command.envs(self.envs.iter().map(|(name, value)| (name, value)));
-        command
     }
 }
 
 fn read_token(data: &Path, role: &str) -> Option<String> {
-    Some(
-        std::fs::read_to_string(data.join(format!("{role}-token")))
-            .ok()?
-            .trim()
-            .to_owned(),
-    )
+    let token = std::fs::read_to_string(data.join(format!("{role}-token"))).ok()?;
+    Some(token.trim().to_owned())
 }
 
 /// Makes a command use this directory as the user's home directory.
@@ -403,8 +413,13 @@ pub fn set_home(command: &mut Command, home: &Path) {
 
 /// Renders a resource file as JSON, which is also valid YAML.
 pub fn document(kind: &str, name: &str, spec: Value) -> String {
-    serde_json::json!({"apiVersion": "dapr.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
-        .to_string()
+    serde_json::json!({
+        "apiVersion": "dapr.io/v1alpha1",
+        "kind": kind,
+        "metadata": {"name": name},
+        "spec": spec,
+    })
+    .to_string()
 }
 
 /// Renders a Component of the type `bindings.<kind>`.
@@ -562,11 +577,11 @@ impl Node {
     /// token, like those of the CLI.
     pub fn request(&self, method: &str, path: &str) -> TestRequest {
         let request = request(self.http(), method, path);
-        match path
-            .starts_with("/cluster/v1/")
-            .then(|| self.token("operator"))
-            .flatten()
-        {
+        if !path.starts_with("/cluster/v1/") {
+            return request;
+        }
+
+        match self.token("operator") {
             Some(token) => request.header("authorization", &format!("Bearer {token}")),
             None => request,
         }

@@ -49,12 +49,9 @@ impl RegistryCluster {
                 .map(|first| format!("--join={}", first.peer()));
             let setup =
                 Setup::new(&format!("registry-{index}")).arg(format!("--registry-port={port}"));
-            cluster.nodes.push(
-                join.into_iter()
-                    .fold(configure(index, setup), Setup::arg)
-                    .ready()
-                    .await,
-            );
+            let setup = join.into_iter().fold(configure(index, setup), Setup::arg);
+
+            cluster.nodes.push(setup.ready().await);
             cluster.ports.push(port);
         }
 
@@ -169,7 +166,14 @@ pub async fn create_service(address: SocketAddr, name: &str) -> String {
 /// heartbeat for four intervals.
 pub fn instance(id: &str, interval_seconds: u64) -> Value {
     let check = json!({"mode": "push", "interval": interval_seconds, "times": 3});
-    json!({"instance": {"instanceId": id, "hostName": id, "endpoints": ["rest://10.0.0.1:8080"], "healthCheck": check}})
+    json!({
+        "instance": {
+            "instanceId": id,
+            "hostName": id,
+            "endpoints": ["rest://10.0.0.1:8080"],
+            "healthCheck": check,
+        }
+    })
 }
 
 /// A service with an instance and a contract, which must survive when nodes leave or are lost.

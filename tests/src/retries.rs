@@ -44,10 +44,8 @@ impl RetryingCallers {
     /// Performs `total` increments and returns the sum from each response. Asserts that each sum
     /// occurs exactly once.
     pub async fn run(&self, total: usize) -> Vec<usize> {
-        let sums =
-            join_all((0..CALLERS).map(|first| self.run_caller((first..total).step_by(CALLERS))))
-                .await
-                .concat();
+        let callers = (0..CALLERS).map(|first| self.run_caller((first..total).step_by(CALLERS)));
+        let sums = join_all(callers).await.concat();
 
         let mut sorted = sums.clone();
         sorted.sort_unstable();

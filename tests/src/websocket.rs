@@ -41,7 +41,8 @@ pub async fn echo_app() -> App {
 pub async fn open(server: SocketAddr, path: &str) -> Result<TcpStream, u16> {
     let mut stream = TcpStream::connect(server).await.expect("connect");
     let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: Upgrade\r\nupgrade: websocket\r\nsec-websocket-key: a\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: Upgrade\r\nupgrade: \
+         websocket\r\nsec-websocket-key: a\r\n\r\n"
     );
     stream
         .write_all(request.as_bytes())

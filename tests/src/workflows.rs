@@ -28,8 +28,15 @@ pub fn decode(text: &Option<String>) -> Value {
 
 /// Summarizes a history, as in `WS ES TS0 WS TC0 EC`. The numbers are task ids.
 pub fn outline(history: &[HistoryEvent]) -> String {
-    let word = |event: &HistoryEvent| match event.event_type.as_ref().expect("an event has a type")
-    {
+    history
+        .iter()
+        .map(abbreviate_event)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn abbreviate_event(event: &HistoryEvent) -> String {
+    match event.event_type.as_ref().expect("an event has a type") {
         EventType::WorkflowStarted(_) => "WS".to_owned(),
         EventType::ExecutionStarted(_) => "ES".to_owned(),
         EventType::ExecutionCompleted(_) => "EC".to_owned(),
@@ -50,6 +57,5 @@ pub fn outline(history: &[HistoryEvent]) -> String {
         EventType::TimerFired(timer) => format!("fired{}", timer.timer_id),
         EventType::EventSent(_) => format!("sent{}", event.event_id),
         EventType::EventRaised(_) => "raised".to_owned(),
-    };
-    history.iter().map(word).collect::<Vec<_>>().join(" ")
+    }
 }

@@ -125,7 +125,8 @@ impl EngineListeners {
             let tls = self.tls.clone();
             let close_token = close_token.clone();
             self.node.tasks().spawn(TaskKind::Work, "engine-port", async move {
-                if let Some(Err(error)) = close_token.run_until_cancelled(server.accept(listener, tls, api)).await {
+let accepting = server.accept(listener, tls, api);
+if let Some(Err(error)) = close_token.run_until_cancelled(accepting).await {
                     tracing::error!(%error, "cannot accept connections at the port of an engine");
                 }
             });

@@ -38,7 +38,10 @@ pub async fn announce_when_ready(
     tokio::select! {
         biased;
         () = node.tasks().stopping() => return,
-        () = warn_when_late("an owner of a partition", node.actors.wait_for_owners(ALL_PARTITIONS_TIMEOUT)) => {}
+        () = warn_when_late(
+            "an owner of a partition",
+            node.actors.wait_for_owners(ALL_PARTITIONS_TIMEOUT),
+        ) => {}
     }
     tokio::select! {
         biased;

@@ -67,36 +67,7 @@ pub fn start(
     });
 
     if let Some(channel) = &node.config.app {
-        let contract = node
-            .config
-            .registry
-            .contract
-            .as_ref()
-            .map(std::fs::read_to_string)
-            .transpose();
-        let contract = contract.context("read the contract of the app (--app-contract)")?;
-        if app_url.is_none() {
-            tracing::info!(
-                "programs that find this app in the service registry cannot call it: \
-                 --registry-app-port opens a port for them, which asks for no token"
-            );
-        }
-
-        let scope = node.config.registry.scope.clone();
-        node.registry.connect_app(DescribedApp {
-            service: [
-                scope.domain,
-                scope.project,
-                scope.environment,
-                scope.application,
-                node.config.app_id.clone(),
-            ],
-            configured_contract: contract.clone().map(Into::into),
-            locations: document_locations(channel, &node.config.registry)
-                .context("--app-channel-address is no host")?,
-            call: invoker.own_app_call(),
-        });
-        register_app(node, app_url, contract);
+        connect_app(node, channel, app_url, invoker)?;
     }
 
     if let Some(port) = node.ports.registry {
@@ -113,6 +84,46 @@ pub fn start(
         "registry-engine",
         follow_cluster(node.clone(), url_host),
     );
+    Ok(())
+}
+
+/// Reads the app's contract, describes the app to the registry, and registers it as an instance.
+fn connect_app(
+    node: &Arc<NodeContext>,
+    channel: &AppConfig,
+    app_url: Option<String>,
+    invoker: &ServiceInvoker,
+) -> anyhow::Result<()> {
+    let contract = node
+        .config
+        .registry
+        .contract
+        .as_ref()
+        .map(std::fs::read_to_string)
+        .transpose();
+    let contract = contract.context("read the contract of the app (--app-contract)")?;
+    if app_url.is_none() {
+        tracing::info!(
+            "programs that find this app in the service registry cannot call it: \
+                 --registry-app-port opens a port for them, which asks for no token"
+        );
+    }
+
+    let scope = node.config.registry.scope.clone();
+    node.registry.connect_app(DescribedApp {
+        service: [
+            scope.domain,
+            scope.project,
+            scope.environment,
+            scope.application,
+            node.config.app_id.clone(),
+        ],
+        configured_contract: contract.clone().map(Into::into),
+        locations: document_locations(channel, &node.config.registry)
+            .context("--app-channel-address is no host")?,
+        call: invoker.own_app_call(),
+    });
+    register_app(node, app_url, contract);
     Ok(())
 }
 

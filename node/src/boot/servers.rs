@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Context;
-use callboard_api::{HttpApi, NodeContext, RequestAdmission};
+use callboard_api::{HttpApi, NodeContext, RegistryApi, RequestAdmission};
+use callboard_base::sockets::BoundTcp;
 use callboard_base::{descriptors, held};
 use callboard_bindings::{BindingMetrics, OutputBindings, start_ticks};
 use callboard_console::ConsoleServer;
@@ -16,6 +17,7 @@ use callboard_http::server::{
 };
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
+use callboard_invoke::ServiceInvoker;
 use callboard_invoke::endpoint::AppEndpoint;
 use callboard_os::listeners::{BoundListeners, UnixSocket};
 use callboard_telemetry::metrics::{Metrics, MetricsPort};
@@ -53,22 +55,7 @@ impl RunningServers {
         let config = &node.config;
         let invoker = wiring::start_invoker(node)?;
         invoker.metrics().register(&metrics);
-        let binding_metrics =
-            BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
-        let bindings = Arc::new(OutputBindings::new(
-            node.resources.clone(),
-            invoker.clone(),
-            binding_metrics,
-        ));
-        let bindings = node.bindings.get_or_init(|| bindings).clone();
-        start_ticks(
-            config,
-            node.app(),
-            &node.actors,
-            node.tasks(),
-            node.shutdown(),
-            bindings,
-        );
+        start_bindings(node, &invoker, &metrics);
 
         // Each kind of port has a server with connections of its own, so that a flood on one leaves
         // the others usable.
@@ -87,26 +74,7 @@ impl RunningServers {
         };
 
         registered::start(node, &listeners.app_endpoint, &invoker)?;
-        let app_address = listeners
-            .app_endpoint
-            .first()
-            .and_then(|listener| listener.local_addr().ok());
-        let ports = [
-            Some(node.ports.http),
-            node.ports.registry,
-            node.ports.configuration,
-            node.ports.nacos,
-        ];
-        let ports = ports
-            .into_iter()
-            .flatten()
-            .chain(app_address.map(|address| address.port()))
-            .collect();
-        let sites = Arc::new(SiteRules::new(
-            &config.http.allowed_origins,
-            &config.http.allowed_hosts,
-            ports,
-        ));
+        let sites = api_site_rules(node, &listeners.app_endpoint);
         let limit = config.http.max_body;
         let client = Ipv4Addr::LOCALHOST.into();
         let registry = node.registry.clone();
@@ -151,17 +119,8 @@ impl RunningServers {
         for listener in listeners.http {
             http.serve_optional_tls("http", listener, api_tls, api.clone())?;
         }
-        let ports = listeners
-            .public
-            .iter()
-            .chain(&listeners.metrics)
-            .filter_map(|listener| listener.local_addr().ok());
-        let ports = ports.map(|address| address.port()).collect();
-        let sites = Arc::new(SiteRules::new(
-            &config.http.allowed_origins,
-            &config.http.allowed_hosts,
-            ports,
-        ));
+
+        let sites = monitoring_site_rules(node, &listeners.public, &listeners.metrics);
         for listener in listeners.public {
             public.serve(
                 "public",
@@ -173,46 +132,15 @@ impl RunningServers {
                 },
             )?;
         }
-        let tls = config
-            .registry
-            .tls
-            .clone()
-            .map(|certificate| tls::acceptor(certificate, node.tasks()))
-            .transpose();
-        let tls = tls.context("--registry-tls-cert, --registry-tls-key")?;
 
-        let engines = EngineListeners {
-            node: node.clone(),
-            server: registry_server.clone(),
-            api: registry.clone(),
-            tls: tls.clone(),
-            addresses: listeners
-                .registry
-                .iter()
-                .filter_map(|bound| Some(bound.local_addr().ok()?.ip()))
-                .collect(),
-        };
-        engines.start();
-
-        for listener in listeners.registry {
-            match &tls {
-                Some(tls) => registry_server.serve_tls(
-                    "registry",
-                    listener,
-                    tls.clone(),
-                    registry.clone(),
-                )?,
-                None => registry_server.serve("registry", listener, registry.clone())?,
-            }
-        }
-        for listener in listeners.nacos_grpc {
-            match &tls {
-                Some(tls) => {
-                    nacos.serve_tls("nacos", listener, for_http2(tls), registry.for_nacos())?
-                }
-                None => nacos.serve("nacos", listener, registry.for_nacos())?,
-            }
-        }
+        serve_registry(
+            node,
+            &registry,
+            &registry_server,
+            listeners.registry,
+            &nacos,
+            listeners.nacos_grpc,
+        )?;
 
         let ports = (listeners.ingress, listeners.ingress_tls);
         let ingress_limits = optional_limits(ports.0.len() + ports.1.len(), budget.ingress);
@@ -229,20 +157,14 @@ impl RunningServers {
         for listener in listeners.app_endpoint {
             endpoint_server.serve("app-endpoint", listener, endpoint.clone())?;
         }
-        let console = ConsoleServer::new(api.console(), &config.http.allowed_hosts);
-        let console_limits = ServerLimits {
-            head: MAX_CONSOLE_HEAD_BYTES,
-            ..limits(budget.console)
-        };
-        let console_server =
-            HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, console_limits);
-        for listener in listeners.console {
-            let handler = ConsolePort {
-                console: console.clone(),
-                transport: ConnectionTransport::Clear,
-            };
-            console_server.serve_optional_tls("console", listener, api_tls, handler)?;
-        }
+
+        let console_server = start_console(
+            node,
+            &api,
+            limits(budget.console),
+            listeners.console,
+            api_tls,
+        )?;
 
         let mut sockets = Vec::new();
         if let Some(socket) = listeners.http_unix {
@@ -290,6 +212,145 @@ impl RunningServers {
             _sockets: sockets,
         })
     }
+}
+
+/// Creates the output bindings, and starts the ticks of cron bindings.
+fn start_bindings(node: &Arc<NodeContext>, invoker: &ServiceInvoker, metrics: &Metrics) {
+    let config = &node.config;
+    let binding_metrics = BindingMetrics::register(&config.metrics, &config.namespace, metrics);
+    let bindings = Arc::new(OutputBindings::new(
+        node.resources.clone(),
+        invoker.clone(),
+        binding_metrics,
+    ));
+    let bindings = node.bindings.get_or_init(|| bindings).clone();
+
+    start_ticks(
+        config,
+        node.app(),
+        &node.actors,
+        node.tasks(),
+        node.shutdown(),
+        bindings,
+    );
+}
+
+/// Builds the cross-site rules for the ports of the API, the registry and the app endpoint.
+fn api_site_rules(node: &NodeContext, app_endpoint: &[BoundTcp]) -> Arc<SiteRules> {
+    let app_address = app_endpoint
+        .first()
+        .and_then(|listener| listener.local_addr().ok());
+    let ports = [
+        Some(node.ports.http),
+        node.ports.registry,
+        node.ports.configuration,
+        node.ports.nacos,
+    ];
+    let ports = ports
+        .into_iter()
+        .flatten()
+        .chain(app_address.map(|address| address.port()))
+        .collect();
+
+    site_rules(node, ports)
+}
+
+/// Builds the cross-site rules for the public port and the metrics port.
+fn monitoring_site_rules(
+    node: &NodeContext,
+    public: &[BoundTcp],
+    metrics: &[BoundTcp],
+) -> Arc<SiteRules> {
+    let addresses = public
+        .iter()
+        .chain(metrics)
+        .filter_map(|listener| listener.local_addr().ok());
+    site_rules(node, addresses.map(|address| address.port()).collect())
+}
+
+fn site_rules(node: &NodeContext, ports: Vec<u16>) -> Arc<SiteRules> {
+    let config = &node.config;
+    Arc::new(SiteRules::new(
+        &config.http.allowed_origins,
+        &config.http.allowed_hosts,
+        ports,
+    ))
+}
+
+/// Serves the registry on its own ports, on those of its engines, and on the gRPC port of Nacos.
+fn serve_registry(
+    node: &Arc<NodeContext>,
+    registry: &RegistryApi,
+    registry_server: &HttpServer,
+    registry_listeners: Vec<BoundTcp>,
+    nacos: &HttpServer,
+    nacos_listeners: Vec<BoundTcp>,
+) -> anyhow::Result<()> {
+    let config = &node.config;
+    let tls = config
+        .registry
+        .tls
+        .clone()
+        .map(|certificate| tls::acceptor(certificate, node.tasks()))
+        .transpose();
+    let tls = tls.context("--registry-tls-cert, --registry-tls-key")?;
+
+    let engines = EngineListeners {
+        node: node.clone(),
+        server: registry_server.clone(),
+        api: registry.clone(),
+        tls: tls.clone(),
+        addresses: registry_listeners
+            .iter()
+            .filter_map(|bound| Some(bound.local_addr().ok()?.ip()))
+            .collect(),
+    };
+    engines.start();
+
+    for listener in registry_listeners {
+        match &tls {
+            Some(tls) => {
+                registry_server.serve_tls("registry", listener, tls.clone(), registry.clone())?
+            }
+            None => registry_server.serve("registry", listener, registry.clone())?,
+        }
+    }
+    for listener in nacos_listeners {
+        match &tls {
+            Some(tls) => {
+                nacos.serve_tls("nacos", listener, for_http2(tls), registry.for_nacos())?
+            }
+            None => nacos.serve("nacos", listener, registry.for_nacos())?,
+        }
+    }
+    Ok(())
+}
+
+/// Starts the server of the console, which does not belong to the group of the other ports.
+fn start_console(
+    node: &NodeContext,
+    api: &HttpApi,
+    limits: ServerLimits,
+    listeners: Vec<BoundTcp>,
+    api_tls: Option<&TlsAcceptor>,
+) -> anyhow::Result<HttpServer> {
+    let config = &node.config;
+    let console = ConsoleServer::new(api.console(), &config.http.allowed_hosts);
+    let console_limits = ServerLimits {
+        head: MAX_CONSOLE_HEAD_BYTES,
+        ..limits
+    };
+    let console_server =
+        HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, console_limits);
+
+    for listener in listeners {
+        let handler = ConsolePort {
+            console: console.clone(),
+            transport: ConnectionTransport::Clear,
+        };
+        console_server.serve_optional_tls("console", listener, api_tls, handler)?;
+    }
+    Ok(console_server)
 }
 
 /// Returns an acceptor that offers HTTP/2 by ALPN (RFC 7301), which gRPC clients require.

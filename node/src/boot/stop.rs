@@ -83,13 +83,8 @@ impl SupervisedApp {
         node: &Arc<NodeContext>,
         announcer: StartupAnnouncer,
     ) -> anyhow::Result<Self> {
-        if let Some(port) = node
-            .config
-            .app
-            .as_ref()
-            .map(|app| app.port)
-            .filter(|port| is_port_in_use(*port))
-        {
+        let configured_port = node.config.app.as_ref().map(|app| app.port);
+        if let Some(port) = configured_port.filter(|port| is_port_in_use(*port)) {
             let holder =
                 port_holder::find(PortTransport::Tcp, callboard_config::loopback()[0], port);
             let holder =
@@ -111,10 +106,8 @@ impl SupervisedApp {
             grace.as_millis().to_string(),
         ));
         let running = command.start(&env)?;
-        if let (Some(port), Some(group)) = (
-            node.config.app.as_ref().map(|app| app.port),
-            running.group(),
-        ) {
+
+        if let (Some(port), Some(group)) = (configured_port, running.group()) {
             let app = node.app().clone();
             let tasks = node.tasks().clone();
             node.tasks().spawn(TaskKind::Work, "app-port", async move {
@@ -227,7 +220,8 @@ pub async fn drain(
     let mut exit = None;
     if let Some(child) = child {
         let app = child.stop().await;
-        (in_order, exit) = (in_order && app.is_graceful, app.app_exit_code);
+        in_order &= app.is_graceful;
+        exit = app.app_exit_code;
     } else if has_external_app {
         let _ = tokio::time::timeout(remaining(), wait_until_idle(&servers.admission)).await;
     }

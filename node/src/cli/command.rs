@@ -158,6 +158,16 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
     if program == ProgramName::Daprd {
         return Ok(run_action(&matches, errors, ignored));
     }
+    subcommand_action(&matches, program, errors, ignored)
+}
+
+/// Turns a subcommand of `callboard` or `dapr` into its action.
+fn subcommand_action(
+    matches: &ArgMatches,
+    program: ProgramName,
+    errors: UsageErrors,
+    ignored: Vec<String>,
+) -> Result<CliAction, ParseStop> {
     match matches.subcommand() {
         Some(("run", matches)) => match run_file::RunFileArgs::from_matches(matches) {
             Some(args) if errors.is_empty() => Ok(CliAction::RunMany(args)),
@@ -176,21 +186,23 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
             "Nothing to install: placement, scheduler and state store are part of every node.\n"
                 .to_owned(),
         )),
-        Some(_) | None => match CommonCommand::from_arg_matches(&matches)
-            .map_err(ParseStop::Clap)?
-        {
-            CommonCommand::Version { output } => Ok(CliAction::Print(version(
-                program,
-                output.as_deref() == Some("json"),
-            ))),
-            CommonCommand::Completion { shell } => Ok(CliAction::Print(completion(program, shell))),
-            CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
-            CommonCommand::Provisioner(args) => Ok(CliAction::Provisioner(args)),
-            CommonCommand::Client(command) => command
-                .complete(super::run_file::app_ids)
-                .map(CliAction::Client)
-                .map_err(ParseStop::Clap),
-        },
+        Some(_) | None => {
+            match CommonCommand::from_arg_matches(matches).map_err(ParseStop::Clap)? {
+                CommonCommand::Version { output } => Ok(CliAction::Print(version(
+                    program,
+                    output.as_deref() == Some("json"),
+                ))),
+                CommonCommand::Completion { shell } => {
+                    Ok(CliAction::Print(completion(program, shell)))
+                }
+                CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
+                CommonCommand::Provisioner(args) => Ok(CliAction::Provisioner(args)),
+                CommonCommand::Client(command) => command
+                    .complete(super::run_file::app_ids)
+                    .map(CliAction::Client)
+                    .map_err(ParseStop::Clap),
+            }
+        }
     }
 }
 
@@ -220,7 +232,8 @@ fn version(program: ProgramName, is_json: bool) -> String {
 /// Generates a script that completes this command line in a shell.
 fn completion(program: ProgramName, shell: Shell) -> String {
     let mut grammar = grammar(program);
-    let (name, mut script) = (grammar.get_name().to_owned(), Vec::new());
+    let name = grammar.get_name().to_owned();
+    let mut script = Vec::new();
     clap_complete::generate(shell, &mut grammar, name, &mut script);
     String::from_utf8_lossy(&script).into_owned()
 }
@@ -248,7 +261,9 @@ struct MatchedArgs {
 
 /// Parses `argv` and collects the unknown flags.
 fn match_all(grammar: Command, mut argv: Vec<OsString>) -> Result<MatchedArgs, ParseStop> {
-    let (mut errors, mut ignored) = (UsageErrors::default(), Vec::new());
+    let mut errors = UsageErrors::default();
+    let mut ignored = Vec::new();
+
     for _ in 0..MAX_UNKNOWN_FLAGS {
         let error = match grammar.clone().try_get_matches_from(&argv) {
             Ok(matches) => {

@@ -21,7 +21,11 @@ pub struct Topic {
 
 macro_rules! topics {
     ($($name:literal: $about:literal,)*) => {
-        &[$(Topic { name: $name, about: $about, text: include_str!(concat!("../../../deploy/docs/", $name, ".md")) },)*]
+        &[$(Topic {
+            name: $name,
+            about: $about,
+            text: include_str!(concat!("../../../deploy/docs/", $name, ".md")),
+        },)*]
     };
 }
 

@@ -31,64 +31,80 @@ pub fn add_default_files(launch: &mut NodeLaunch, env: &ProcessEnv, program: Pro
     let Some(dapr) = home.map(|home| home.join(".dapr")) else {
         return;
     };
-    let config = &mut launch.config;
-    let (file, directory) = (dapr.join("config.yaml"), dapr.join("components"));
-    if config.configurations.is_empty() && file.is_file() {
-        let has_rules = callboard_resources::read_text(&file)
-            .ok()
-            .is_none_or(|text| callboard_resources::may_have_rules(&text));
-        let candidate = Config {
-            resources: Vec::new(),
-            configurations: vec![file],
-            ..config.clone()
-        };
-        match check(&candidate).or_else(|error| if has_rules { Ok(()) } else { Err(error) }) {
-            Ok(()) => {
-                launch
-                    .implicit_files
-                    .extend(candidate.configurations.iter().cloned());
-                config.configurations = candidate.configurations;
-            }
-            Err(error) => launch
-                .notices
-                .push(format!("~/.dapr/config.yaml is not used: {error:#}")),
-        }
+
+    let file = dapr.join("config.yaml");
+    if launch.config.configurations.is_empty() && file.is_file() {
+        add_configuration(launch, file);
     }
-    if config.resources.is_empty() && directory.is_dir() {
-        let candidate = Config {
-            resources: vec![directory],
-            ..config.clone()
-        };
-        let source = boot::resource_source(&candidate);
-        if source.may_encrypt_default_store() || source.may_guard_workflows() {
+
+    let directory = dapr.join("components");
+    if launch.config.resources.is_empty() && directory.is_dir() {
+        add_components(launch, directory);
+    }
+}
+
+/// Uses the default Configuration, unless it is invalid and has no rules.
+fn add_configuration(launch: &mut NodeLaunch, file: PathBuf) {
+    let config = &mut launch.config;
+    let has_rules = callboard_resources::read_text(&file)
+        .ok()
+        .is_none_or(|text| callboard_resources::may_have_rules(&text));
+    let candidate = Config {
+        resources: Vec::new(),
+        configurations: vec![file],
+        ..config.clone()
+    };
+
+    match check(&candidate).or_else(|error| if has_rules { Ok(()) } else { Err(error) }) {
+        Ok(()) => {
             launch
                 .implicit_files
-                .extend(candidate.resources.iter().cloned());
-            config.resources = candidate.resources;
-            return;
+                .extend(candidate.configurations.iter().cloned());
+            config.configurations = candidate.configurations;
         }
+        Err(error) => launch
+            .notices
+            .push(format!("~/.dapr/config.yaml is not used: {error:#}")),
+    }
+}
 
-        match source.usable_files() {
-            Ok(UsableFiles {
-                files,
-                faults,
-                unsupported,
-            }) => {
-                launch.implicit_files.extend(files.iter().cloned());
-                config.resources = files;
-                config.default_store = true;
-                launch.notices.extend(faults);
-                if !unsupported.is_empty() {
-                    let names = unsupported.join(", ");
-                    launch.remarks.push(format!(
-                        "~/.dapr/components has resources without effect here: {names}"
-                    ));
-                }
+/// Uses the valid files of the default resource directory, or all of them if they protect
+/// something.
+fn add_components(launch: &mut NodeLaunch, directory: PathBuf) {
+    let config = &mut launch.config;
+    let candidate = Config {
+        resources: vec![directory],
+        ..config.clone()
+    };
+    let source = boot::resource_source(&candidate);
+    if source.may_encrypt_default_store() || source.may_guard_workflows() {
+        launch
+            .implicit_files
+            .extend(candidate.resources.iter().cloned());
+        config.resources = candidate.resources;
+        return;
+    }
+
+    match source.usable_files() {
+        Ok(UsableFiles {
+            files,
+            faults,
+            unsupported,
+        }) => {
+            launch.implicit_files.extend(files.iter().cloned());
+            config.resources = files;
+            config.default_store = true;
+            launch.notices.extend(faults);
+            if !unsupported.is_empty() {
+                let names = unsupported.join(", ");
+                launch.remarks.push(format!(
+                    "~/.dapr/components has resources without effect here: {names}"
+                ));
             }
-            Err(error) => launch
-                .notices
-                .push(format!("~/.dapr/components is not used: {error}")),
         }
+        Err(error) => launch
+            .notices
+            .push(format!("~/.dapr/components is not used: {error}")),
     }
 }
 

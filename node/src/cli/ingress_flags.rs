@@ -13,21 +13,7 @@ use super::flag_reader::FlagReader;
 const DEFAULT_PORT: u16 = 8000;
 
 pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
-    let mut routes = Vec::new();
-    for value in reader.flags.list("ingress-route") {
-        let (path, target) = value.split_once('=').unwrap_or((&value, ""));
-        if !path.contains(['/', '.']) {
-            reader.errors.add(
-                format!("--ingress-route {value}"),
-                format!("write /{path}, or a whole host name"),
-            );
-            continue;
-        }
-        match plain_route(path, target) {
-            Ok(_) => routes.push((path.to_owned(), target.to_owned())),
-            Err(error) => reader.errors.add(format!("--ingress-route {value}"), error),
-        }
-    }
+    let routes = routes(reader);
 
     let mut existing_path = |flag: &str| {
         let path = reader.flags.text(flag).map(PathBuf::from);
@@ -39,10 +25,8 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
         }
         path
     };
-    let (proxies, environment) = (
-        existing_path("proxies-path"),
-        existing_path("ingress-environment"),
-    );
+    let proxies = existing_path("proxies-path");
+    let environment = existing_path("ingress-environment");
 
     // If the user gives something to serve, the ingress is on, even without a port.
     let has_content = !routes.is_empty() || proxies.is_some() || environment.is_some();
@@ -61,6 +45,26 @@ pub fn read(reader: &mut FlagReader<'_>) -> IngressConfig {
         proxies,
         environment,
     }
+}
+
+/// Reads `--ingress-route`, as pairs of path and target.
+fn routes(reader: &mut FlagReader<'_>) -> Vec<(String, String)> {
+    let mut routes = Vec::new();
+    for value in reader.flags.list("ingress-route") {
+        let (path, target) = value.split_once('=').unwrap_or((&value, ""));
+        if !path.contains(['/', '.']) {
+            reader.errors.add(
+                format!("--ingress-route {value}"),
+                format!("write /{path}, or a whole host name"),
+            );
+            continue;
+        }
+        match plain_route(path, target) {
+            Ok(_) => routes.push((path.to_owned(), target.to_owned())),
+            Err(error) => reader.errors.add(format!("--ingress-route {value}"), error),
+        }
+    }
+    routes
 }
 
 fn trusted_proxies(reader: &mut FlagReader<'_>) -> Vec<IpNet> {

@@ -282,15 +282,15 @@ impl MarkdownWriter {
     }
 
     fn write_line(&mut self, text: &[(char, TextStyle)]) {
-        let (mark, indent) = (
-            std::mem::take(&mut self.marker),
-            self.indents.iter().sum::<usize>(),
-        );
+        let marker = std::mem::take(&mut self.marker);
+        let indent = self.indents.iter().sum::<usize>();
         let end = text
             .iter()
             .rposition(|(letter, _)| *letter != ' ')
             .map_or(0, |last| last + 1);
-        let (mut line, mut current) = (format!("{mark:>indent$}"), TextStyle::Plain);
+
+        let mut line = format!("{marker:>indent$}");
+        let mut current = TextStyle::Plain;
         for (letter, style) in &text[..end] {
             if self.has_styles && *style != current {
                 line.push_str(style.escape());
@@ -355,7 +355,7 @@ fn column_widths(rows: &[Vec<StyledText>], available_width: usize) -> Option<Vec
             .max()
             .unwrap_or(0)
     };
-    let least: Vec<usize> = columns.clone().map(longest_word).collect();
+    let min_widths: Vec<usize> = columns.clone().map(longest_word).collect();
 
     let mut widths: Vec<usize> = columns
         .map(|column| cells(column).map(Vec::len).max().unwrap_or(0))
@@ -364,11 +364,12 @@ fn column_widths(rows: &[Vec<StyledText>], available_width: usize) -> Option<Vec
     {
         let can_shrink = widths
             .iter_mut()
-            .zip(&least)
-            .filter(|(width, least)| **width > **least);
-        *can_shrink
+            .zip(&min_widths)
+            .filter(|(width, min)| **width > **min);
+        let widest = can_shrink
             .map(|(width, _)| width)
-            .max_by_key(|width| **width)? -= 1;
+            .max_by_key(|width| **width)?;
+        *widest -= 1;
     }
     Some(widths)
 }

@@ -19,11 +19,10 @@ pub fn read(reader: &mut FlagReader<'_>, app_id: &str, http_config: &HttpConfig)
         ProgramName::Dapr => PortChoice::preferred(0),
         ProgramName::Daprd => PortChoice::fixed(port.number),
     };
-    let (http, grpc, metrics) = (
-        for_program(default.http),
-        for_program(default.grpc),
-        default.metrics.map(for_program),
-    );
+
+    let http = for_program(default.http);
+    let grpc = for_program(default.grpc);
+    let metrics = default.metrics.map(for_program);
     let peer = match reader.program {
         ProgramName::Callboard | ProgramName::Dapr => for_program(default.peer),
         ProgramName::Daprd => PortChoice::preferred(daprd_peer_port(app_id)),

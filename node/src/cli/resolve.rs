@@ -6,7 +6,7 @@
 //! id, as the original does. `dapr` uses free ports on the loopback address. `callboard` uses its
 //! default ports on the loopback address, or free ones if they are taken.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -121,19 +121,12 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     let registry = registry_flags::read(reader);
     let ingress = ingress_flags::read(reader);
     port_flags::check_conflicts(reader, &ports, &http, &registry, &ingress, app.as_ref());
-    let (join, advertise) = (
-        cluster_flags::join(reader),
-        cluster_flags::advertise(reader),
-    );
+
+    let join = cluster_flags::join(reader);
+    let advertise = cluster_flags::advertise(reader);
     let role = role(reader).or_else(|| registry_flags::default_role(reader, &registry));
     let peer_listen = cluster_flags::peer_listen(reader, &http.listen, &join, advertise.as_deref());
-    let metrics_listen = reader
-        .addresses("metrics-listen-address")
-        .unwrap_or_else(|| match reader.program {
-            // As in Dapr, whose pods have their APIs on loopback only.
-            ProgramName::Daprd => callboard_config::all_interfaces(),
-            ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
-        });
+    let metrics_listen = metrics_listen(reader, &http);
 
     let data = choose_data_dir(reader, &cluster, &node_name, &join, advertise.as_deref());
     // A project may export the name of its cluster for all commands, also for its tests.
@@ -154,14 +147,7 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         bootstrap: bootstrap(reader, role),
         shutdown: shutdown(reader),
         reads: read_mode(reader),
-        limits: callboard_config::NodeLimits {
-            slow_call: reader.duration("slow-call-after", base.limits.slow_call),
-            idempotency_window: reader
-                .positive_duration("idempotency-window", base.limits.idempotency_window),
-            deadlock: reader.duration("deadlock-after", base.limits.deadlock),
-            orphan_timeout: reader.duration("orphan-timeout", base.limits.orphan_timeout),
-            ..base.limits.clone()
-        },
+        limits: node_limits(reader, &base),
         missed_firings: missed_firings(reader),
         commit_at_turn_end: reader.flags.list("commit-at-turn-end"),
         resources: reader.paths("resources-path"),
@@ -197,10 +183,7 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         needs_ephemeral_cluster: data == data_dir::DataDirChoice::Ephemeral && !names_cluster,
         role,
         advertise,
-        kubernetes_credentials: ["zone-of-kubernetes-node", "kubernetes-credentials"]
-            .into_iter()
-            .any(|flag| reader.flags.has(flag))
-            .then(|| cluster_flags::kubernetes_credentials(reader.flags).to_owned()),
+        kubernetes_credentials: kubernetes_credentials(reader),
         secrets: secret_flags::read(reader),
         mtls: cluster_flags::mtls(reader),
         backup: backup_flags::read(reader),
@@ -210,29 +193,11 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         node_name,
         ..base
     };
-    if config.wants_name_owners && !config.registry.scope.is_within(&config.namespace) {
-        reader.reject(
-            "registry-scope",
-            "with --name-owners, the domain is the namespace: write that, or default",
-        );
-    }
-    if !config.sync_log {
-        reader.notices.push(
-            "--unsafe-no-sync: the log is not synced; a power cut loses acknowledged writes".into(),
-        );
-    }
-    let (log, logs) = (log_settings(reader, &config.app_id), log_plan(reader));
-    let template = reader
-        .flags
-        .text("run-template-path")
-        .map(|path| RunTemplate {
-            path: PathBuf::from(path),
-            name: reader
-                .flags
-                .text("run-template-name")
-                .unwrap_or_default()
-                .to_owned(),
-        });
+    check_config(reader, &config);
+
+    let log = log_settings(reader, &config.app_id);
+    let logs = log_plan(reader);
+    let template = run_template(reader);
     let check_only = reader.switch("check", false);
 
     NodeLaunch {
@@ -248,6 +213,65 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         remarks: std::mem::take(&mut reader.remarks),
         implicit_files: Vec::new(),
     }
+}
+
+fn metrics_listen(reader: &mut FlagReader<'_>, http: &HttpConfig) -> Vec<IpAddr> {
+    reader
+        .addresses("metrics-listen-address")
+        .unwrap_or_else(|| match reader.program {
+            // As in Dapr, whose pods have their APIs on loopback only.
+            ProgramName::Daprd => callboard_config::all_interfaces(),
+            ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
+        })
+}
+
+fn node_limits(reader: &mut FlagReader<'_>, base: &Config) -> callboard_config::NodeLimits {
+    callboard_config::NodeLimits {
+        slow_call: reader.duration("slow-call-after", base.limits.slow_call),
+        idempotency_window: reader
+            .positive_duration("idempotency-window", base.limits.idempotency_window),
+        deadlock: reader.duration("deadlock-after", base.limits.deadlock),
+        orphan_timeout: reader.duration("orphan-timeout", base.limits.orphan_timeout),
+        ..base.limits.clone()
+    }
+}
+
+/// Returns the directory with the Kubernetes credentials, if a flag names or needs it.
+fn kubernetes_credentials(reader: &FlagReader<'_>) -> Option<PathBuf> {
+    ["zone-of-kubernetes-node", "kubernetes-credentials"]
+        .into_iter()
+        .any(|flag| reader.flags.has(flag))
+        .then(|| cluster_flags::kubernetes_credentials(reader.flags).to_owned())
+}
+
+/// Rejects settings that contradict each other, and warns about unsafe ones.
+fn check_config(reader: &mut FlagReader<'_>, config: &Config) {
+    if config.wants_name_owners && !config.registry.scope.is_within(&config.namespace) {
+        reader.reject(
+            "registry-scope",
+            "with --name-owners, the domain is the namespace: write that, or default",
+        );
+    }
+
+    if !config.sync_log {
+        reader.notices.push(
+            "--unsafe-no-sync: the log is not synced; a power cut loses acknowledged writes".into(),
+        );
+    }
+}
+
+fn run_template(reader: &FlagReader<'_>) -> Option<RunTemplate> {
+    reader
+        .flags
+        .text("run-template-path")
+        .map(|path| RunTemplate {
+            path: PathBuf::from(path),
+            name: reader
+                .flags
+                .text("run-template-name")
+                .unwrap_or_default()
+                .to_owned(),
+        })
 }
 
 /// Reads the certificate of the APIs. An empty flag is an error: the node would take the operator's
@@ -445,7 +469,8 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
 
 /// Whether the node asks the app for its configuration, and for its subscriptions.
 fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
-    let (mut config, mut subscriptions) = (true, true);
+    let mut config = true;
+    let mut subscriptions = true;
     for endpoint in reader.flags.list("disable-init-endpoints") {
         match endpoint.as_str() {
             "config" => config = false,

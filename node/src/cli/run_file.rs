@@ -149,7 +149,8 @@ impl RunFileArgs {
             .map(|flag| format!("--{flag}={}", values.text(flag).unwrap_or_default()))
             .collect();
 
-        let (mut ignored, mut refused) = (Vec::new(), UsageErrors::default());
+        let mut ignored = Vec::new();
+        let mut refused = UsageErrors::default();
         let others = flags::FLAGS
             .iter()
             .filter(|flag| flag.name != "check" && !FORWARDED.contains(&flag.name));
@@ -214,7 +215,9 @@ pub async fn run(
     if !args.refused.is_empty() {
         return Err(args.refused.clone().into());
     }
-    let (registry, is_check) = (NodeRegistry::for_current_user(), args.check.is_some());
+
+    let registry = NodeRegistry::for_current_user();
+    let is_check = args.check.is_some();
     if !args.ignored.is_empty() {
         let ignored = args.ignored.join(" ");
         print_line(&format!(
@@ -247,11 +250,10 @@ pub async fn run(
         }
         let mut start = AppStart::new(&app, &registry);
         let node = app.start(args)?;
-        let (stop, ended, app_id) = (
-            shutdown.graceful.clone(),
-            start.ended.clone(),
-            app.app_id.clone(),
-        );
+
+        let stop = shutdown.graceful.clone();
+        let ended = start.ended.clone();
+        let app_id = app.app_id.clone();
         nodes.spawn(async move {
             let code = match node
                 .run_until_drained(&stop, &ShutdownSignal::default(), STOP_TIMEOUT)

@@ -108,12 +108,12 @@ impl StateBucket {
             .filter(|_| !is_topic_namespace(&key.namespace))?
             .to_owned();
         let (prefix, partition_key) = key.actor_id.split_once(END)?;
-        let (prefix, partition_key) = (prefix.to_owned(), partition_key.to_owned());
+
         Some(Self {
             namespace,
             store: key.actor_type.as_ref().to_owned(),
-            prefix,
-            partition_key,
+            prefix: prefix.to_owned(),
+            partition_key: partition_key.to_owned(),
         })
     }
 

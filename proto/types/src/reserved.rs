@@ -45,15 +45,16 @@ impl ActorKey {
     /// Returns the namespace, type and id of the primary. Any key but a companion is its own
     /// primary.
     pub fn primary(&self) -> [&str; 3] {
-        let named = || {
+        if self.is_companion() {
             let mut parts = self.actor_id.splitn(4, '\0').skip(1);
-            Some([parts.next()?, parts.next()?, parts.next()?])
-        };
-        self.is_companion().then(named).flatten().unwrap_or([
-            &self.namespace,
-            &self.actor_type,
-            &self.actor_id,
-        ])
+            if let (Some(namespace), Some(actor_type), Some(actor_id)) =
+                (parts.next(), parts.next(), parts.next())
+            {
+                return [namespace, actor_type, actor_id];
+            }
+        }
+
+        [&self.namespace, &self.actor_type, &self.actor_id]
     }
 
     /// Whether only a service of the owner uses these rows, and gets their reminders: a workflow

@@ -52,12 +52,12 @@ impl WildcardSyntax {
                 && (level.contains(self.single_level) || level.contains(self.multi_level))
         };
         let levels = || filter.split(self.separator);
-        if levels()
+
+        let has_inner_multi_level = levels()
             .rev()
             .skip(1)
-            .any(|level| level == self.multi_level)
-            || self == Self::MQTT && levels().any(is_mixed)
-        {
+            .any(|level| level == self.multi_level);
+        if has_inner_multi_level || (self == Self::MQTT && levels().any(is_mixed)) {
             return None;
         }
 

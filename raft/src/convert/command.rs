@@ -455,10 +455,9 @@ impl ToDisk<disk::ReminderSpec> for ReminderSpec {
 impl FromDisk<disk::ReminderSpec> for ReminderSpec {
     fn from_disk(spec: disk::ReminderSpec) -> Result<Self, Invalid> {
         use disk::failure_policy::Policy;
-        let policy = match required(
-            "failure policy",
-            spec.policy.and_then(|policy| policy.policy),
-        )? {
+
+        let stored_policy = spec.policy.and_then(|policy| policy.policy);
+        let policy = match required("failure policy", stored_policy)? {
             Policy::Drop(disk::DropPolicy {}) => FailurePolicy::Drop,
             Policy::Constant(constant) => FailurePolicy::Constant {
                 interval_micros: constant.interval_micros,
@@ -556,9 +555,10 @@ impl FromDisk<disk::Response> for PartitionResponse {
                     revision: unexpected.revision,
                 })
             }
-            Stored::KeyRefused(number) => PartitionResponse::Rejected(CommandRejection::Key(
-                required("refusal", KeyRefusal::from_number(number))?,
-            )),
+            Stored::KeyRefused(number) => {
+                let refusal = required("refusal", KeyRefusal::from_number(number))?;
+                PartitionResponse::Rejected(CommandRejection::Key(refusal))
+            }
             Stored::BacklogFull(topic) => topic_rejection(TopicRejection::BacklogFull { topic }),
             Stored::AlreadySeen(disk::AlreadySeen {}) => {
                 topic_rejection(TopicRejection::AlreadySeen)

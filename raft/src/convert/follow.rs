@@ -11,6 +11,9 @@ use callboard_types::{GroupId, NodeId, ReplicaId};
 use super::meta::{decode_row, encode_row};
 use super::{Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, required};
 
+/// The name of a `MetaUpdate` in errors.
+const RECORD_NAME: &str = "meta update";
+
 /// The position that a node has reached in the meta log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct MetaLogPosition {
@@ -109,38 +112,10 @@ impl Storable for MetaUpdate {
 
     fn decode(record: &[u8]) -> Result<Self, Error> {
         use raft::meta_update::Update;
-        const RECORD_NAME: &str = "meta update";
 
         let update = raft::MetaUpdate::from_record(record)?;
         match required("update", update.update).map_err(|reason| corrupt(RECORD_NAME, reason))? {
-            Update::Entries(update) => {
-                let entry = |entry: raft::MetaEntry| {
-                    Ok((
-                        entry.index,
-                        Arc::new(required("command", entry.command)?.read::<MetaCommand>()?),
-                    ))
-                };
-                let entries = update
-                    .entries
-                    .into_iter()
-                    .map(entry)
-                    .collect::<Result<Vec<_>, Invalid>>();
-                let entries = entries.map_err(|reason| corrupt(RECORD_NAME, reason))?;
-                let (after, upto) = (update.after, update.upto);
-                let indexes = entries.iter().map(|(index, _)| *index);
-                let sequence: Vec<u64> = std::iter::once(after).chain(indexes).collect();
-                if sequence.windows(2).any(|pair| pair[0] >= pair[1])
-                    || sequence.last().is_some_and(|last| *last > upto)
-                {
-                    return Err(corrupt(RECORD_NAME, "its indexes are out of order"));
-                }
-
-                Ok(MetaUpdate::Entries {
-                    after,
-                    entries,
-                    upto,
-                })
-            }
+            Update::Entries(update) => decode_entries(update),
             Update::Snapshot(raft::MetaSnapshot { index, rows }) => {
                 let row = |row: raft::MetaRow| match u8::try_from(row.table) {
                     Ok(table) => decode_row(table, &row.row),
@@ -156,6 +131,38 @@ impl Storable for MetaUpdate {
             }
         }
     }
+}
+
+/// Decodes the commands of an update, and checks that their indexes ascend within its bounds.
+fn decode_entries(update: raft::MetaEntries) -> Result<MetaUpdate, Error> {
+    let entry = |entry: raft::MetaEntry| {
+        Ok((
+            entry.index,
+            Arc::new(required("command", entry.command)?.read::<MetaCommand>()?),
+        ))
+    };
+    let entries = update
+        .entries
+        .into_iter()
+        .map(entry)
+        .collect::<Result<Vec<_>, Invalid>>();
+    let entries = entries.map_err(|reason| corrupt(RECORD_NAME, reason))?;
+
+    let after = update.after;
+    let upto = update.upto;
+    let indexes = entries.iter().map(|(index, _)| *index);
+    let sequence: Vec<u64> = std::iter::once(after).chain(indexes).collect();
+    if sequence.windows(2).any(|pair| pair[0] >= pair[1])
+        || sequence.last().is_some_and(|last| *last > upto)
+    {
+        return Err(corrupt(RECORD_NAME, "its indexes are out of order"));
+    }
+
+    Ok(MetaUpdate::Entries {
+        after,
+        entries,
+        upto,
+    })
 }
 
 impl Storable for MetaResponse {
@@ -303,7 +310,9 @@ fn rejection_from_proto(rejection: raft::MetaRejection) -> Result<MetaRejection,
     let Ok(kind) = Kind::try_from(kind) else {
         return Err(out_of_range);
     };
-    let (node, group) = (NodeId(node), GroupId::from_u32(group));
+
+    let node = NodeId(node);
+    let group = GroupId::from_u32(group);
     let count = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
 
     Ok(match kind {

@@ -183,11 +183,12 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 .map(|entry| RaftEntry::decode(entry))
                 .collect::<Result<Vec<_>, _>>()?;
             let prev_log_id = log_id_from_proto(append.previous).map_err(invalid)?;
-            if entries
+
+            let has_gap = entries
                 .iter()
                 .zip(next_index(prev_log_id)..)
-                .any(|(entry, index)| entry.log_id.index != index)
-            {
+                .any(|(entry, index)| entry.log_id.index != index);
+            if has_gap {
                 return Err(invalid(Invalid::Inconsistent(
                     "the entries have a gap".into(),
                 )));
@@ -242,10 +243,8 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
 }
 
 fn heartbeat_from_proto(beat: raft::Heartbeat) -> Result<GroupHeartbeat, Invalid> {
-    let (vote, last_log) = (
-        read_required("vote", beat.vote)?,
-        read_required("last entry", beat.last_log)?,
-    );
+    let vote = read_required("vote", beat.vote)?;
+    let last_log = read_required("last entry", beat.last_log)?;
     Ok(GroupHeartbeat {
         group: GroupId::from_u32(beat.group),
         to: beat.to,

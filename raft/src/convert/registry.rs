@@ -94,36 +94,18 @@ impl Storable for RegistryUpdate {
             .map_err(invalid)?
         {
             Update::Entries(raft::RegistryEntries { upto, entries }) => {
-                let entry = |entry: raft::RegistryEntry| {
-                    let writes = entry
-                        .writes
-                        .into_iter()
-                        .map(disk::RowWrite::read)
-                        .collect::<Result<_, _>>()?;
-                    let command = RegistryCommand {
-                        id: 0,
-                        checks: Vec::new(),
-                        writes,
-                        response: Bytes::new(),
-                    };
-                    Ok((entry.index, Arc::new(command)))
-                };
                 let entries = entries
                     .into_iter()
-                    .map(entry)
+                    .map(entry_from_proto)
                     .collect::<Result<_, _>>()
                     .map_err(invalid)?;
                 Ok(RegistryUpdate::Entries { entries, upto })
             }
             Update::Copy(raft::RegistryCopy { index, rows, next }) => {
-                let row = |raft::CopiedRow {
-                               key,
-                               revision,
-                               value,
-                           }| RegistryRow {
-                    key,
-                    revision,
-                    value,
+                let row = |row: raft::CopiedRow| RegistryRow {
+                    key: row.key,
+                    revision: row.revision,
+                    value: row.value,
                 };
                 Ok(RegistryUpdate::Copy {
                     index,
@@ -133,6 +115,23 @@ impl Storable for RegistryUpdate {
             }
         }
     }
+}
+
+/// Converts an entry of an update to its log index and a command that contains only its writes.
+fn entry_from_proto(entry: raft::RegistryEntry) -> Result<(u64, Arc<RegistryCommand>), Invalid> {
+    let writes = entry
+        .writes
+        .into_iter()
+        .map(disk::RowWrite::read)
+        .collect::<Result<_, _>>()?;
+
+    let command = RegistryCommand {
+        id: 0,
+        checks: Vec::new(),
+        writes,
+        response: Bytes::new(),
+    };
+    Ok((entry.index, Arc::new(command)))
 }
 
 impl ToDisk<disk::RegistryCommand> for RegistryCommand {

@@ -178,41 +178,9 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             until: Timestamp::from_micros(until),
         },
         Op::PurgeDelayed(_) => TopicOp::PurgeDelayed,
-        Op::Publish(disk::PublishEvents {
-            events,
-            max_events,
-            max_bytes,
-            drops_oldest,
-            is_admitted,
-        }) => {
-            let overflow = overflow_from_disk(drops_oldest, is_admitted);
-            let limit = BacklogLimit {
-                events: max_events,
-                bytes: max_bytes,
-                overflow,
-            };
-            TopicOp::Publish {
-                events: events.into_iter().map(event_from_disk).collect(),
-                limit,
-            }
-        }
+        Op::Publish(publish) => publish_from_disk(publish),
         Op::Join(message) => TopicOp::join_at_oldest(message.group),
-        Op::JoinAt(disk::JoinAtPosition {
-            group,
-            position,
-            is_ephemeral,
-            skips_expired_by,
-        }) => {
-            let terms = CursorTerms {
-                is_ephemeral,
-                skips_expired_by: skips_expired_by.map(Timestamp::from_micros),
-            };
-            TopicOp::Join {
-                group,
-                position,
-                terms,
-            }
-        }
+        Op::JoinAt(join) => join_from_disk(join),
         Op::Leave(message) => TopicOp::Leave {
             group: message.group,
         },
@@ -313,37 +281,82 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             position,
             revision,
         },
-        Op::Register(disk::ConsumerGroup {
-            topic,
-            group,
-            since,
-            retention_ms,
-            node,
-            node_start,
-            gets_all_if_first,
-        }) => {
-            let ends_with = node.map(|node| NodeRun {
-                node: NodeId(node),
-                node_start,
-            });
-            let terms = GroupTerms {
-                retention: retention_ms.map(Duration::from_millis),
-                ends_with,
-                gets_all_if_first,
-            };
-            TopicOp::Register {
-                topic,
-                group,
-                since: since.map(Timestamp::from_micros),
-                terms,
-            }
-        }
+        Op::Register(registration) => register_from_disk(registration),
         Op::Unregister(disk::ConsumerGroup { topic, group, .. }) => {
             TopicOp::Unregister { topic, group }
         }
     };
 
     Ok(ActorOp::Topic { shard, op })
+}
+
+fn publish_from_disk(publish: disk::PublishEvents) -> TopicOp {
+    let disk::PublishEvents {
+        events,
+        max_events,
+        max_bytes,
+        drops_oldest,
+        is_admitted,
+    } = publish;
+
+    let overflow = overflow_from_disk(drops_oldest, is_admitted);
+    let limit = BacklogLimit {
+        events: max_events,
+        bytes: max_bytes,
+        overflow,
+    };
+    TopicOp::Publish {
+        events: events.into_iter().map(event_from_disk).collect(),
+        limit,
+    }
+}
+
+fn join_from_disk(join: disk::JoinAtPosition) -> TopicOp {
+    let disk::JoinAtPosition {
+        group,
+        position,
+        is_ephemeral,
+        skips_expired_by,
+    } = join;
+
+    let terms = CursorTerms {
+        is_ephemeral,
+        skips_expired_by: skips_expired_by.map(Timestamp::from_micros),
+    };
+    TopicOp::Join {
+        group,
+        position,
+        terms,
+    }
+}
+
+fn register_from_disk(registration: disk::ConsumerGroup) -> TopicOp {
+    let disk::ConsumerGroup {
+        topic,
+        group,
+        since,
+        retention_ms,
+        node,
+        node_start,
+        gets_all_if_first,
+    } = registration;
+
+    let ends_with = node.map(|node| NodeRun {
+        node: NodeId(node),
+        node_start,
+    });
+    let terms = GroupTerms {
+        retention: retention_ms.map(Duration::from_millis),
+        ends_with,
+        gets_all_if_first,
+    };
+
+    TopicOp::Register {
+        topic,
+        group,
+        since: since.map(Timestamp::from_micros),
+        terms,
+    }
 }
 
 fn overflow_from_disk(drops_oldest: bool, is_admitted: bool) -> BacklogOverflow {

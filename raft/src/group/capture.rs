@@ -87,7 +87,9 @@ impl Groups {
         let Some(replica) = replica else {
             return Ok(None);
         };
-        let (db, prefixes) = (self.inner.stores.state.clone(), replica.state.prefixes());
+
+        let db = self.inner.stores.state.clone();
+        let prefixes = replica.state.prefixes();
         let page = tokio::task::spawn_blocking(move || {
             // Reading through a view does not pollute the store's cache.
             let view = db.view()?;
@@ -160,11 +162,10 @@ async fn confirmed_mark(replica: &GroupReplica) -> Option<LeaderMark> {
 
 fn applied_mark(replica: &GroupReplica) -> Option<LeaderMark> {
     let AppliedState { last, lineage, .. } = replica.state.applied();
-    let (modulus, forked_at) = (lineage.modulus, lineage.forked_at);
     last.map(|last| LeaderMark {
         term: log_term(&last),
         index: last.index,
-        modulus,
-        forked_at,
+        modulus: lineage.modulus,
+        forked_at: lineage.forked_at,
     })
 }

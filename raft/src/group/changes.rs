@@ -109,12 +109,13 @@ impl GroupReplica {
                 "a leader cannot remove itself: transfer the leadership first".to_owned(),
             ));
         }
-        if self
+
+        let is_voter = self
             .membership_view()
             .voters
             .iter()
-            .any(|voters| voters.contains(&id.0))
-        {
+            .any(|voters| voters.contains(&id.0));
+        if is_voter {
             return Err(self.refusal(format!("replica {id} has a vote")));
         }
 
@@ -135,12 +136,12 @@ impl GroupReplica {
         }
 
         self.ensure_leader()?;
-        if !self
+        let is_voter = self
             .membership_view()
             .voters
             .iter()
-            .all(|voters| voters.contains(&to.0))
-        {
+            .all(|voters| voters.contains(&to.0));
+        if !is_voter {
             return Err(self.refusal(format!("replica {to} has no vote")));
         }
 

@@ -126,12 +126,12 @@ impl StateFlusher {
                 Err(error)
             }
         })?;
-        let share = self.policy.fair_share(
-            replicas
-                .iter()
-                .map(|replica| replica.log.measured_bytes())
-                .collect(),
-        );
+
+        let log_sizes = replicas
+            .iter()
+            .map(|replica| replica.log.measured_bytes())
+            .collect();
+        let share = self.policy.fair_share(log_sizes);
         for replica in &replicas {
             self.purge(replica, share).await;
         }

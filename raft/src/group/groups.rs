@@ -124,14 +124,7 @@ impl Groups {
             scan.await.map_err(|_| Error::Stopped)??
         };
         let records = holdings.held();
-        let db = {
-            let (stores, held) = (
-                stores.clone(),
-                records.keys().copied().collect::<BTreeSet<_>>(),
-            );
-            let compare = tokio::task::spawn_blocking(move || MarkedLog::open(&stores, &held));
-            Arc::new(compare.await.map_err(|_| Error::Stopped)??)
-        };
+        let db = open_marked_log(stores.clone(), records.keys().copied().collect()).await?;
 
         let publisher = Arc::<MetaPublisher>::default();
         publisher.load(meta_copy.index(), Arc::new(meta_state));
@@ -186,24 +179,7 @@ impl Groups {
                 bootstrap_lock: tokio::sync::Mutex::new(()),
             }),
         };
-        let failure = groups.inner.failure.clone();
-        groups.inner.tasks.lock().spawn(async move {
-            let error = flusher.run().await;
-            report_failure(&failure, format!("flush the state: {error}"));
-        });
-        let ring = groups.inner.stores.changes.clone();
-        groups
-            .inner
-            .tasks
-            .lock()
-            .spawn(async move { ring.free_after_leases().await });
-        let coalescer = HeartbeatCoalescer {
-            replicas: groups.inner.replicas.subscribe(),
-            changes: groups.changes(),
-            transport: groups.inner.transport.clone(),
-            interval: groups.inner.config.heartbeat,
-        };
-        groups.inner.tasks.lock().spawn(coalescer.run());
+        groups.spawn_background_tasks(flusher);
 
         let changes = groups.inner.stores.row_prefixes.changes();
         let open_all = async {
@@ -218,15 +194,40 @@ impl Groups {
             return Err(error);
         }
 
-        groups.inner.tasks.lock().spawn(children::open_on_change(
-            Arc::downgrade(&groups.inner),
-            changes.clone(),
-        ));
-        groups.inner.tasks.lock().spawn(shared_rows::run_sweeper(
-            groups.inner.stores.state.clone(),
-            changes,
-        ));
+        groups.spawn_split_tasks(changes);
         Ok(groups)
+    }
+
+    /// Starts the flusher, the cleanup of the change ring, and the heartbeat coalescer.
+    fn spawn_background_tasks(&self, flusher: Arc<StateFlusher>) {
+        let failure = self.inner.failure.clone();
+        self.inner.tasks.lock().spawn(async move {
+            let error = flusher.run().await;
+            report_failure(&failure, format!("flush the state: {error}"));
+        });
+
+        let ring = self.inner.stores.changes.clone();
+        self.inner
+            .tasks
+            .lock()
+            .spawn(async move { ring.free_after_leases().await });
+
+        let coalescer = HeartbeatCoalescer {
+            replicas: self.inner.replicas.subscribe(),
+            changes: self.changes(),
+            transport: self.inner.transport.clone(),
+            interval: self.inner.config.heartbeat,
+        };
+        self.inner.tasks.lock().spawn(coalescer.run());
+    }
+
+    /// Starts the tasks that open forks and sweep unused rows whenever the row prefixes change.
+    fn spawn_split_tasks(&self, changes: watch::Receiver<()>) {
+        let open_forks = children::open_on_change(Arc::downgrade(&self.inner), changes.clone());
+        self.inner.tasks.lock().spawn(open_forks);
+
+        let sweep_rows = shared_rows::run_sweeper(self.inner.stores.state.clone(), changes);
+        self.inner.tasks.lock().spawn(sweep_rows);
     }
 
     /// Whether this node has no cluster yet, or a crash has interrupted
@@ -468,10 +469,9 @@ impl Groups {
 
         let replicas = self.inner.replicas.send_replace(Vec::new());
         futures_util::future::join_all(replicas.iter().map(|replica| replica.shutdown())).await;
-        let (db, writer) = (
-            self.inner.stores.state.clone(),
-            self.inner.stores.log.writer.clone(),
-        );
+
+        let db = self.inner.stores.state.clone();
+        let writer = self.inner.stores.log.writer.clone();
         let log = self.inner.stores.log.db.clone();
         let close_stores = tokio::task::spawn_blocking(move || {
             writer.shutdown();
@@ -481,7 +481,10 @@ impl Groups {
         match close_stores.await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::error!(%error, "the state could not be flushed, so the next start replays the log")
+                tracing::error!(
+                    %error,
+                    "the state could not be flushed, so the next start replays the log"
+                )
             }
             Err(error) => tracing::error!(%error, "the task that closes the stores failed"),
         }
@@ -572,10 +575,10 @@ impl Groups {
     ///
     /// The first corruption found ([`Error::is_corruption`]), or a read that has failed.
     pub async fn verify(&self, bytes_per_second: u64) -> Result<(), Error> {
-        let (log, state) = (
-            self.inner.stores.log.db.clone(),
-            self.inner.stores.state.clone(),
-        );
+        let log = self.inner.stores.log.db.clone();
+        let state = self.inner.stores.state.clone();
+
+        // Dropping this future drops the `Arc`, which tells the blocking task to stop.
         let caller_alive = Arc::new(());
         let caller = Arc::downgrade(&caller_alive);
         let reading = tokio::task::spawn_blocking(move || {
@@ -733,4 +736,13 @@ impl Groups {
             leader: None,
         })
     }
+}
+
+/// Opens the log store, and compares the logs of the `held` groups with their marks.
+async fn open_marked_log(
+    stores: StorePair,
+    held: BTreeSet<GroupId>,
+) -> Result<Arc<MarkedLog>, StartError> {
+    let compare = tokio::task::spawn_blocking(move || MarkedLog::open(&stores, &held));
+    Ok(Arc::new(compare.await.map_err(|_| Error::Stopped)??))
 }

@@ -93,12 +93,11 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
         .collect();
     if !leftover_logs.is_empty() {
         // No writer of the log is running yet.
-        stores.log.commit(
-            &leftover_logs
-                .into_iter()
-                .map(|group| (group, LogWrite::RemoveGroup))
-                .collect::<Vec<_>>(),
-        )?;
+        let removals: Vec<_> = leftover_logs
+            .into_iter()
+            .map(|group| (group, LogWrite::RemoveGroup))
+            .collect();
+        stores.log.commit(&removals)?;
     }
 
     let copy_prefixes = [
@@ -247,10 +246,8 @@ async fn create(
     group: GroupId,
     replica: u64,
 ) -> Result<Arc<GroupReplica>, StartError> {
-    let (db, row_prefixes) = (
-        inner.stores.state.clone(),
-        inner.stores.row_prefixes.clone(),
-    );
+    let db = inner.stores.state.clone();
+    let row_prefixes = inner.stores.row_prefixes.clone();
     let create = tokio::task::spawn_blocking(move || {
         let prefixes = ReplicaPrefixes::single(row_prefixes.allocate()?);
         let record = ReplicaRecord {
@@ -336,10 +333,8 @@ async fn mark_dropped(
     held: Option<&Arc<GroupReplica>>,
     record: ReplicaRecord,
 ) -> Result<ReplicaRecord, StartError> {
-    let (db, state) = (
-        inner.stores.state.clone(),
-        held.map(|held| held.state.clone()),
-    );
+    let db = inner.stores.state.clone();
+    let state = held.map(|held| held.state.clone());
     let mut marked = ReplicaRecord {
         dropped: true,
         ..record

@@ -110,11 +110,8 @@ impl GroupsInner {
             leader: None,
         })?;
 
-        match replica
-            .propose(LogProposal::Meta(Arc::new(command)))
-            .await?
-            .response
-        {
+        let proposal = LogProposal::Meta(Arc::new(command));
+        match replica.propose(proposal).await?.response {
             ProposalResponse::Meta(response) => Ok(response),
             response @ (ProposalResponse::Blank
             | ProposalResponse::Partition(_)
@@ -131,7 +128,9 @@ impl GroupsInner {
         let Some(fed) = self.publisher.feed(update)? else {
             return Ok(self.publisher.position());
         };
-        let (db, index) = (&self.stores.state, fed.position.index);
+
+        let db = &self.stores.state;
+        let index = fed.position.index;
         match fed.dirty {
             Some(dirty) if copy.is_at(fed.before.index) => {
                 copy.write_changes(&**db, &fed.state, &dirty, index)?

@@ -99,11 +99,8 @@ impl PartitionReplica {
             return Err(not_ready);
         }
 
-        let proposed = replica
-            .propose(LogProposal::Partition(Arc::new(PartitionCommand::Claim(
-                claim,
-            ))))
-            .await?;
+        let proposal = LogProposal::Partition(Arc::new(PartitionCommand::Claim(claim)));
+        let proposed = replica.propose(proposal).await?;
         if replica.has_stopped_leading(proposed.term) {
             return Err(not_ready);
         }

@@ -42,7 +42,8 @@ impl ProposalGate {
 
     /// Holds back proposals for `cut`, for at most `limit`. See [`ProposalHolds::begin`].
     pub fn hold(&self, cut: u64, limit: Duration) -> bool {
-        let (mut holds, now) = (self.holds.lock(), Instant::now());
+        let mut holds = self.holds.lock();
+        let now = Instant::now();
         self.is_closed.store(true, Ordering::SeqCst);
         holds.begin(cut, now, now + limit.min(MAX_HOLD))
     }

@@ -100,11 +100,10 @@ impl HeartbeatCoalescer {
                     vote: group.vote,
                     last_log: group.last_log,
                 };
-                by_node
+                let (_, beats) = by_node
                     .entry(target.node)
-                    .or_insert((target.address, Vec::new()))
-                    .1
-                    .push(beat);
+                    .or_insert((target.address, Vec::new()));
+                beats.push(beat);
             }
         }
 
@@ -165,7 +164,9 @@ impl IdleGroup {
                 .is_leader()
                 .then(|| (server.vote, server.membership_config.clone()))?
         };
-        let (term, last_log) = (vote.leader_id.term, replica.log.last()?);
+
+        let term = vote.leader_id.term;
+        let last_log = replica.log.last()?;
         let has_grown = replica.growth.lock().expected_index(term) != Some(last_log.index);
         // A proposal may wait for a Raft core that is stuck. Then the followers must notice that
         // their leader is unresponsive.

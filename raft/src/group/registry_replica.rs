@@ -38,10 +38,8 @@ impl Groups {
             .inner
             .replica(GROUP)
             .filter(|replica| !replica.state.is_witness())?;
-        let (feed, db) = (
-            self.inner.registry_feed.clone(),
-            self.inner.stores.state.clone(),
-        );
+        let feed = self.inner.registry_feed.clone();
+        let db = self.inner.stores.state.clone();
         Some(RegistryReplica { replica, feed, db })
     }
 

@@ -291,7 +291,10 @@ impl GroupReplica {
             && last < lost
             && !self.has_logged_refusal.swap(true, Ordering::AcqRel)
         {
-            tracing::warn!(group = %self.group, "this node refuses its vote to a node that lacks the lost entries");
+            tracing::warn!(
+                group = %self.group,
+                "this node refuses its vote to a node that lacks the lost entries"
+            );
         }
     }
 
@@ -426,8 +429,7 @@ impl GroupReplica {
             .call_core(effective)
             .await
             .map_err(|reason| self.start_error(reason))?;
-        if !matches!(effective.get_joint_config().as_slice(), [voters] if is_only(voters, self.state.replica))
-        {
+        if !has_sole_voter(effective.get_joint_config(), self.state.replica) {
             return Ok(());
         }
 
@@ -618,7 +620,8 @@ impl GroupReplica {
                         .any(|voter| voter == replica);
                 let leads = server.state.is_leader();
                 let sends_heartbeats = leads && server.membership_config.nodes().count() > 1;
-                let is_only_voter = matches!(server.membership_config.get_joint_config().as_slice(), [all] if is_only(all, replica));
+                let is_only_voter =
+                    has_sole_voter(server.membership_config.get_joint_config(), replica);
                 (leads, sends_heartbeats, is_voter && !leads, is_only_voter)
             };
 
@@ -667,10 +670,8 @@ impl GroupReplica {
     async fn heartbeat_loop(&self) -> Infallible {
         let mut is_woken = false;
         loop {
-            let (term, last) = (
-                self.vote().leader_id.term,
-                self.log.last().map_or(0, |last| last.index),
-            );
+            let term = self.vote().leader_id.term;
+            let last = self.log.last().map_or(0, |last| last.index);
             self.growth
                 .lock()
                 .record(term, last, tokio::time::Instant::now());
@@ -764,7 +765,11 @@ impl GroupReplica {
         self.leading.send_replace(false);
 
         if let Err(error) = self.log.persist_committed().await {
-            tracing::warn!(group = %self.group, %error, "could not save up to where the log is committed");
+            tracing::warn!(
+                group = %self.group,
+                %error,
+                "could not save up to where the log is committed"
+            );
         }
     }
 }
@@ -818,9 +823,14 @@ fn is_only(voters: &std::collections::BTreeSet<u64>, replica: u64) -> bool {
     voters.len() == 1 && voters.contains(&replica)
 }
 
+/// Whether `voter_sets` is not a joint configuration and has `replica` as its only voter.
+fn has_sole_voter(voter_sets: &[std::collections::BTreeSet<u64>], replica: u64) -> bool {
+    matches!(voter_sets, [voters] if is_only(voters, replica))
+}
+
 /// Whether `replica` is a quorum by itself, by the effective membership.
 pub fn is_sole_voter(metrics: &openraft::RaftMetrics<TypeConfig>, replica: u64) -> bool {
-    matches!(metrics.membership_config.get_joint_config().as_slice(), [voters] if is_only(voters, replica))
+    has_sole_voter(metrics.membership_config.get_joint_config(), replica)
 }
 
 fn stopped_error(error: &Fatal<TypeConfig>) -> ProposeError {

@@ -95,37 +95,8 @@ async fn handle_request(
                 handle_append(replica, request, acknowledged).await?,
             ))
         }
-        ReplicaRequest::Vote(request) => {
-            if !request.leadership_transfer {
-                check_vote(replica, &request)?;
-            }
-            let (term, is_transfer) = (request.vote.leader_id.term, request.leadership_transfer);
-            if !replica
-                .promise
-                .lock()
-                .admits_vote(term, is_transfer, Instant::now())
-            {
-                return Ok(not_granted(replica));
-            }
-            Ok(ReplicaResponse::Voted(
-                replica
-                    .call_core(raft.vote(request))
-                    .await
-                    .map_err(ReceiveError::Stopped)?,
-            ))
-        }
-        ReplicaRequest::PreVote(request) => {
-            check_vote(replica, &request)?;
-            if replica.promise.lock().holds(Instant::now()) {
-                return Ok(not_granted(replica));
-            }
-            Ok(ReplicaResponse::Voted(
-                replica
-                    .call_core(raft.pre_vote(request))
-                    .await
-                    .map_err(ReceiveError::Stopped)?,
-            ))
-        }
+        ReplicaRequest::Vote(request) => handle_vote(replica, request).await,
+        ReplicaRequest::PreVote(request) => handle_pre_vote(replica, request).await,
         ReplicaRequest::TransferLeader(request) => {
             if *request.from_leader() == replica.vote() {
                 replica.promise.lock().release();
@@ -165,6 +136,46 @@ async fn handle_request(
             replica.incoming.end(transfer, chunks, replica).await?,
         )),
     }
+}
+
+/// Passes a vote request to Raft, unless a lease or lost entries forbid the vote.
+async fn handle_vote(
+    replica: &GroupReplica,
+    request: VoteRequest<TypeConfig>,
+) -> Result<ReplicaResponse, ReceiveError> {
+    if !request.leadership_transfer {
+        check_vote(replica, &request)?;
+    }
+
+    let term = request.vote.leader_id.term;
+    let is_transfer = request.leadership_transfer;
+    if !replica
+        .promise
+        .lock()
+        .admits_vote(term, is_transfer, Instant::now())
+    {
+        return Ok(not_granted(replica));
+    }
+
+    let response = replica.call_core(replica.raft.vote(request)).await;
+    Ok(ReplicaResponse::Voted(
+        response.map_err(ReceiveError::Stopped)?,
+    ))
+}
+
+async fn handle_pre_vote(
+    replica: &GroupReplica,
+    request: VoteRequest<TypeConfig>,
+) -> Result<ReplicaResponse, ReceiveError> {
+    check_vote(replica, &request)?;
+    if replica.promise.lock().holds(Instant::now()) {
+        return Ok(not_granted(replica));
+    }
+
+    let response = replica.call_core(replica.raft.pre_vote(request)).await;
+    Ok(ReplicaResponse::Voted(
+        response.map_err(ReceiveError::Stopped)?,
+    ))
 }
 
 async fn handle_append(

@@ -208,10 +208,11 @@ impl IncomingSnapshot {
             Ok(Ok(staged)) => staged,
             failure => return Err(self.staging_error(failure)),
         };
-        if let Some(split) = staged
+
+        let last_split = staged
             .last_split()
-            .map_err(|error| ReceiveError::Malformed(error.to_string()))?
-        {
+            .map_err(|error| ReceiveError::Malformed(error.to_string()))?;
+        if let Some(split) = last_split {
             apply_split_first(replica, transfer.vote, split).await?;
         }
 

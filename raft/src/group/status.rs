@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::replica::{GroupReplica, is_sole_voter};
 use crate::network::transfers::{TransferKey, TransferProgress};
-use crate::type_config::log_term;
+use crate::type_config::{TypeConfig, log_term};
 
 /// The role of a replica in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,11 +137,6 @@ impl GroupReplica {
 
         let leads = metrics.state.is_leader();
         let is_peer = |replica: &u64| *replica != self.state.replica;
-        let matched = metrics
-            .replication
-            .iter()
-            .flatten()
-            .filter(|(replica, _)| is_peer(replica));
         let acks = metrics
             .heartbeat
             .iter()
@@ -180,12 +175,7 @@ impl GroupReplica {
             restricted,
             modulus: self.state.range().map(|range| range.modulus),
             replica: ReplicaId(self.state.replica),
-            role: match metrics.state {
-                ServerState::Leader => ReplicaRole::Leader,
-                ServerState::Candidate => ReplicaRole::Candidate,
-                ServerState::Follower => ReplicaRole::Follower,
-                ServerState::Learner | ServerState::Shutdown => ReplicaRole::Learner,
-            },
+            role: replica_role(metrics.state),
             term: metrics.current_term,
             leader,
             voters: membership
@@ -199,9 +189,7 @@ impl GroupReplica {
             last_log: last.as_ref().map_or(0, |last| last.index),
             last_term: last.as_ref().map_or(0, log_term),
             applied: applied.map_or(0, |id| id.index),
-            matched: matched
-                .map(|(replica, matched)| (ReplicaId(*replica), matched.map_or(0, |id| id.index)))
-                .collect(),
+            matched: self.matched_indexes(&metrics),
             since_last_ack: acks
                 .filter_map(|(replica, at)| {
                     at.as_ref()
@@ -219,5 +207,28 @@ impl GroupReplica {
             transferring: leads && self.has_stopped_leading(metrics.current_term),
             members,
         }
+    }
+
+    /// Returns the last log index that the leader knows each other replica to have.
+    fn matched_indexes(
+        &self,
+        metrics: &openraft::RaftMetrics<TypeConfig>,
+    ) -> BTreeMap<ReplicaId, u64> {
+        metrics
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(replica, _)| **replica != self.state.replica)
+            .map(|(replica, matched)| (ReplicaId(*replica), matched.map_or(0, |id| id.index)))
+            .collect()
+    }
+}
+
+fn replica_role(state: ServerState) -> ReplicaRole {
+    match state {
+        ServerState::Leader => ReplicaRole::Leader,
+        ServerState::Candidate => ReplicaRole::Candidate,
+        ServerState::Follower => ReplicaRole::Follower,
+        ServerState::Learner | ServerState::Shutdown => ReplicaRole::Learner,
     }
 }

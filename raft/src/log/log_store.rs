@@ -325,7 +325,8 @@ impl LogStore {
         range: Range<u64>,
         max_bytes: usize,
     ) -> Result<Vec<RaftEntry>, Error> {
-        let (db, group) = (self.shared.db.clone(), self.group);
+        let db = self.shared.db.clone();
+        let group = self.group;
         let read = tokio::task::spawn_blocking(move || {
             let stored = db.entries(group, range, max_bytes)?;
             stored.iter().map(decode).collect::<Result<Vec<_>, _>>()

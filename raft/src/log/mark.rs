@@ -126,7 +126,8 @@ impl MarkedEnd {
 
 /// Whether no log can have both `other` and `committed`. Terms never fall along a log.
 pub fn contradicts(other: LogId, committed: LogId) -> bool {
-    let (term, committed_term) = (log_term(&other), log_term(&committed));
+    let term = log_term(&other);
+    let committed_term = log_term(&committed);
     (other.index <= committed.index && term > committed_term)
         || (other.index >= committed.index && term < committed_term)
 }
@@ -146,8 +147,9 @@ impl LogMark {
     /// Encodes the mark. Returns `None` if there is nothing to store.
     pub fn to_words(self) -> Option<MarkWords> {
         let parts = |id: Option<LogId>| id.map_or((0, 0), |id| (log_term(&id), id.index));
-        let (last, committed) = (parts(self.last), parts(self.committed));
-        let vote = self.vote.map_or((0, 0), |vote| {
+        let (last_term, last_index) = parts(self.last);
+        let (committed_term, committed_index) = parts(self.committed);
+        let (term, voted_for) = self.vote.map_or((0, 0), |vote| {
             (vote.leader_id.term, vote.leader_id.voted_for)
         });
 
@@ -160,12 +162,12 @@ impl LogMark {
 
         (flags != 0).then_some([
             head,
-            last.0,
-            last.1,
-            committed.0,
-            committed.1,
-            vote.0,
-            vote.1,
+            last_term,
+            last_index,
+            committed_term,
+            committed_index,
+            term,
+            voted_for,
         ])
     }
 

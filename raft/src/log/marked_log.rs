@@ -44,9 +44,12 @@ impl MarkedLog {
     /// Compares the logs of the `held` groups with their marks, and restores any vote that a log
     /// has lost. Blocks. No writer of the log may run yet.
     pub fn open(stores: &StorePair, held: &BTreeSet<GroupId>) -> Result<Self, Error> {
-        let (log, marks) = (stores.log.clone(), stores.marks.clone());
+        let log = stores.log.clone();
+        let marks = stores.marks.clone();
         let stored = marks.read_marks()?;
-        let (mut groups, mut votes) = (BTreeMap::new(), Vec::new());
+
+        let mut groups = BTreeMap::new();
+        let mut votes = Vec::new();
         for &group in held {
             let last = log
                 .last(group)?
@@ -80,13 +83,13 @@ impl MarkedLog {
         if !votes.is_empty() {
             log.commit(&votes)?;
         }
-        let (committed, dropped) = (Mutex::default(), Mutex::default());
+
         let marked = Self {
             log,
             marks,
             groups: Mutex::new(groups.clone()),
-            committed,
-            dropped,
+            committed: Mutex::default(),
+            dropped: Mutex::default(),
             truncated: Mutex::default(),
         };
 

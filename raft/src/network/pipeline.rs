@@ -179,14 +179,17 @@ impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c,
             let in_flight = self.sent.back().map(|sent| sent.last);
             let has_capacity = in_flight.is_none()
                 || (self.progress.window.is_open() && !self.progress.has_failed);
+            let can_send = self.accepts_appends && has_capacity;
             let not_before = in_flight.and(self.spaced_until).max(self.throttled_until);
 
             tokio::select! {
                 biased;
-                Some(response) = self.responses.next() => if let Some(outcome) = self.on_response(response) {
-                    return Some(outcome);
-                },
-                append = self.source.next(not_before, in_flight), if self.accepts_appends && has_capacity => match append {
+                Some(response) = self.responses.next() => {
+                    if let Some(outcome) = self.on_response(response) {
+                        return Some(outcome);
+                    }
+                }
+                append = self.source.next(not_before, in_flight), if can_send => match append {
                     Some(append) => self.send(append),
                     None => self.accepts_appends = false,
                 },

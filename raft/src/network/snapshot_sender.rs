@@ -126,12 +126,14 @@ impl<'l> SnapshotSender<'l> {
             tokio::select! {
                 biased;
                 Some(response) = in_flight.next() => self.on_response(response, &mut window)?,
-                chunk = chunks.next(), if window.is_open() && !chunks.is_terminated() => if let Some(chunk) = chunk {
-                    let chunk: Bytes = chunk?;
-                    window.on_sent(chunk.len());
-                    in_flight.push_back(self.send_chunk(sequence, chunk, window.bytes()));
-                    sequence += 1;
-                },
+                chunk = chunks.next(), if window.is_open() && !chunks.is_terminated() => {
+                    if let Some(chunk) = chunk {
+                        let chunk: Bytes = chunk?;
+                        window.on_sent(chunk.len());
+                        in_flight.push_back(self.send_chunk(sequence, chunk, window.bytes()));
+                        sequence += 1;
+                    }
+                }
                 else => return Ok(sequence),
             }
         }
@@ -235,7 +237,12 @@ impl<'l> SnapshotSender<'l> {
     }
 
     fn to_snapshot_error(&self, error: TransportError) -> SnapshotError {
-        tracing::debug!(group = %self.link.network.group, node = %self.link.member.node, %error, "a snapshot has failed");
+        tracing::debug!(
+            group = %self.link.network.group,
+            node = %self.link.member.node,
+            %error,
+            "a snapshot has failed"
+        );
         self.link
             .to_rpc_error(RPCTypes::InstallSnapshot, STEP_TIMEOUT, error)
             .into()
@@ -248,7 +255,10 @@ impl<'l> SnapshotSender<'l> {
             None => tracing::info!(%group, %node, bytes, "this node sends a snapshot"),
             // A node with a full disk refuses several snapshots in a second.
             Some((restarts, cause)) if restarts.is_power_of_two() => {
-                tracing::warn!(%group, %node, bytes, restarts, ?cause, "a transfer starts again with another snapshot");
+                tracing::warn!(
+                    %group, %node, bytes, restarts, ?cause,
+                    "a transfer starts again with another snapshot"
+                );
             }
             Some(_) => {}
         }

@@ -135,11 +135,9 @@ impl StateTransfers {
     ) -> Option<(u32, RestartCause)> {
         self.update(key, now, |transfer| {
             transfer.stage = Some(StageProgress::new(TransferStage::Snapshot, 0, bytes, now));
-            if let Some(cause) = transfer
-                .next_cause
-                .replace(RestartCause::Interrupted)
-                .or(replaced)
-            {
+
+            let previous_cause = transfer.next_cause.replace(RestartCause::Interrupted);
+            if let Some(cause) = previous_cause.or(replaced) {
                 let before = transfer.restarts.map_or(0, |(count, _)| count);
                 transfer.restarts = Some((before.saturating_add(1), cause));
             }

@@ -30,13 +30,18 @@ pub async fn make_only_voter(
     state: Arc<GroupState>,
     member: ReplicaMember,
 ) -> Result<(), StartError> {
-    let (group, replica) = (state.group, state.replica);
+    let group = state.group;
+    let replica = state.replica;
     let start_error = |why: String| StartError::Raft { group, why };
     let applied = state.applied().last;
 
     let mut log = LogStore::open(shared.clone(), state)?;
     if let Some(lost) = log.lost_end() {
-        tracing::warn!(%group, had = lost.index, "the log has lost its end: the group continues without those entries");
+        tracing::warn!(
+            %group,
+            had = lost.index,
+            "the log has lost its end: the group continues without those entries"
+        );
         log.record_truncated();
     }
 
@@ -89,6 +94,12 @@ pub async fn make_only_voter(
         .writer
         .write(group, LogWrite::Append { entries })
         .await?;
-    tracing::warn!(%group, replica = %ReplicaId(replica), index = id.index, "the replica is now the only member of its group");
+
+    tracing::warn!(
+        %group,
+        replica = %ReplicaId(replica),
+        index = id.index,
+        "the replica is now the only member of its group"
+    );
     Ok(())
 }

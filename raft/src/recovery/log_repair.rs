@@ -24,7 +24,8 @@ use crate::type_config::{LogId, Vote, log_term};
 /// Writes the vote that the replica must have given, as its state shows. Does nothing if the log
 /// has lost nothing.
 pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError> {
-    let (group, applied) = (state.group, state.applied());
+    let group = state.group;
+    let applied = state.applied();
     let start_error = |error: std::io::Error| StartError::Raft {
         group,
         why: error.to_string(),
@@ -51,7 +52,10 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
              state are lost"
         );
     } else if is_behind_state {
-        tracing::warn!(%group, "a log ends before its stored state. The replica gets later entries from its leader");
+        tracing::warn!(
+            %group,
+            "a log ends before its stored state. The replica gets later entries from its leader"
+        );
     }
 
     let term = last.max(applied.last).as_ref().map_or(0, log_term);

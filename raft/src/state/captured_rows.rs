@@ -98,7 +98,9 @@ pub fn scan_page(
     cursor: &[u8],
 ) -> Result<BackupRows, Error> {
     let (first_table, start_key) = cursor.split_first().unwrap_or((&0, cursor));
-    let (mut rows, mut bytes) = (Vec::<CapturedWrite>::new(), 0);
+    let mut rows = Vec::<CapturedWrite>::new();
+    let mut bytes = 0;
+
     for (position, (table, kind)) in (0_u8..).zip(SCANNED_TABLES).skip(usize::from(*first_table)) {
         let mut range = match table {
             StateTable::Reminder => keyspace::reminders_range(row_prefix),
@@ -111,14 +113,10 @@ pub fn scan_page(
 
         view.visit(table, range, &mut |key, value| {
             bytes += key.len() + value.len() + ROW_OVERHEAD;
-            let (key, value) = (
-                Bytes::copy_from_slice(key),
-                Some(Bytes::copy_from_slice(value)),
-            );
             rows.push(CapturedWrite {
                 kind: kind.into(),
-                key,
-                value,
+                key: Bytes::copy_from_slice(key),
+                value: Some(Bytes::copy_from_slice(value)),
             });
             bytes < CAPTURE_PAGE_BYTES
         })?;

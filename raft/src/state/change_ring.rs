@@ -243,7 +243,9 @@ impl ChangeBuffer {
         let first = range
             .commands
             .partition_point(|command| command.index <= after);
-        let (mut page, mut bytes) = (Vec::new(), 0);
+
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for command in range
             .commands
             .range(first..)

@@ -122,7 +122,11 @@ impl GroupState {
     /// serves the state keys that no skipped entry changes.
     pub fn become_witness(&self, error: &Error) {
         self.is_witness.store(true, Ordering::Release);
-        tracing::error!(group = %self.group, damage = %error, "this copy applies no more writes; it still votes and keeps the log");
+        tracing::error!(
+            group = %self.group,
+            damage = %error,
+            "this copy applies no more writes; it still votes and keeps the log"
+        );
     }
 
     pub fn is_witness(&self) -> bool {
@@ -138,7 +142,8 @@ impl GroupState {
 
     /// Returns the error for a start that openraft has aborted for this reason.
     pub fn start_error(&self, why: impl Display) -> StartError {
-        let (group, why) = (self.group, why.to_string());
+        let group = self.group;
+        let why = why.to_string();
         match self.found_corruption.load(Ordering::Acquire) {
             true => StartError::Corrupt { group, why },
             false => StartError::Raft { group, why },

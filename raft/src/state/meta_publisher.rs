@@ -142,12 +142,13 @@ impl MetaPublisher {
 
     /// Publishes a whole state at log `index`, unless this node is already that far.
     pub fn load(&self, index: u64, state: Arc<MetaState>) {
-        let mut current = self.current.lock();
-        if (MetaLogPosition {
+        let loaded_position = MetaLogPosition {
             recovery_generation: state.recovery_generation,
             index,
-        }) > current.position()
-        {
+        };
+
+        let mut current = self.current.lock();
+        if loaded_position > current.position() {
             current.reset(index, state);
             self.publish(&current);
         }
@@ -220,15 +221,17 @@ impl MetaPublisher {
             }
             MetaUpdate::Snapshot { index, rows } => {
                 let state = MetaState::load(rows);
-                let (given, seen) = (state.recovery_generation, before.recovery_generation);
+                let given = state.recovery_generation;
+                let seen = before.recovery_generation;
                 if given < seen {
                     return Err(FeedError::Generation { given, seen });
                 }
-                if (MetaLogPosition {
+
+                let snapshot_position = MetaLogPosition {
                     recovery_generation: given,
                     index,
-                }) <= before
-                {
+                };
+                if snapshot_position <= before {
                     return Ok(None);
                 }
 

@@ -97,7 +97,9 @@ impl PartitionTables<'_> {
     fn last_write_keys(&self, actor: &ActorKey) -> impl Iterator<Item = Bytes> + use<> {
         let newest = self.index / WRITE_GENERATION;
         let generations = [Some(newest), newest.checked_sub(1)];
-        let (row_prefix, actor) = (self.prefixes.system, actor.clone());
+        let row_prefix = self.prefixes.system;
+        let actor = actor.clone();
+
         generations
             .into_iter()
             .flatten()

@@ -78,14 +78,18 @@ pub fn visit_actors(
     loop {
         // The current actor: where its rows end, whether it is wanted, and how many of its rows
         // were skipped if not.
-        let (mut actor_end, mut is_included, mut skipped) = (Bytes::new(), false, 0);
+        let mut actor_end = Bytes::new();
+        let mut is_included = false;
+        let mut skipped = 0;
         let mut parse_error = None;
 
         view.visit(table, rows.clone(), &mut |key, value| {
             if *key >= *actor_end {
                 match keyspace::parse_actor_rows(table, key) {
                     Ok((actor, actor_rows)) => {
-                        (actor_end, is_included, skipped) = (actor_rows.end, is_wanted(&actor), 0)
+                        actor_end = actor_rows.end;
+                        is_included = is_wanted(&actor);
+                        skipped = 0;
                     }
                     Err(error) => {
                         parse_error = Some(error);

@@ -531,7 +531,9 @@ impl PartitionReader {
     ) -> Result<Vec<ActorRow>, Error> {
         let clock = now.max(self.live.clock());
         let mut seek = ActorSeek::new(Box::new(self.view()?), self.state.row_prefix(), query);
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while rows.len() < query.limit.min(MAX_SCAN) && bytes < SCAN_BYTES {
             let Some(actor) = seek.next()? else { break };
             let row = seek.describe(actor, query.keys_per_actor, clock)?;
@@ -575,7 +577,9 @@ impl PartitionReader {
         mut accept: impl FnMut(&KeyValue) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         let limit = limit.min(MAX_SCAN);
-        let (mut accepted, mut bytes) = (0, 0);
+        let mut accepted = 0;
+        let mut bytes = 0;
+
         while accepted < limit && bytes < SCAN_BYTES {
             let step = self.read_step(table, range.clone())?;
             let Some((last, _)) = step.last() else { break };
@@ -593,7 +597,8 @@ impl PartitionReader {
 
     /// Reads the first rows of `range`: [`SCAN_STEP`] of them, or as many as reach [`SCAN_BYTES`].
     fn read_step(&self, table: StateTable, range: Range<Bytes>) -> Result<Vec<KeyValue>, Error> {
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
         RangeView::new(self.checked_db()?, self.range()).visit(
             table,
             range,

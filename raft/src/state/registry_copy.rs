@@ -154,23 +154,14 @@ impl RegistryCopy {
     }
 }
 
-fn encode_row(
-    row_prefix: u64,
-    RegistryRow {
-        key,
-        revision,
-        value,
-    }: RegistryRow,
-) -> KeyValue {
-    (
-        keyspace::registry_row(row_prefix, &key),
-        StoredValue {
-            expires_at: None,
-            revision,
-            value,
-        }
-        .encode(),
-    )
+fn encode_row(row_prefix: u64, row: RegistryRow) -> KeyValue {
+    let key = keyspace::registry_row(row_prefix, &row.key);
+    let stored = StoredValue {
+        expires_at: None,
+        revision: row.revision,
+        value: row.value,
+    };
+    (key, stored.encode())
 }
 
 /// Reads the prefix of the copy's rows, if there is a copy.

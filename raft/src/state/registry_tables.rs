@@ -146,7 +146,9 @@ pub fn copy_rows(
     if let Some(end) = end {
         range.end = keyspace::registry_row(row_prefix, end);
     }
-    let (mut pairs, mut bytes) = (Vec::new(), 0);
+
+    let mut pairs = Vec::new();
+    let mut bytes = 0;
     // Reading through a view does not pollute the store's cache. Each node has these rows in memory
     // already.
     db.view()?

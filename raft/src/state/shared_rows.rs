@@ -188,13 +188,10 @@ impl PrefixSweep {
     fn first(db: &dyn StateDb) -> Result<Option<Self>, Error> {
         let view = db.view()?;
         let mut marks = view.keys(StateTable::System, keyspace::sweeps_range(), usize::MAX)?;
-        let Some(row_prefix) = marks
-            .first()
-            .map(|mark| keyspace::parse_sweep(mark))
-            .transpose()?
-        else {
+        let Some(first_mark) = marks.first() else {
             return Ok(None);
         };
+        let row_prefix = keyspace::parse_sweep(first_mark)?;
         marks.retain(|mark| keyspace::parse_sweep(mark).is_ok_and(|marked| marked == row_prefix));
 
         let mut used_ranges = Vec::new();
@@ -231,7 +228,8 @@ impl PrefixSweep {
                 .iter()
                 .any(|range| range.is_none_or(|range| range.contains(actor)))
         };
-        let (mut bytes, mut resume_key) = (0, None);
+        let mut bytes = 0;
+        let mut resume_key = None;
         visit_actors(
             &*db.view()?,
             table,

@@ -117,7 +117,10 @@ impl Drop for StagedRows {
         if !self.switched
             && let Err(error) = clear(&*self.db, self.row_prefix)
         {
-            tracing::warn!(%error, "could not delete the rows of an unused snapshot; the next start deletes them");
+            tracing::warn!(
+                %error,
+                "could not delete the rows of an unused snapshot; the next start deletes them"
+            );
         }
     }
 }
@@ -141,7 +144,8 @@ pub fn stage(
 
     staged.applied = AppliedState::read(&*staged.db, row_prefix)?;
     if staged.applied.last != expected {
-        let (found, expected) = (staged.applied.index(), expected.map(|id| id.index));
+        let found = staged.applied.index();
+        let expected = expected.map(|id| id.index);
         return Err(corrupt(
             "snapshot",
             format!("its rows are of log index {found:?} instead of {expected:?}"),
@@ -227,7 +231,8 @@ impl RowChunks {
     /// Reads the next rows of the first table that has any.
     fn read_rows(&mut self) -> Result<Option<(StateTable, Vec<KeyValue>)>, Error> {
         while let Some((table, range)) = self.unread.front_mut() {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
             self.view.visit(*table, range.clone(), &mut |key, value| {
                 bytes += key.len() + value.len();
                 rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
@@ -283,7 +288,8 @@ impl Iterator for RowChunks {
 /// on disk before this returns, and the former rows are deleted last. The caller then reads the
 /// header of the new rows.
 pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> {
-    let (db, row_prefix) = (staged.db.clone(), staged.row_prefix);
+    let db = staged.db.clone();
+    let row_prefix = staged.row_prefix;
     let old_prefixes = state.prefixes();
     let record = ReplicaRecord {
         replica: state.replica,
@@ -409,12 +415,8 @@ impl<C: Iterator<Item = Result<Bytes, Error>>> ReceivedRows<C> {
     /// Checks that the keys within the current chunk ascend. The store checks the order between
     /// chunks.
     fn check_order(&self) -> Result<(), Error> {
-        if self
-            .pending
-            .iter()
-            .zip(self.pending.iter().skip(1))
-            .all(|((first, _), (second, _))| first < second)
-        {
+        let mut adjacent_rows = self.pending.iter().zip(self.pending.iter().skip(1));
+        if adjacent_rows.all(|((first, _), (second, _))| first < second) {
             Ok(())
         } else {
             Err(corrupt("snapshot", "its rows are out of order"))

@@ -218,10 +218,8 @@ impl StateStore {
         applied: &mut AppliedState,
         responses: &mut BatchResponses,
     ) -> io::Result<()> {
-        if self
-            .catch_corruption(|store| store.store(rows, applied, responses))?
-            .is_none()
-        {
+        let stored = self.catch_corruption(|store| store.store(rows, applied, responses))?;
+        if stored.is_none() {
             self.state.skipped.lock().add_all();
         }
         Ok(())
@@ -369,11 +367,9 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         meta: &SnapshotMeta,
         snapshot: SnapshotChunks,
     ) -> Result<(), io::Error> {
-        let (db, row_prefixes, state) = (
-            self.db.clone(),
-            self.row_prefixes.clone(),
-            self.state.clone(),
-        );
+        let db = self.db.clone();
+        let row_prefixes = self.row_prefixes.clone();
+        let state = self.state.clone();
         let expected = meta.last_log_id;
         let install = tokio::task::spawn_blocking(move || {
             let staged = match snapshot {

@@ -123,10 +123,8 @@ impl WriteBatch {
     ///
     /// The store cannot be read.
     pub fn delete_range(&mut self, table: StateTable, range: Range<Bytes>) -> Result<(), Error> {
-        if let Some(captured) = self
-            .captured
-            .as_mut()
-            .filter(|_| table == StateTable::State)
+        if table == StateTable::State
+            && let Some(captured) = &mut self.captured
         {
             let kind = CapturedKind::AllValues.into();
             captured.push(CapturedWrite {
@@ -146,7 +144,8 @@ impl WriteBatch {
     /// The store cannot be read.
     pub fn delete_values(&mut self, range: Range<Bytes>) -> Result<(), Error> {
         let has_rows = self.clear(StateTable::State, range.clone(), MAX_SINGLE_SHARD_DELETES)?;
-        if let Some(captured) = self.captured.as_mut().filter(|_| has_rows) {
+
+        if has_rows && let Some(captured) = &mut self.captured {
             let kind = CapturedKind::ValueRange.into();
             captured.push(CapturedWrite {
                 kind,

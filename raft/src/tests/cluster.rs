@@ -50,8 +50,8 @@ pub fn cluster_config(node: NodeId) -> GroupsConfig {
 pub async fn eventually<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        if let Some(poll) = poll() {
-            return poll;
+        if let Some(value) = poll() {
+            return value;
         }
         assert!(
             tokio::time::Instant::now() < deadline,

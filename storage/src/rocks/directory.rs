@@ -147,17 +147,10 @@ impl LockedDirectory {
                 WHAT,
                 format!("{} has an outdated format", self.display()),
             )),
-            Ok(found)
-                if OUTDATED_FORMATS
-                    .into_iter()
-                    .chain([FORMAT])
-                    .any(|known| (found ^ known).count_ones() == 1) =>
-            {
-                Err(Error::corrupt(
-                    WHAT,
-                    format!("{}/{FORMAT_FILE} is damaged", self.display()),
-                ))
-            }
+            Ok(found) if is_bit_flip(found) => Err(Error::corrupt(
+                WHAT,
+                format!("{}/{FORMAT_FILE} is damaged", self.display()),
+            )),
             Err(_) => Err(Error::corrupt(
                 WHAT,
                 format!("{}/{FORMAT_FILE} holds no format number", self.display()),
@@ -199,6 +192,14 @@ impl LockedDirectory {
     fn display(&self) -> std::path::Display<'_> {
         self.path.display()
     }
+}
+
+/// Whether a format number differs from a known one in exactly one bit.
+fn is_bit_flip(found: u32) -> bool {
+    OUTDATED_FORMATS
+        .into_iter()
+        .chain([FORMAT])
+        .any(|known| (found ^ known).count_ones() == 1)
 }
 
 /// Creates the directory and its missing parents durably, and returns the full path.

@@ -71,7 +71,11 @@ pub fn open(directory: &Path) -> Result<Arc<dyn MarkDb>, Error> {
         }
 
         if *slot != [0; SLOT_BYTES] {
-            tracing::warn!(file = %path.display(), at = index * SLOT_BYTES, "a mark of the log is damaged and is made again");
+            tracing::warn!(
+                file = %path.display(),
+                at = index * SLOT_BYTES,
+                "a mark of the log is damaged and is made again"
+            );
         }
         content.free_slots.push(index);
         content.slots.push([0; SLOT_BYTES]);

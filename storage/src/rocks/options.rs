@@ -151,12 +151,10 @@ pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDe
 pub fn state_jobs(background_jobs: u8, disk: DiskPlan) -> (u8, u8) {
     let flushes = (background_jobs / 4).max(1);
     let max_compactions = u8::try_from(disk.max_compactions()).unwrap_or(u8::MAX);
-    (
-        flushes,
-        background_jobs
-            .saturating_sub(flushes)
-            .clamp(1, max_compactions),
-    )
+    let compactions = background_jobs
+        .saturating_sub(flushes)
+        .clamp(1, max_compactions);
+    (flushes, compactions)
 }
 
 pub fn state_db(

@@ -58,8 +58,9 @@ impl DeletedRanges {
         }
 
         let merged = ranges.entry(name).or_insert_with(|| range.clone());
-        *merged = merged.start.clone().min(range.start.clone())
-            ..merged.end.clone().max(range.end.clone());
+        let start = merged.start.clone().min(range.start.clone());
+        let end = merged.end.clone().max(range.end.clone());
+        *merged = start..end;
     }
 
     /// Compacts the recorded ranges if that is worth it. It blocks until the files are replaced.
@@ -76,11 +77,11 @@ impl DeletedRanges {
             .lock()
             .retain(|name, range| recorded.get(name) != Some(&*range));
 
-        for (range, _) in recorded
+        let large_ranges = recorded
             .values()
             .zip(sizes)
-            .filter(|(_, size)| *size >= MIN_RANGE_BYTES)
-        {
+            .filter(|(_, size)| *size >= MIN_RANGE_BYTES);
+        for (range, _) in large_ranges {
             db.compact_range_cf(family, Some(&range.start), Some(&range.end));
         }
     }
@@ -122,14 +123,11 @@ pub fn compact_family(
 
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(last_level);
+
+    // The first step has no lower bound, and the last one no upper bound.
+    let step_ends = ends.iter().skip(FILES_PER_STEP).step_by(FILES_PER_STEP);
     let mut start = None;
-    for end in ends
-        .iter()
-        .skip(FILES_PER_STEP)
-        .step_by(FILES_PER_STEP)
-        .map(Some)
-        .chain([None])
-    {
+    for end in step_ends.map(Some).chain([None]) {
         if !should_continue() {
             return;
         }
@@ -166,8 +164,8 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
         cells.nth(1)
     };
 
-    (table.lines().filter_map(merged_mib).sum::<u64>() << 20)
-        + int_property("rocksdb.cur-size-all-mem-tables")
+    let merged_bytes = table.lines().filter_map(merged_mib).sum::<u64>() << 20;
+    merged_bytes + int_property("rocksdb.cur-size-all-mem-tables")
 }
 
 /// The size of the files of a column family.

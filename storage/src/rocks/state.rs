@@ -109,7 +109,9 @@ impl RocksState {
             families,
         )
         .map_err(|error| open_error("open the state store", &directory.state_dir(), error))?;
-        let (read, cached_read) = (ReadOptions::default(), options::cached_read());
+
+        let read = ReadOptions::default();
+        let cached_read = options::cached_read();
         Ok(Self {
             inner: Arc::new(RocksStateInner {
                 db,
@@ -344,19 +346,16 @@ impl StateDb for RocksState {
     }
 
     fn next_compaction_bytes(&self) -> u64 {
-        let (db, families) = (
-            &self.inner.db,
-            StateTable::ALL.map(|table| self.inner.family(table)),
-        );
+        let db = &self.inner.db;
+        let families = StateTable::ALL.map(|table| self.inner.family(table));
+
         let largest = families
             .iter()
             .map(|family| next_compaction_bytes(db, family))
             .max()
             .unwrap_or(0);
-        largest
-            + self
-                .parallel_compaction_bytes
-                .min(families.iter().map(|family| live_bytes(db, family)).sum())
+        let on_disk: u64 = families.iter().map(|family| live_bytes(db, family)).sum();
+        largest + self.parallel_compaction_bytes.min(on_disk)
     }
 
     fn pause_compactions(&self, is_paused: bool) {

@@ -34,7 +34,8 @@ impl StateSnapshot {
 
 impl StateView for StateSnapshot {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
+        let inner = self.0.borrow_owner();
+        let snapshot = self.0.borrow_dependent();
         convert_row(snapshot.get_cf(inner.family(table), key))
     }
 
@@ -44,7 +45,8 @@ impl StateView for StateSnapshot {
         range: Range<Bytes>,
         visitor: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
+        let inner = self.0.borrow_owner();
+        let snapshot = self.0.borrow_dependent();
         visit(&range, visitor, |mut read_options| {
             // Snapshots and lists read each row once. They would push the rows of active actors out
             // of the cache.
@@ -59,7 +61,8 @@ impl StateView for StateSnapshot {
         range: Range<Bytes>,
         limit: usize,
     ) -> Result<Vec<KeyValue>, Error> {
-        let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
+        let inner = self.0.borrow_owner();
+        let snapshot = self.0.borrow_dependent();
         scan_back(&range, limit, |read_options| {
             snapshot.raw_iterator_cf_opt(inner.family(table), read_options)
         })

@@ -187,10 +187,8 @@ fn batch_end(bytes: &[u8], offset: usize) -> Option<usize> {
 fn parse_fragment(bytes: &[u8], offset: usize) -> Option<(u8, usize)> {
     let offset = fragment_start(offset);
     let header = bytes.get(offset..offset + HEADER_BYTES)?;
-    let (length, kind) = (
-        usize::from(u16::from_le_bytes([header[4], header[5]])),
-        header[6],
-    );
+    let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+    let kind = header[6];
 
     let end = offset + HEADER_BYTES + length;
     if kind == 0 || end > offset - offset % BLOCK_BYTES + BLOCK_BYTES || end > bytes.len() {
@@ -211,11 +209,8 @@ fn fragment_start(offset: usize) -> usize {
 /// Whether a fragment matches its checksum, which covers its type and its data, but not its length.
 fn has_valid_checksum(fragment: &[u8]) -> bool {
     let checksum = crc32c::crc32c(&fragment[HEADER_BYTES - 1..]);
-    fragment[..4]
-        == checksum
-            .rotate_right(15)
-            .wrapping_add(0xa282_ead8)
-            .to_le_bytes()
+    let masked = checksum.rotate_right(15).wrapping_add(0xa282_ead8);
+    fragment[..4] == masked.to_le_bytes()
 }
 
 #[cfg(test)]

@@ -112,7 +112,8 @@ impl SimApp {
             .expect("the port is free");
         loop {
             let (stream, _) = poll_fn(|cx| listener.poll_accept(cx)).await;
-            let (app, incarnation) = (self.clone(), self.node_incarnation());
+            let app = self.clone();
+            let incarnation = self.node_incarnation();
             let service =
                 service_fn(move |request| app.clone().handle_request(request, incarnation));
             let mut server = hyper::server::conn::http1::Builder::new();
@@ -139,27 +140,20 @@ impl SimApp {
             .map(|body| body.to_bytes())
             .unwrap_or_default();
         let body = serde_json::from_slice(&body).unwrap_or_default();
-        let reply = match head
-            .uri
-            .path()
-            .strip_prefix(&format!("/actors/{ACTOR_TYPE}/"))
-        {
+
+        let actor_prefix = format!("/actors/{ACTOR_TYPE}/");
+        let reply = match head.uri.path().strip_prefix(&actor_prefix) {
             Some(rest) => {
                 let (actor, method) = rest.split_once("/method/").unwrap_or((rest, ""));
-                let (app, actor, headers) = (self.clone(), actor.to_owned(), head.headers);
                 let handler = ActorHandler {
-                    app,
+                    app: self.clone(),
                     incarnation,
-                    actor,
-                    headers,
+                    actor: actor.to_owned(),
+                    headers: head.headers,
                     body,
                 };
-                let reply = self
-                    .spawn(handler.run_exclusive(method.to_owned()))
-                    .await
-                    .ok()
-                    .flatten()
-                    .flatten();
+                let task = self.spawn(handler.run_exclusive(method.to_owned()));
+                let reply = task.await.ok().flatten().flatten();
                 if matches!(method, "append" | "count") {
                     self.maybe_break_connection()?;
                 }
@@ -167,12 +161,8 @@ impl SimApp {
             }
             None if head.uri.path().starts_with("/orders/") => {
                 let group = head.uri.path().trim_start_matches("/orders/").to_owned();
-                let reply = self
-                    .spawn(self.clone().handle_order(group, body))
-                    .await
-                    .ok()
-                    .flatten()
-                    .flatten();
+                let task = self.spawn(self.clone().handle_order(group, body));
+                let reply = task.await.ok().flatten().flatten();
                 self.maybe_break_connection()?;
                 reply
             }
@@ -225,9 +215,8 @@ impl SimApp {
     }
 
     fn config(&self) -> Value {
-        let (plan, millis) = (&self.world.plan, |time: Duration| {
-            format!("{}ms", time.as_millis())
-        });
+        let plan = &self.world.plan;
+        let millis = |time: Duration| format!("{}ms", time.as_millis());
         json!({
             "entities": [ACTOR_TYPE],
             "actorIdleTimeout": millis(plan.idle_timeout),
@@ -257,7 +246,8 @@ impl SimApp {
 /// to the actor that they name.
 fn subscriptions() -> Value {
     let for_group = |group: &str| {
-        let (route, metadata) = (format!("/orders/{group}"), json!({ "consumerID": group }));
+        let route = format!("/orders/{group}");
+        let metadata = json!({ "consumerID": group });
         json!({ "pubsubname": "pubsub", "topic": "orders", "route": route, "metadata": metadata })
     };
     let to_actor =
@@ -279,7 +269,8 @@ impl ActorHandler {
     /// Runs the handler, and checks that no other handler of the actor runs for the same node
     /// process, unless the actor is reentrant.
     async fn run_exclusive(self, method: String) -> Option<Value> {
-        let (app, key) = (self.app.clone(), (self.actor.clone(), self.incarnation));
+        let app = self.app.clone();
+        let key = (self.actor.clone(), self.incarnation);
         let is_alone = app.busy.lock().insert(key.clone());
         if !is_alone && !app.world.plan.is_reentrant {
             app.world.fail(format!(
@@ -419,7 +410,8 @@ impl ActorHandler {
     /// Adds 1 to the count of the event's request. It may fail after its write, and then still has
     /// the new count.
     async fn count(&self) -> Option<Value> {
-        let (world, instance) = (&self.app.world, self.app.tally.lock().clone());
+        let world = &self.app.world;
+        let instance = self.app.tally.lock().clone();
         let request = self.body["data"]["request"].as_u64()? as usize;
         let due = Duration::from_millis(self.body["data"]["dueMillis"].as_u64().unwrap_or(0));
         if now() + world.plan.clock_error() < due {
@@ -430,16 +422,19 @@ impl ActorHandler {
         }
 
         let cached = instance.lock().get(&request).copied();
-        let new = 1 + match cached {
+        let old = match cached {
             Some(old) => old,
-            None => stored_value(
-                &self
-                    .call_node("GET", &format!("state/{request}"), None, Value::Null)
-                    .await?,
-            )?,
+            None => {
+                let path = format!("state/{request}");
+                stored_value(&self.call_node("GET", &path, None, Value::Null).await?)?
+            }
         };
 
-        let operations = json!([{ "operation": "upsert", "request": { "key": request.to_string(), "value": new } }]);
+        let new = old + 1;
+        let operations = json!([{
+            "operation": "upsert",
+            "request": { "key": request.to_string(), "value": new },
+        }]);
         self.save(operations)
             .await
             .filter(|response| response.status == 204)?;
@@ -449,7 +444,8 @@ impl ActorHandler {
         }
 
         self.app.simulate_work().await;
-        (!world.is_rough() || !world.with_rng(|rng| rng.one_in(30))).then_some(Value::Null)
+        let fails = world.is_rough() && world.with_rng(|rng| rng.one_in(30));
+        (!fails).then_some(Value::Null)
     }
 
     async fn load(&self, instance: &CachedValue) -> Option<WriteId> {
@@ -495,10 +491,15 @@ impl ActorHandler {
     }
 
     async fn register_reminder(&self) -> Option<Value> {
-        let (world, name) = (&self.app.world, format!("r{}", self.body["call"]));
+        let world = &self.app.world;
+        let name = format!("r{}", self.body["call"]);
         let number = self.body["call"].as_u64()?;
-        let (due, period, repeats) = (number * 37 % 1_500, 1 + number % 2, 1 + number % 3);
-        let (first_due, fired) = (now() + Duration::from_millis(due), BTreeSet::new());
+        let due = number * 37 % 1_500;
+        let period = 1 + number % 2;
+        let repeats = 1 + number % 3;
+
+        let first_due = now() + Duration::from_millis(due);
+        let fired = BTreeSet::new();
         let schedule = Schedule {
             first_due,
             period: Duration::from_secs(period),

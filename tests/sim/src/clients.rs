@@ -114,10 +114,8 @@ impl Clients {
         operation: Operation,
         limit: Duration,
     ) -> Result<(), String> {
-        let (began, min_depth) = (
-            now(),
-            self.world.history(|history| history.confirmed_count(actor)),
-        );
+        let began = now();
+        let min_depth = self.world.history(|history| history.confirmed_count(actor));
         let call = self.next_call();
         let path = format!("/v1.0/actors/{ACTOR_TYPE}/{actor}");
         let (request_line, body) = match operation {
@@ -153,10 +151,10 @@ impl Clients {
                 // During a turn, a read at the node of the actor's app counts as one of that turn.
                 let value = stored_value(&response)
                     .filter(|_| !commits_at_turn_end || operation != Operation::Read);
-                value.into_iter().for_each(|value| {
+                if let Some(value) = value {
                     self.world
-                        .check(|history| history.observe(actor, min_depth, value))
-                });
+                        .check(|history| history.observe(actor, min_depth, value));
+                }
                 Ok(())
             }
             failed => Err(format!(

@@ -132,7 +132,30 @@ impl SimCluster {
         }
 
         tracing::info!("node {host} starts");
-        let (plan, ip) = (&self.world.plan, network::ip(host));
+        let argv = self.node_argv(host);
+        self.world
+            .starts
+            .lock()
+            .entry(host)
+            .or_default()
+            .push(now());
+        network::state().powered_off.remove(&host);
+
+        let shutdown = ShutdownSignal::default();
+        let node = callboard::run_node(argv, shutdown.clone())
+            .map(|end| end.map_err(|error| format!("{error:#}")));
+        machine::enter(host, self.machines[host].clock);
+        self.machines[host].node = Some(NodeProcess {
+            process: Process::start(node),
+            shutdown,
+        });
+        machine::enter(OUTSIDE, ClockError::default());
+    }
+
+    /// Builds the command line of a machine's node.
+    fn node_argv(&self, host: Host) -> Vec<OsString> {
+        let plan = &self.world.plan;
+        let ip = network::ip(host);
         let role = if host > plan.nodes || host == plan.nodes && plan.joins_as_gateway {
             "gateway"
         } else {
@@ -164,7 +187,8 @@ impl SimCluster {
         let grace = plan
             .has_long_turns
             .then_some("--dapr-graceful-shutdown-seconds=30");
-        let argv = base_args
+
+        base_args
             .split(' ')
             .chain(commits.as_deref())
             .chain(resources.as_deref())
@@ -172,24 +196,7 @@ impl SimCluster {
             .chain(grace)
             .chain(flags)
             .map(OsString::from)
-            .collect();
-        self.world
-            .starts
-            .lock()
-            .entry(host)
-            .or_default()
-            .push(now());
-        network::state().powered_off.remove(&host);
-
-        let shutdown = ShutdownSignal::default();
-        let node = callboard::run_node(argv, shutdown.clone())
-            .map(|end| end.map_err(|error| format!("{error:#}")));
-        machine::enter(host, self.machines[host].clock);
-        self.machines[host].node = Some(NodeProcess {
-            process: Process::start(node),
-            shutdown,
-        });
-        machine::enter(OUTSIDE, ClockError::default());
+            .collect()
     }
 
     /// Starts the app of a machine, unless it is already running.
@@ -212,10 +219,9 @@ impl SimCluster {
     /// Requests a graceful stop of a node, as SIGTERM does.
     pub fn terminate(&mut self, host: Host) {
         tracing::info!("node {host} gets SIGTERM");
-        self.machines[host]
-            .node
-            .iter()
-            .for_each(|node| node.shutdown.graceful.cancel());
+        if let Some(node) = &self.machines[host].node {
+            node.shutdown.graceful.cancel();
+        }
     }
 
     /// Ends a node's process, and leaves its connections and disk as `ending` would.
@@ -375,10 +381,9 @@ impl SimCluster {
         let read_token =
             |host| std::fs::read_to_string(Self::data_dir(host).join("operator-token")).ok();
         let token = (0..=host).rev().find_map(read_token).unwrap_or_default();
-        let (line, bearer) = (
-            format!("{method} /cluster/v1/{path}"),
-            format!("Bearer {}", token.trim()),
-        );
+        let line = format!("{method} /cluster/v1/{path}");
+        let bearer = format!("Bearer {}", token.trim());
+
         async move {
             let call = request::send(host, &line, Some(("authorization", &bearer)), Value::Null);
             let response = timeout(OPERATOR_TIMEOUT, call).await.ok().flatten();

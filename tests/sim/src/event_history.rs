@@ -118,12 +118,10 @@ impl EventHistory {
             .increments
             .iter()
             .filter(|request| request.is_acknowledged);
-        (
-            orders,
-            acknowledged
-                .map(|request| request.size.saturating_sub(request.written))
-                .sum(),
-        )
+        let increments = acknowledged
+            .map(|request| request.size.saturating_sub(request.written))
+            .sum();
+        (orders, increments)
     }
 
     /// Returns the number of increments acknowledged with 204.

@@ -76,10 +76,9 @@ impl Fault {
             Self::KillApp(host) => cluster.kill_app(*host),
             Self::PauseApp(host) => {
                 let until = now() + cluster.world.with_rng(random_duration);
-                cluster.machines[*host]
-                    .app
-                    .iter()
-                    .for_each(|app| *app.paused_until.lock() = until);
+                if let Some(app) = &cluster.machines[*host].app {
+                    *app.paused_until.lock() = until;
+                }
             }
             Self::Firewall(rules) => network::state().firewall = rules.clone(),
             Self::Jitter(jitter) => network::state().jitter = *jitter,

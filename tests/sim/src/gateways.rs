@@ -21,8 +21,10 @@ const SESSION_IDLE_TIME: Duration = Duration::from_secs(21);
 pub fn gateways(cluster: &mut SimCluster, storage: &[Host]) -> Verdict {
     let world = cluster.world.clone();
     let gateways: Vec<Host> = (storage.len() + 1..cluster.machines.len()).collect();
-    for sample in gateways.chunks(START_BATCH_SIZE) {
-        sample.iter().for_each(|host| restart(cluster, *host));
+    for batch in gateways.chunks(START_BATCH_SIZE) {
+        for host in batch {
+            restart(cluster, *host);
+        }
         cluster.run_for(Duration::from_millis(200))?;
     }
     settle(cluster)?;

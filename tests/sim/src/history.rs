@@ -86,7 +86,8 @@ impl History {
 
         // Walk back from `value` until it reaches the length of the confirmed path.
         let length = self.confirmed_count(actor);
-        let (mut extension, mut base) = (Vec::new(), value);
+        let mut extension = Vec::new();
+        let mut base = value;
         while self.depth(base) > length {
             extension.push(base);
             base = self.writes[base as usize - 1].replaces;
@@ -94,11 +95,8 @@ impl History {
 
         let depth = self.depth(base);
         let path = self.paths.entry(actor.to_owned()).or_default();
-        if let Some(other) = depth
-            .checked_sub(1)
-            .map(|index| path[index])
-            .filter(|other| *other != base)
-        {
+        let confirmed = depth.checked_sub(1).map(|index| path[index]);
+        if let Some(other) = confirmed.filter(|other| *other != base) {
             return Err(format!(
                 "{actor}: both {base} and {other} were stored as value number {depth}"
             ));

@@ -81,14 +81,12 @@ pub fn enter(host: Host, error: ClockError) {
     let monotonic = Duration::from_micros(millis * 1_000_u64.saturating_add_signed(error.drift));
     let wall = EPOCH + Duration::from_millis(millis);
     let offset = Duration::from_millis(error.offset.unsigned_abs());
-    libc::set_clocks(
-        monotonic,
-        if error.offset < 0 {
-            wall - offset
-        } else {
-            wall + offset
-        },
-    );
+    let wall = if error.offset < 0 {
+        wall - offset
+    } else {
+        wall + offset
+    };
+    libc::set_clocks(monotonic, wall);
 }
 
 struct CurrentMachine;

@@ -187,26 +187,7 @@ pub struct Plan {
 impl Plan {
     /// Derives the plan of a run. Reordering the draws from `rng` changes the run of every seed.
     pub fn from_seed(seed: u64, rng: &mut Random) -> Self {
-        let default_scenario = SCENARIOS[seed as usize % SCENARIOS.len()];
-        let scenario = match seed {
-            GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
-            CLOSED_PORTS..LONG_TURNS => {
-                Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12))
-            }
-            LONG_TURNS..EVENTS => match seed % 4 {
-                0 | 1 => Scenario::PlannedMoves,
-                2 => Scenario::HandoverCrashes,
-                _ => Scenario::Storm,
-            },
-            EVENTS => Scenario::EventCrashes,
-            // A recovery may lose the last steps of a workflow.
-            WORKFLOWS.. if seed % 10 == 1 || default_scenario == Scenario::LostMajority => {
-                Scenario::WorkflowCrashes
-            }
-            SPLITS.. if seed % 5 == 1 => Scenario::SplitCrashes,
-            SPLITS..WORKFLOWS if seed % 10 == 2 => Scenario::SleepThroughSplits,
-            _ => default_scenario,
-        };
+        let scenario = scenario_for(seed);
         let is_split_scenario = matches!(
             scenario,
             Scenario::SplitCrashes | Scenario::SleepThroughSplits
@@ -219,23 +200,8 @@ impl Plan {
         };
         let has_events = (EVENTS..SPLITS).contains(&seed)
             || (SPLITS..WORKFLOWS).contains(&seed) && seed.is_multiple_of(3);
-        let (nodes, replicas) = match scenario {
-            Scenario::Storm => *rng
-                .pick(&[
-                    (1, 3),
-                    (2, 3),
-                    (3, 3),
-                    (3, 3),
-                    (3, 3),
-                    (3, 3),
-                    (4, 3),
-                    (3, 1),
-                ])
-                .unwrap(),
-            Scenario::OneMayFail => *rng.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
-            Scenario::PartialPartition => (5, 5),
-            _ => (3, 3),
-        };
+
+        let (nodes, replicas) = pick_cluster_size(scenario, rng);
         let is_ports_scenario = matches!(scenario, Scenario::ClosedPorts(_));
         let partitions = if is_ports_scenario || seed == EVENTS {
             3
@@ -249,19 +215,6 @@ impl Plan {
         } else {
             (partitions, per_partition)
         };
-        let actors = (0..ranges).map(PartitionId).flat_map(|partition| {
-            let is_in = move |id: &String| {
-                PartitionMap::new(ranges).partition_for(&ActorKey::new(
-                    "default",
-                    ACTOR_TYPE,
-                    id.as_str(),
-                )) == partition
-            };
-            (0..)
-                .map(|number| format!("cat-{number}"))
-                .filter(is_in)
-                .take(per_partition)
-        });
 
         let (miss, background_flush) = STORE_CHANCES[seed as usize % STORE_CHANCES.len()];
         let plan = Self {
@@ -284,7 +237,7 @@ impl Plan {
                 background_flush,
             },
             delay: Duration::from_millis(DELAYS[seed as usize % DELAYS.len()]),
-            actors: actors.collect(),
+            actors: actor_ids(ranges, per_partition),
             clients: if is_ports_scenario {
                 1
             } else {
@@ -337,4 +290,61 @@ impl Plan {
             0
         })
     }
+}
+
+fn scenario_for(seed: u64) -> Scenario {
+    let default_scenario = SCENARIOS[seed as usize % SCENARIOS.len()];
+    match seed {
+        GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
+        CLOSED_PORTS..LONG_TURNS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
+        LONG_TURNS..EVENTS => match seed % 4 {
+            0 | 1 => Scenario::PlannedMoves,
+            2 => Scenario::HandoverCrashes,
+            _ => Scenario::Storm,
+        },
+        EVENTS => Scenario::EventCrashes,
+        // A recovery may lose the last steps of a workflow.
+        WORKFLOWS.. if seed % 10 == 1 || default_scenario == Scenario::LostMajority => {
+            Scenario::WorkflowCrashes
+        }
+        SPLITS.. if seed % 5 == 1 => Scenario::SplitCrashes,
+        SPLITS..WORKFLOWS if seed % 10 == 2 => Scenario::SleepThroughSplits,
+        _ => default_scenario,
+    }
+}
+
+/// Picks the number of nodes and the number of replicas.
+fn pick_cluster_size(scenario: Scenario, rng: &mut Random) -> (usize, u32) {
+    match scenario {
+        Scenario::Storm => *rng
+            .pick(&[
+                (1, 3),
+                (2, 3),
+                (3, 3),
+                (3, 3),
+                (3, 3),
+                (3, 3),
+                (4, 3),
+                (3, 1),
+            ])
+            .unwrap(),
+        Scenario::OneMayFail => *rng.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
+        Scenario::PartialPartition => (5, 5),
+        _ => (3, 3),
+    }
+}
+
+/// Returns `per_partition` actor ids for each of `partitions` partitions.
+fn actor_ids(partitions: u32, per_partition: usize) -> Vec<String> {
+    let ids = (0..partitions).map(PartitionId).flat_map(|partition| {
+        let is_in = move |id: &String| {
+            let key = ActorKey::new("default", ACTOR_TYPE, id.as_str());
+            PartitionMap::new(partitions).partition_for(&key) == partition
+        };
+        (0..)
+            .map(|number| format!("cat-{number}"))
+            .filter(is_in)
+            .take(per_partition)
+    });
+    ids.collect()
 }

@@ -66,19 +66,20 @@ impl RunningPublishers {
     /// Waits until each group has every order, and until the actor has applied each increment
     /// exactly once.
     pub fn expect_all(self, cluster: &mut SimCluster) -> Verdict {
-        if !cluster.run_until(STALL_TIMEOUT, |_| {
-            self.0.iter().all(JoinHandle::is_finished)
-        })? {
+        let have_finished = |_: &SimCluster| self.0.iter().all(JoinHandle::is_finished);
+        if !cluster.run_until(STALL_TIMEOUT, have_finished)? {
             return Err("a publisher gets no 204 after the faults".to_owned());
         }
 
         let world = cluster.world.clone();
         let missing = || world.events.lock().missing();
-        let (mut last, mut since) = (missing(), now());
+        let mut last = missing();
+        let mut since = now();
         while last != (0, 0) {
             cluster.run_for(POLL_INTERVAL)?;
             if missing() != last {
-                (last, since) = (missing(), now());
+                last = missing();
+                since = now();
             } else if now() - since >= STALL_TIMEOUT {
                 return Err(format!(
                     "{} deliveries of orders and {} ones do not come",
@@ -139,7 +140,8 @@ fn expect_retention(cluster: &mut SimCluster) -> Verdict {
 
 /// Waits until the tally actor has stored the final count of each batch of increments.
 fn expect_counts(cluster: &mut SimCluster) -> Verdict {
-    let (host, deadline) = (cluster.running()[0], now() + STALL_TIMEOUT);
+    let host = cluster.running()[0];
+    let deadline = now() + STALL_TIMEOUT;
     let requests = cluster.world.events.lock().increments.clone();
 
     cluster.block_on(async move {
@@ -302,9 +304,17 @@ fn publish_request(topic: &str, events: Vec<(Option<String>, Value)>) -> (String
         );
     }
 
-    let entries = events.into_iter().enumerate().map(|(index, (metadata, data))| {
-        json!({ "entryId": index.to_string(), "event": data, "contentType": "application/json", "metadata": metadata })
-    });
+    let entries = events
+        .into_iter()
+        .enumerate()
+        .map(|(index, (metadata, data))| {
+            json!({
+                "entryId": index.to_string(),
+                "event": data,
+                "contentType": "application/json",
+                "metadata": metadata,
+            })
+        });
     (
         format!("POST /v1.0/publish/bulk/pubsub/{topic}"),
         entries.collect(),

@@ -63,6 +63,39 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         .plan
         .has_splits
         .then(|| cluster.spawn(splits::split_at_any_time(cluster)));
+    run_scenario(cluster, hosts)?;
+    cluster.block_on(futures_util::future::join_all(operator))?;
+    tracing::info!("the faults are over");
+
+    let running: Vec<_> = cluster.running().into_iter().take(MAX_PROBED).collect();
+    cluster.expect_service(
+        &singleton_groups(&running),
+        RECOVERY_TIMEOUT,
+        "after the faults",
+    )?;
+    cluster.clients.is_stopping.store(true, Ordering::Relaxed);
+    cluster.block_on(futures_util::future::join_all(clients))?;
+
+    if !world.plan.has_faults() {
+        expect_no_failed_call(cluster)?;
+    }
+    expect_all_reminders(cluster)?;
+    publishers.map_or(Ok(()), |publishers| publishers.expect_all(cluster))?;
+    workflows.map_or(Ok(()), |workflows| workflows.expect_all(cluster))?;
+
+    let has_lost_nodes = matches!(
+        world.plan.scenario,
+        Scenario::EmptyFounder | Scenario::LostMajority
+    );
+    if has_lost_nodes {
+        Ok(())
+    } else {
+        settle(cluster)
+    }
+}
+
+fn run_scenario(cluster: &mut SimCluster, hosts: Vec<Host>) -> Verdict {
+    let world = cluster.world.clone();
     match world.plan.scenario {
         Scenario::PlannedMoves => planned_moves(cluster),
         Scenario::Storm => storm(cluster, hosts),
@@ -89,40 +122,17 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::SleepThroughSplits => splits::sleep_through_splits(cluster, &hosts),
         Scenario::HandoverCrashes => handovers::handover_crashes(cluster, &hosts),
         Scenario::Gateways => gateways::gateways(cluster, &hosts),
-    }?;
-    cluster.block_on(futures_util::future::join_all(operator))?;
-    tracing::info!("the faults are over");
-
-    let running: Vec<_> = cluster.running().into_iter().take(MAX_PROBED).collect();
-    cluster.expect_service(
-        &singleton_groups(&running),
-        RECOVERY_TIMEOUT,
-        "after the faults",
-    )?;
-    cluster.clients.is_stopping.store(true, Ordering::Relaxed);
-    cluster.block_on(futures_util::future::join_all(clients))?;
-
-    if !world.plan.has_faults() {
-        expect_no_failed_call(cluster)?;
     }
+}
+
+/// Waits until every acknowledged reminder has fired all its occurrences.
+fn expect_all_reminders(cluster: &mut SimCluster) -> Verdict {
     let missing =
         |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
     cluster.run_until(seconds(20), |cluster| {
         now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none()
     })?;
-    missing(cluster).map_or(Ok(()), Err)?;
-    publishers.map_or(Ok(()), |publishers| publishers.expect_all(cluster))?;
-    workflows.map_or(Ok(()), |workflows| workflows.expect_all(cluster))?;
-
-    let has_lost_nodes = matches!(
-        world.plan.scenario,
-        Scenario::EmptyFounder | Scenario::LostMajority
-    );
-    if has_lost_nodes {
-        Ok(())
-    } else {
-        settle(cluster)
-    }
+    missing(cluster).map_or(Ok(()), Err)
 }
 
 /// Forms the cluster. Either the first node bootstraps it alone, or all bootstrap it together.
@@ -160,19 +170,21 @@ fn may_fail(status: &Value) -> bool {
 
 /// Waits until nothing moves, and one node may fail if the cluster is large enough.
 pub fn settle(cluster: &mut SimCluster) -> Verdict {
-    let (running, replicas) = (cluster.running(), cluster.world.plan.replicas);
+    let running = cluster.running();
+    let replicas = cluster.world.plan.replicas;
+
     cluster.await_status(
         running[0],
         SETTLE_TIMEOUT,
         "the cluster settles",
         |status| {
             let has_spare = status["nodes"]["storage"].as_u64() >= Some(3) && replicas >= 3;
+            let up = status["nodes"]["up"].as_u64();
+            let leaving = status["nodes"]["leaving"].as_u64();
+            let alive = up.zip(leaving).map(|(up, leaving)| up + leaving);
+
             status["nodes"]["down"] == 0
-                && status["nodes"]["up"]
-                    .as_u64()
-                    .zip(status["nodes"]["leaving"].as_u64())
-                    .map(|(up, leaving)| up + leaving)
-                    == Some(running.len() as u64)
+                && alive == Some(running.len() as u64)
                 && status["moves"] == 0
                 && splits::are_finished(status)
                 && status["partitions"]["unowned"] == serde_json::json!([])
@@ -295,7 +307,10 @@ fn storm(cluster: &mut SimCluster, mut hosts: Vec<Host>) -> Verdict {
 
     let (end, mean_interval) =
         world.with_rng(|rng| (now() + rng.millis(6_000, 16_000), rng.between(400, 2_500)));
-    let (mut next_fault_at, mut active_faults) = (now(), BTreeMap::<_, Fault>::new());
+    let mut next_fault_at = now();
+    // Keyed by end time, then by start time to keep the keys unique.
+    let mut active_faults = BTreeMap::<_, Fault>::new();
+
     while now() < end || !active_faults.is_empty() {
         while let Some(expired) = active_faults
             .first_entry()
@@ -436,23 +451,7 @@ fn closed_ports(cluster: &SimCluster, hosts: &[Host], closed: u16) -> Firewall {
 /// Raises `firewall`, and checks that all nodes of a connected majority serve and that the status
 /// names what is blocked.
 fn network_partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Verdict {
-    let is_linked =
-        |a: Host, b: Host| !firewall.tcp.contains(&(a, b)) || !firewall.tcp.contains(&(b, a));
-    let connected_with = |first: &Host| {
-        let mut component = vec![*first];
-        while let Some(next) = hosts
-            .iter()
-            .find(|a| !component.contains(a) && component.iter().any(|b| is_linked(**a, *b)))
-        {
-            component.push(*next);
-        }
-        component
-    };
-    let served = hosts
-        .iter()
-        .map(connected_with)
-        .find(|component| component.len() > hosts.len() / 2)
-        .unwrap_or_default();
+    let served = connected_majority(hosts, &firewall);
 
     let fault = Fault::Firewall(firewall.clone());
     fault.begin(cluster);
@@ -490,6 +489,31 @@ fn network_partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewal
     Ok(())
 }
 
+/// Returns the connected component that holds a majority of `hosts`, or nothing if none does.
+///
+/// Two nodes are connected if one can open a connection to the other, or if both are connected
+/// with a third.
+fn connected_majority(hosts: &[Host], firewall: &Firewall) -> Vec<Host> {
+    let is_linked =
+        |a: Host, b: Host| !firewall.tcp.contains(&(a, b)) || !firewall.tcp.contains(&(b, a));
+    let connected_with = |first: &Host| {
+        let mut component = vec![*first];
+        while let Some(next) = hosts
+            .iter()
+            .find(|a| !component.contains(a) && component.iter().any(|b| is_linked(**a, *b)))
+        {
+            component.push(*next);
+        }
+        component
+    };
+
+    hosts
+        .iter()
+        .map(connected_with)
+        .find(|component| component.len() > hosts.len() / 2)
+        .unwrap_or_default()
+}
+
 /// The sync of one node never returns. The others serve, and the status does not count its
 /// replicas.
 fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
@@ -508,20 +532,16 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
 
     for observer in hosts {
         let status = cluster.status(*observer)?;
-        if status["mayFail"] != 0
-            || !status["problems"]
-                .to_string()
-                .contains(&format!("the disk of node-{host} hangs"))
-        {
+        let problem = format!("the disk of node-{host} hangs");
+        if status["mayFail"] != 0 || !status["problems"].to_string().contains(&problem) {
             return Err(format!(
                 "the disk of node {host} hangs, and node {observer} says {status}"
             ));
         }
 
         let ready = cluster.block_on(SimCluster::operator_request(*observer, "GET", "ready"))?;
-        if ready.as_ref().map(|ready| ready.status)
-            != Some(if *observer == host { 503 } else { 204 })
-        {
+        let expected = if *observer == host { 503 } else { 204 };
+        if ready.as_ref().map(|ready| ready.status) != Some(expected) {
             return Err(format!(
                 "the disk of node {host} hangs, and the probe of node {observer} answers {ready:?}"
             ));

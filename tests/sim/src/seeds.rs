@@ -46,13 +46,12 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
     command
         .env("CALLBOARD_LOG", filter)
         .stderr(File::create(directory.path().join("log")).expect("make a file"));
-    let (mut child, began) = (
-        command
-            .stdout(Stdio::null())
-            .spawn()
-            .expect("start a process"),
-        Instant::now(),
-    );
+
+    let mut child = command
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("start a process");
+    let began = Instant::now();
     while child.try_wait().expect("wait for a process").is_none() {
         if began.elapsed() > TIMEOUT {
             child.kill().expect("kill a process");
@@ -82,7 +81,8 @@ pub fn run(test: &str, seed: u64, filter: &str) -> (Verdict<String>, String) {
 /// Runs seeds on all cores, until `seeds` has no more or a few have failed. Returns how many have
 /// run, and the failures.
 pub fn run_all(test: &str, seeds: impl Iterator<Item = u64> + Send) -> (usize, Vec<String>) {
-    let (seeds, results) = (Mutex::new(seeds), Mutex::new(Vec::<Option<String>>::new()));
+    let seeds = Mutex::new(seeds);
+    let results = Mutex::new(Vec::<Option<String>>::new());
     let next_seed = || {
         seeds
             .lock()
@@ -148,20 +148,17 @@ fn simulate(seed: u64) {
     if let Err(violation) = scenarios::run(&mut cluster) {
         finish(&format!("{scenario:?}, at {:?}: {violation}", now()));
     }
-    let (clients, (writes, occurrences)) =
-        (&cluster.clients, world.history(|history| history.counts()));
-    let (succeeded, failed) = (
-        clients.succeeded.load(Ordering::Relaxed),
-        clients.failures.lock().len(),
-    );
+
+    let clients = &cluster.clients;
+    let (writes, occurrences) = world.history(|history| history.counts());
+    let succeeded = clients.succeeded.load(Ordering::Relaxed);
+    let failed = clients.failures.lock().len();
 
     let events = world.plan.events.map(|_| {
         let history = world.events.lock();
-        let (orders, duplicates, increments) = (
-            history.acknowledged,
-            history.duplicates,
-            history.acknowledged_increments(),
-        );
+        let orders = history.acknowledged;
+        let duplicates = history.duplicates;
+        let increments = history.acknowledged_increments();
         format!(
             "; {orders} events for two groups, {duplicates} deliveries twice; {increments} events \
              added 1 to an actor"

@@ -75,13 +75,9 @@ impl WorkflowKind {
                 let branches = (0..5).map(|branch| {
                     Work::activity("increment", json!(number + branch)).on_app(partner)
                 });
-                Ok(flow
-                    .all(branches)?
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .map(|result| result["value"].clone())
-                    .collect())
+                let results = flow.all(branches)?;
+                let results = results.as_array().into_iter().flatten();
+                Ok(results.map(|result| result["value"].clone()).collect())
             }
             Self::Timer => {
                 flow.sleep(Duration::from_millis([1, 300, 3_000][number as usize % 3]))?;
@@ -93,11 +89,8 @@ impl WorkflowKind {
             ),
             Self::Compensation => {
                 let booked = increment(flow, input)?;
-                match flow.retry(
-                    Work::activity(FAILING_ACTIVITY, booked.clone()),
-                    2,
-                    Duration::from_millis(50),
-                ) {
+                let failing = Work::activity(FAILING_ACTIVITY, booked.clone());
+                match flow.retry(failing, 2, Duration::from_millis(50)) {
                     Err(Halt::Failed(_)) => Ok(json!({ "compensated": increment(flow, booked)? })),
                     other => other,
                 }

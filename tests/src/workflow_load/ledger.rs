@@ -167,15 +167,9 @@ impl WorkflowLedger {
 
     /// Compares the activities that have run with the histories. Returns their number.
     pub fn check_activities(&self) -> Result<usize> {
-        for (
-            (id, _),
-            ObservedExecution {
-                history,
-                activities,
-            },
-        ) in &self.executions
-        {
-            for (task, activity) in activities {
+        for ((id, _), execution) in &self.executions {
+            let history = &execution.history;
+            for (task, activity) in &execution.activities {
                 activity
                     .check(*task, history)
                     .with_context(|| format!("activity {task} of {id} ({})", outline(history)))?;
@@ -235,14 +229,8 @@ impl ObservedActivity {
                     );
                 }
                 Some(EventType::TaskFailed(failed)) if failed.task_scheduled_id == task => {
-                    stamps.push(
-                        failed
-                            .failure_details
-                            .clone()
-                            .unwrap_or_default()
-                            .error_message
-                            .parse()?,
-                    );
+                    let details = failed.failure_details.clone().unwrap_or_default();
+                    stamps.push(details.error_message.parse()?);
                 }
                 _ => {}
             }

@@ -112,51 +112,25 @@ impl WorkflowLoad {
     ) -> Result<String> {
         let rows = wait_all_ended(&fetch).await?;
         let mut states = Vec::new();
-        for rows in rows.chunks(16) {
-            states
-                .extend(try_join_all(rows.iter().map(|row| self.read_instance(&hub, row))).await?);
+        for batch in rows.chunks(16) {
+            let reads = batch.iter().map(|row| self.read_instance(&hub, row));
+            states.extend(try_join_all(reads).await?);
         }
-        let found: BTreeSet<_> = states
-            .iter()
-            .map(|state| state.instance_id.clone())
-            .collect();
-        ensure!(
-            found.len() == states.len(),
-            "the search finds an instance twice"
-        );
 
-        let missed: Vec<_> = found
-            .symmetric_difference(&list_instance_ids(&hub).await?)
-            .cloned()
-            .collect();
-        ensure!(
-            missed.is_empty(),
-            "the search and the list of ids differ in {missed:?}"
-        );
-
-        let lost = (0..self.started())
-            .map(instance_id)
-            .find(|id| !found.contains(id));
-        ensure!(
-            lost.is_none(),
-            "the start of {lost:?} was acknowledged, and the search does not find it"
-        );
+        self.check_search_is_complete(&hub, &states).await?;
         ensure!(
             self.has_started_each_kind(),
             "not every kind of workflow has run"
         );
-        self.violation()
-            .map_or(Ok(()), |violation| Err(anyhow!(violation)))?;
+        if let Some(violation) = self.violation() {
+            return Err(anyhow!(violation));
+        }
 
         let ledger = self.ledger.lock();
         for state in &states {
-            // The output of a parent shows those of its children.
-            if let Some(number) = state
-                .instance_id
-                .rsplit('-')
-                .next()
-                .and_then(|number| number.parse().ok())
-            {
+            // Children are skipped: the output of a parent includes theirs.
+            let suffix = state.instance_id.rsplit('-').next();
+            if let Some(number) = suffix.and_then(|number| number.parse().ok()) {
                 ledger
                     .check_end(number, state)
                     .with_context(|| format!("{state:?}"))?;
@@ -171,6 +145,40 @@ impl WorkflowLoad {
             ledger.repeated_runs,
             ledger.failures.len(),
         ))
+    }
+
+    /// Checks that the search found each instance exactly once.
+    async fn check_search_is_complete(
+        &self,
+        hub: &TaskHub,
+        states: &[WorkflowState],
+    ) -> Result<()> {
+        let found: BTreeSet<_> = states
+            .iter()
+            .map(|state| state.instance_id.clone())
+            .collect();
+        ensure!(
+            found.len() == states.len(),
+            "the search finds an instance twice"
+        );
+
+        let missed: Vec<_> = found
+            .symmetric_difference(&list_instance_ids(hub).await?)
+            .cloned()
+            .collect();
+        ensure!(
+            missed.is_empty(),
+            "the search and the list of ids differ in {missed:?}"
+        );
+
+        let lost = (0..self.started())
+            .map(instance_id)
+            .find(|id| !found.contains(id));
+        ensure!(
+            lost.is_none(),
+            "the start of {lost:?} was acknowledged, and the search does not find it"
+        );
+        Ok(())
     }
 
     /// Compares a search result with its instance, and records the instance's history in the
@@ -310,11 +318,10 @@ impl LoadClient<'_> {
             // An item is sent only once, so that a second one in the output is a fault of the
             // nodes.
             for item in 1..=ITEMS {
-                if self
+                let result = self
                     .attempt(&id, self.hub().raise(&id, EVENT, json!(item)))
-                    .await
-                    .is_ok()
-                {
+                    .await;
+                if result.is_ok() {
                     self.load.ledger.lock().instances[number as usize].push(item);
                 }
             }

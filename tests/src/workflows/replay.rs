@@ -412,10 +412,11 @@ impl Replay {
         Some(payload)
     }
 
-    fn replay_until<T>(&mut self, mut found: impl FnMut(&mut Self) -> Option<T>) -> Step<T> {
+    /// Replays events until `probe` returns a value, or halts when the history runs out.
+    fn replay_until<T>(&mut self, mut probe: impl FnMut(&mut Self) -> Option<T>) -> Step<T> {
         loop {
-            if let Some(found) = found(self) {
-                return Ok(found);
+            if let Some(value) = probe(self) {
+                return Ok(value);
             }
             self.read_next().ok_or(Halt::Waiting)?;
         }
@@ -496,13 +497,8 @@ impl Replay {
             EventType::EventRaised(_) => self.raised.push(event.clone()),
             EventType::ExecutionSuspended(_) => self.suspended_events = Some(Vec::new()),
             EventType::ExecutionResumed(_) => {
-                self.unread = self
-                    .suspended_events
-                    .take()
-                    .into_iter()
-                    .flatten()
-                    .chain(self.unread.drain(..))
-                    .collect();
+                let buffered = self.suspended_events.take().into_iter().flatten();
+                self.unread = buffered.chain(self.unread.drain(..)).collect();
             }
             EventType::ExecutionTerminated(terminated) => self.terminated = Some(terminated),
             EventType::ExecutionStalled(_) => {}
@@ -513,10 +509,8 @@ impl Replay {
 
     /// Compares the record of an action with the action that the function has taken.
     fn confirm(&mut self, event: &HistoryEvent) -> Option<()> {
-        let awaited = match (
-            self.actions.remove(&event.event_id)?.workflow_action_type?,
-            event.event_type.as_ref()?,
-        ) {
+        let action = self.actions.remove(&event.event_id)?.workflow_action_type?;
+        let awaited = match (action, event.event_type.as_ref()?) {
             (Action::ScheduleTask(task), EventType::TaskScheduled(record))
                 if task.name == record.name =>
             {

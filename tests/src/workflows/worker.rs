@@ -221,15 +221,7 @@ impl WorkerState {
                             [prefix, turn.past_events].concat()
                         } else {
                             self.handler.on_history_miss(&turn);
-                            let request = GetInstanceHistoryRequest {
-                                instance_id: turn.instance_id.clone(),
-                            };
-                            self.hub
-                                .raw()
-                                .get_instance_history(request)
-                                .await?
-                                .into_inner()
-                                .events
+                            self.fetch_history(&turn).await?
                         };
                     }
                     if self.sdk == Sdk::Go {
@@ -251,6 +243,14 @@ impl WorkerState {
         Ok(())
     }
 
+    async fn fetch_history(&self, turn: &WorkflowRequest) -> Result<Vec<HistoryEvent>, Status> {
+        let request = GetInstanceHistoryRequest {
+            instance_id: turn.instance_id.clone(),
+        };
+        let response = self.hub.raw().get_instance_history(request).await?;
+        Ok(response.into_inner().events)
+    }
+
     async fn complete_turn(
         self: Arc<Self>,
         turn: WorkflowRequest,
@@ -260,13 +260,13 @@ impl WorkerState {
             completion_token,
             ..self.handler.handle_turn(&turn).await
         };
-        for action in response
-            .actions
-            .iter_mut()
-            .filter(|_| self.sdk == Sdk::JavaScript)
-        {
-            if let Some(WorkflowActionType::ScheduleTask(task)) = &mut action.workflow_action_type {
-                task.task_execution_id.clear();
+        if self.sdk == Sdk::JavaScript {
+            for action in &mut response.actions {
+                if let Some(WorkflowActionType::ScheduleTask(task)) =
+                    &mut action.workflow_action_type
+                {
+                    task.task_execution_id.clear();
+                }
             }
         }
 

@@ -30,7 +30,9 @@ async fn node_with_resiliency(app: &App, spec: Value) -> Node {
 
 /// Returns a Resiliency spec with one retry policy, whose retries are 10 ms apart.
 fn retry_spec(name: &str, max_retries: i64) -> Value {
-    json!({"policies": {"retries": {name: {"policy": "constant", "duration": "10ms", "maxRetries": max_retries}}}})
+    json!({"policies": {"retries": {
+        name: {"policy": "constant", "duration": "10ms", "maxRetries": max_retries}
+    }}})
 }
 
 /// Calls `/foo` of the node's own app.

@@ -22,7 +22,10 @@ const LOCAL: &str = "local";
 /// Returns the setup of a node with both components. Without a policy, `DURABLE` makes two
 /// attempts.
 fn with_components() -> Setup {
-    let settings = json!([{"name": "maxDeliveryCount", "value": "2"}, {"name": "redeliverInterval", "value": "10ms"}]);
+    let settings = json!([
+        {"name": "maxDeliveryCount", "value": "2"},
+        {"name": "redeliverInterval", "value": "10ms"}
+    ]);
     let durable = document(
         "Component",
         DURABLE,

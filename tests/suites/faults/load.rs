@@ -185,18 +185,14 @@ async fn run_caller(
 
 async fn swap(session: &Session, endpoint: SocketAddr, register: &str, value: u64) -> Option<u64> {
     let path = format!("/v1.0/actors/{KIND}/{register}/method/swap");
-    successful_response(
-        &path,
-        session
-            .send(
-                request(endpoint, "POST", &path)
-                    .json(&value)
-                    .timeout(ATTEMPT_TIMEOUT),
-            )
-            .await,
-    )?
-    .json()
-    .as_u64()
+    let response = session
+        .send(
+            request(endpoint, "POST", &path)
+                .json(&value)
+                .timeout(ATTEMPT_TIMEOUT),
+        )
+        .await;
+    successful_response(&path, response)?.json().as_u64()
 }
 
 /// Returns the response of a successful turn. Any other result is printed, because it helps to find

@@ -31,10 +31,8 @@ impl Disk {
     /// mount namespace.
     pub fn mount(setup: Setup, size: &str) -> (Self, Setup) {
         fs::create_dir_all(setup.data()).expect("make the data directory");
-        let (data, ready) = (
-            setup.data().display().to_string(),
-            setup.home().join("mounted"),
-        );
+        let data = setup.data().display().to_string();
+        let ready = setup.home().join("mounted");
 
         let script = format!(
             "mount -t tmpfs -o size={size} tmpfs {data} && touch {} && exec sleep infinity",

@@ -83,11 +83,11 @@ pub async fn dedicated_node(setup: Setup) -> (Node, TaskHub) {
 pub async fn disconnect(node: &Node, worker: Worker) {
     drop(worker);
     eventually(TIMEOUT, "the node has no worker", async || {
-        (node.metadata().await["workflows"]["connectedWorkers"]
+        let metadata = node.metadata().await;
+        let workers = metadata["workflows"]["connectedWorkers"]
             .as_u64()
-            .unwrap_or(0)
-            == 0)
-            .then_some(())
+            .unwrap_or(0);
+        (workers == 0).then_some(())
     })
     .await;
 }
@@ -165,13 +165,9 @@ pub async fn wait_reminders(node: &Node, id: &str, count: usize) {
         TIMEOUT,
         &format!("{id} has {count} reminders"),
         async || {
-            (stored_rows(node, id)
-                .await
-                .iter()
-                .filter(|row| row["kind"] == "reminder")
-                .count()
-                == count)
-                .then_some(())
+            let rows = stored_rows(node, id).await;
+            let reminders = rows.iter().filter(|row| row["kind"] == "reminder").count();
+            (reminders == count).then_some(())
         },
     )
     .await;

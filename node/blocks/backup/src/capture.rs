@@ -98,10 +98,8 @@ impl BackupSource for ClusterSource {
     }
 
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
-        let (state, log) = (
-            self.state_for_history(&request.history)?,
-            PartitionId(request.log),
-        );
+        let state = self.state_for_history(&request.history)?;
+        let log = PartitionId(request.log);
         let cursor = BASE64_URL_SAFE_NO_PAD.decode(request.cursor.as_deref().unwrap_or_default());
         let cursor = cursor.map_err(|_| {
             SourceError::Refused("the cursor is not one of this cluster".to_owned())
@@ -137,11 +135,12 @@ impl BackupSource for ClusterSource {
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
-        let (state, log) = (
-            self.state_for_history(&request.history)?,
-            PartitionId(request.log),
-        );
-        let (after, until, has_secrets) = (request.after, request.until, request.has_secrets);
+        let state = self.state_for_history(&request.history)?;
+        let log = PartitionId(request.log);
+        let after = request.after;
+        let until = request.until;
+        let has_secrets = request.has_secrets;
+
         if after >= until {
             // A log that has become shorter has lost entries.
             let empty = ChangePage {
@@ -387,10 +386,8 @@ impl ClusterSource {
     /// The storage nodes in the order in which to query them about a log: its leader, its
     /// replicas, the others.
     fn nodes_for(&self, state: &MetaState, log: PartitionId) -> Vec<NodeId> {
-        let (leader, row) = (
-            self.leaders.lock().get(&log).copied(),
-            state.partitions.get(&log),
-        );
+        let leader = self.leaders.lock().get(&log).copied();
+        let row = state.partitions.get(&log);
         let has_replica =
             |node: NodeId| row.is_some_and(|row| row.possible_replica_on(node).is_some());
 
@@ -444,6 +441,22 @@ fn cut_step(phase: wire::CutPhase, cut: u64, limit: Duration) -> wire::CutStep {
     }
 }
 
+fn encode_mark((log, mark): (PartitionId, LeaderMark)) -> wire::CutMark {
+    let LeaderMark {
+        term,
+        index,
+        modulus,
+        forked_at,
+    } = mark;
+    wire::CutMark {
+        partition: log.0,
+        term,
+        index,
+        modulus,
+        forked_at,
+    }
+}
+
 fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
     let wire::CutMark {
         partition,
@@ -491,21 +504,7 @@ async fn handle_cut_step(
             return Err(PeerFailure::rejected("the step of the cut is unknown"));
         }
     };
-    let encode = |(
-        log,
-        LeaderMark {
-            term,
-            index,
-            modulus,
-            forked_at,
-        },
-    ): (PartitionId, LeaderMark)| wire::CutMark {
-        partition: log.0,
-        term,
-        index,
-        modulus,
-        forked_at,
-    };
+
     let highest_revision = groups
         .partitions()
         .iter()
@@ -513,7 +512,7 @@ async fn handle_cut_step(
         .max()
         .unwrap_or(0);
     Ok(wire::CutMarks {
-        marks: marks.into_iter().map(encode).collect(),
+        marks: marks.into_iter().map(encode_mark).collect(),
         highest_revision,
         is_restoring,
     })

@@ -155,7 +155,8 @@ impl ContinuousBackup {
     /// Waits about `limit` until the backup has all writes so far. Returns at once if another node
     /// runs the driver.
     pub async fn flush(&self, limit: Duration) {
-        let (requested_at, mut state) = (clock::steady(), self.0.state.subscribe());
+        let requested_at = clock::steady();
+        let mut state = self.0.state.subscribe();
         self.0.cut_now.notify_one();
 
         let saved =
@@ -297,10 +298,14 @@ impl ContinuousBackup {
     ) {
         let inner = &*self.0;
         tracing::info!(to = %inner.store.url(), "this node makes the backups of the cluster");
-        inner
-            .state
-            .send_modify(|state| (state.is_driving, state.failure) = (true, None));
-        let (mut last_warning, mut has_saved, mut gap_since) = (None::<Instant>, false, None);
+        inner.state.send_modify(|state| {
+            state.is_driving = true;
+            state.failure = None;
+        });
+
+        let mut last_warning: Option<Instant> = None;
+        let mut has_saved = false;
+        let mut gap_since = None;
         let on_progress = |progress: &DriverProgress| {
             let now = clock::monotonic();
             if let Some(reason) = &progress.trouble
@@ -314,10 +319,10 @@ impl ContinuousBackup {
                 ProblemKind::BackupChainBroken,
                 progress.broken.as_deref().map(broken_chain_problem),
             );
-            if let (None, Some(since)) = (
-                std::mem::replace(&mut gap_since, progress.gap_since),
-                progress.gap_since,
-            ) {
+            let previous_gap = std::mem::replace(&mut gap_since, progress.gap_since);
+            if previous_gap.is_none()
+                && let Some(since) = progress.gap_since
+            {
                 problems.record(
                     gap_problem(since).with_subject(inner.store.url().to_string()),
                     1,
@@ -348,13 +353,20 @@ impl ContinuousBackup {
             biased;
             () = replaced => {}
             () = driver::remove_old_backups(&inner.store, cluster, inner.retention) => {}
-            () = driver::back_up_continuously(source, &inner.store, inner.base_interval, &inner.cut_now, on_progress) => {}
+            () = driver::back_up_continuously(
+                source,
+                &inner.store,
+                inner.base_interval,
+                &inner.cut_now,
+                on_progress,
+            ) => {}
         }
 
         problems.set(ProblemKind::BackupChainBroken, None);
-        inner
-            .state
-            .send_modify(|state| (state.is_driving, state.is_store_failing) = (false, false));
+        inner.state.send_modify(|state| {
+            state.is_driving = false;
+            state.is_store_failing = false;
+        });
     }
 
     /// Polls the driver on `node`, and returns whether this node should take over.
@@ -362,7 +374,8 @@ impl ContinuousBackup {
     /// Returns `true` once this node can write to the bucket and `node` cannot, and `false` once
     /// `node` is unresponsive or does not run the driver.
     async fn follow(&self, node: NodeId, queries: &NodeQueryClient) -> bool {
-        let (url, mut writes) = (self.0.store.url().to_string(), 0);
+        let url = self.0.store.url().to_string();
+        let mut writes = 0;
         while writes < WRITES_TO_TAKE_OVER {
             clock::next_beat(DRIVER_POLL_INTERVAL).await;
             let report = queries.query(node, &BackupStatusQuery).await.flatten();
@@ -374,11 +387,10 @@ impl ContinuousBackup {
                 let age = i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
                 Timestamp::from_micros(clock::steady().as_micros().saturating_sub(age))
             });
-            let (base_percent, trouble) = (report.base_percent, report.trouble);
             self.0.state.send_replace(ObservedBackupState {
                 saved_until,
-                base_percent,
-                failure: trouble,
+                base_percent: report.base_percent,
+                failure: report.trouble,
                 ..ObservedBackupState::default()
             });
 

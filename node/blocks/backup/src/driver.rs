@@ -127,7 +127,8 @@ pub async fn back_up_once(
     mut on_progress: impl FnMut(&DriverProgress),
 ) -> Result<BackupSummary, Error> {
     let mut driver = BackupDriver::new(source, store, None);
-    let mut advanced = (clock::runtime(), None);
+    let mut last_base = None;
+    let mut last_progress_at = clock::runtime();
     loop {
         let result = driver.step().await;
         if let Some(summary) = driver.complete.as_ref().and_then(OpenBackup::summary) {
@@ -135,14 +136,16 @@ pub async fn back_up_once(
         }
 
         let progress = driver.progress();
-        if progress.base != advanced.1 {
-            advanced = (clock::runtime(), progress.base);
+        if progress.base != last_base {
+            last_base = progress.base;
+            last_progress_at = clock::runtime();
         }
-        let has_tried_enough =
-            driver.lost_bases >= MAX_LOST_BASES || clock::runtime() >= advanced.0 + STALL_TIMEOUT;
+
+        let should_give_up = driver.lost_bases >= MAX_LOST_BASES
+            || clock::runtime() >= last_progress_at + STALL_TIMEOUT;
         if let Some(error) = result
             .err()
-            .filter(|error| has_tried_enough || !error.is_transient())
+            .filter(|error| should_give_up || !error.is_transient())
         {
             return Err(error);
         }
@@ -390,10 +393,18 @@ impl<'a> BackupDriver<'a> {
 
         let result = growing.extend(self.source, cut).await;
         if let Some(summary) = growing.summary() {
-            tracing::info!(id = %summary.id, rows = summary.rows, bytes = summary.bytes, "a full backup is made");
+            tracing::info!(
+                id = %summary.id,
+                rows = summary.rows,
+                bytes = summary.bytes,
+                "a full backup is made"
+            );
             self.complete = self.growing.take();
-            (self.broken, self.gap_since) = (None, None);
-            (self.saved_until, self.lost_bases, self.scans.failing) = (Some(requested_at), 0, None);
+            self.broken = None;
+            self.gap_since = None;
+            self.saved_until = Some(requested_at);
+            self.lost_bases = 0;
+            self.scans.failing = None;
         }
 
         self.drop_base_if_lost(&result);
@@ -411,7 +422,8 @@ impl<'a> BackupDriver<'a> {
             );
             let backoff = CUT_INTERVAL.saturating_mul(2_u32.saturating_pow(self.lost_bases) - 1);
             self.base_not_before = clock::runtime() + backoff.min(MAX_BASE_BACKOFF);
-            (self.growing, self.lost_bases) = (None, self.lost_bases.saturating_add(1));
+            self.growing = None;
+            self.lost_bases = self.lost_bases.saturating_add(1);
         }
     }
 
@@ -470,12 +482,13 @@ impl StepSchedule {
             .err()
             .map(|error| (since, error.to_string()));
         self.is_store_failing = result.as_ref().is_err_and(Error::is_store_failure);
-        self.due = now
-            + if result.is_ok() {
-                interval
-            } else {
-                ((now - since) / 4).clamp(MIN_BACKOFF, CUT_INTERVAL)
-            };
+
+        let delay = if result.is_ok() {
+            interval
+        } else {
+            ((now - since) / 4).clamp(MIN_BACKOFF, CUT_INTERVAL)
+        };
+        self.due = now + delay;
     }
 
     /// Returns the last error, if it comes from the store or has persisted long enough to report.

@@ -75,7 +75,8 @@ impl BackupStore {
         let mut bytes_read = 0_u64;
 
         while let Some((object, stored)) = downloads.next().await {
-            let (id, key) = (point.summary.id.clone(), self.key.clone());
+            let id = point.summary.id.clone();
+            let key = self.key.clone();
             bytes_read = bytes_read.saturating_add(object.entry.bytes);
             folder = run_blocking(move || {
                 let add_line =

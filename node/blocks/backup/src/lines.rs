@@ -63,7 +63,11 @@ macro_rules! optional_fields {
         #[derive(Default, Serialize, Deserialize)]
         #[serde(default, rename_all = "camelCase")]
         struct $line {
-            $($(#[$attribute])* #[serde(skip_serializing_if = "Option::is_none")] $field: Option<$kind>,)*
+            $(
+                $(#[$attribute])*
+                #[serde(skip_serializing_if = "Option::is_none")]
+                $field: Option<$kind>,
+            )*
         }
     };
 }
@@ -295,15 +299,19 @@ impl RecordLine {
 
         let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         (self.data, self.data_base64) = data.as_deref().map(encode_bytes).unwrap_or_default();
-        (self.due_time, self.period, self.ttl) =
-            (non_empty(due_time), non_empty(period), non_empty(ttl));
-        (self.repeats, self.expires_at) = (*repeats, expires_at.map(JsonTime));
-        (self.due, self.registered) = (Some(JsonTime(*due)), Some(JsonTime(*registered)));
-        (self.occurrence, self.version) = (Some(*occurrence), Some(*reminder_version));
-        (self.dropped, self.skipped) = (
-            (*dropped > 0).then_some(*dropped),
-            (*skipped > 0).then_some(*skipped),
-        );
+        self.due_time = non_empty(due_time);
+        self.period = non_empty(period);
+        self.ttl = non_empty(ttl);
+        self.repeats = *repeats;
+        self.expires_at = expires_at.map(JsonTime);
+
+        self.due = Some(JsonTime(*due));
+        self.registered = Some(JsonTime(*registered));
+        self.occurrence = Some(*occurrence);
+        self.version = Some(*reminder_version);
+        self.dropped = (*dropped > 0).then_some(*dropped);
+        self.skipped = (*skipped > 0).then_some(*skipped);
+
         self.failure_policy = Some(match *policy {
             FailurePolicy::Drop => LinePolicy::Drop,
             FailurePolicy::Constant {

@@ -103,11 +103,15 @@ impl ObjectEntry {
             Some(None) => return Err(Error::corrupt(&path, "it cannot be decrypted")),
             None => stored,
         };
+
+        // One byte more than the limit shows that the object exceeds it.
+        let mut decoder = GzDecoder::new(compressed).take(MAX_OBJECT_BYTES + 1);
         let mut lines = Vec::new();
-        let read = GzDecoder::new(compressed)
-            .take(MAX_OBJECT_BYTES + 1)
-            .read_to_end(&mut lines);
-        if read.map_err(|error| Error::corrupt(&path, error))? as u64 > MAX_OBJECT_BYTES {
+        decoder
+            .read_to_end(&mut lines)
+            .map_err(|error| Error::corrupt(&path, error))?;
+
+        if lines.len() as u64 > MAX_OBJECT_BYTES {
             return Err(Error::corrupt(&path, "it is too large"));
         }
         Ok(lines)

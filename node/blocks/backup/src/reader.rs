@@ -192,10 +192,13 @@ impl BackupStore {
         mut progress: impl FnMut(u64) + Send,
     ) -> Result<VerifyReport, Error> {
         let id = &point.summary.id;
-        let (mut report, mut bytes_read) = (VerifyReport::default(), 0_u64);
+        let mut report = VerifyReport::default();
+        let mut bytes_read = 0_u64;
+
         let mut downloads = self.download(point);
         while let Some((object, stored)) = downloads.next().await {
-            let (id, key) = (id.clone(), self.key.clone());
+            let id = id.clone();
+            let key = self.key.clone();
             bytes_read = bytes_read.saturating_add(object.entry.bytes);
             report.objects += 1;
 
@@ -229,9 +232,11 @@ impl BackupStore {
         &self,
         point: &RestorePoint,
     ) -> BoxStream<'static, (NeededObject, Result<Bytes, Error>)> {
-        let (store, id) = (self.clone(), point.summary.id.clone());
+        let store = self.clone();
+        let id = point.summary.id.clone();
         let read = move |object: NeededObject| {
-            let (store, path) = (store.clone(), object.entry.path(&id));
+            let store = store.clone();
+            let path = object.entry.path(&id);
             async move { (object, store.get(&path).await) }
         };
         let read_all =

@@ -60,10 +60,13 @@ impl SortEntry {
         if file.fill_buf()?.is_empty() {
             return Ok(None);
         }
-        let mut numbers = [[0; 8]; 4];
-        file.read_exact(numbers.as_flattened_mut())?;
-        let [key, line, sequence, is_row] = numbers.map(u64::from_le_bytes);
-        let (mut key, mut line) = (vec![0; key as usize], vec![0; line as usize]);
+
+        let mut header = [[0; 8]; 4];
+        file.read_exact(header.as_flattened_mut())?;
+        let [key_len, line_len, sequence, is_row] = header.map(u64::from_le_bytes);
+
+        let mut key = vec![0; key_len as usize];
+        let mut line = vec![0; line_len as usize];
         file.read_exact(&mut key)?;
         file.read_exact(&mut line)?;
 

@@ -186,11 +186,11 @@ impl BackupStore {
     }
 
     async fn get_once(&self, object: &str) -> Result<Bytes, Error> {
-        let found = match self
+        let result = self
             .objects
             .get_opts(&Path::from(object), GetOptions::default())
-            .await
-        {
+            .await;
+        let found = match result {
             Err(object_store::Error::NotFound { .. }) => {
                 return Err(Error::Missing {
                     object: object.to_owned(),

@@ -275,13 +275,16 @@ fn is_server_url(text: &str) -> bool {
     let Some(authority) = url.authority() else {
         return false;
     };
-    let (host, has_port) = (authority.host(), authority.as_str() != authority.host());
+
+    let host = authority.host();
+    let has_port = authority.as_str() != host;
+    let is_valid_host = is_word(host)
+        || host
+            .trim_matches(['[', ']'])
+            .parse::<std::net::Ipv6Addr>()
+            .is_ok();
     matches!(url.scheme_str(), Some("http" | "https"))
-        && (is_word(host)
-            || host
-                .trim_matches(['[', ']'])
-                .parse::<std::net::Ipv6Addr>()
-                .is_ok())
+        && is_valid_host
         && (!has_port || authority.port_u16().is_some())
         && !text.contains(['?', '#', '@'])
 }

@@ -171,16 +171,15 @@ impl BackupWriter {
         summary: BackupSummary,
         chain: Option<(ManifestName, ManifestName)>,
     ) -> Self {
-        let (rows, changes, stored) = (Vec::new(), Vec::new(), Vec::new());
         let inventory = ChainInventory::new(chain.as_ref().map(|(_, latest)| latest.clone()));
         Self {
             store,
             summary,
             chain,
-            rows,
-            changes,
+            rows: Vec::new(),
+            changes: Vec::new(),
             pending_uploads: VecDeque::new(),
-            stored,
+            stored: Vec::new(),
             inventory,
         }
     }
@@ -268,11 +267,9 @@ impl BackupWriter {
 
         self.close_objects(1);
         self.upload().await?;
-        (backup.bytes, backup.highest, backup.resume) = (
-            self.summary.bytes,
-            backup.highest.max(cut.highest),
-            cut.resume,
-        );
+        backup.bytes = self.summary.bytes;
+        backup.highest = backup.highest.max(cut.highest);
+        backup.resume = cut.resume;
 
         let previous = self.chain.as_ref().map(|(_, latest)| latest.to_string());
         let manifest = BackupManifest {
@@ -349,11 +346,9 @@ impl BackupWriter {
     /// Packs and stores the queued objects. An object leaves the queue only once it is stored.
     async fn upload(&mut self) -> Result<(), Error> {
         while let Some((content, lines)) = self.pending_uploads.front().cloned() {
-            let (id, number, key) = (
-                self.summary.id.clone(),
-                self.next_number(),
-                self.store.key.clone(),
-            );
+            let id = self.summary.id.clone();
+            let number = self.next_number();
+            let key = self.store.key.clone();
             let (entry, bytes) =
                 run_blocking(move || ObjectEntry::pack(&id, number, content, &lines, key.as_ref()))
                     .await?;

@@ -112,8 +112,11 @@ struct CronTicks {
 impl CronTicks {
     /// Checks the jobs whenever the resources or the app change. Never returns.
     async fn maintain_jobs(&self) {
-        let (mut changes, mut views) = (self.outputs.resources.changes(), self.app.watch());
-        let (mut queried_process, mut last_failure) = (0, None);
+        let mut changes = self.outputs.resources.changes();
+        let mut views = self.app.watch();
+        let mut queried_process = 0;
+        let mut last_failure = None;
+
         loop {
             let view = views.borrow_and_update().clone();
             if std::mem::replace(&mut queried_process, view.app_process) != view.app_process {
@@ -192,11 +195,12 @@ impl CronTicks {
             overwrite: false,
             policy: TRY_OTHER_INSTANCES,
         };
-        match self
+
+        let result = self
             .actors
             .put_reminder(&key, WriteSource::Node, &cron.job, request, plan, now)
-            .await
-        {
+            .await;
+        match result {
             // Another instance was faster.
             Err(ActorsError::Owner(OwnerError::Rejected(CommandRejection::ReminderExists {
                 ..
@@ -231,7 +235,11 @@ impl CronTicks {
         let is_subscribed = is_subscribed.map_err(|error| error.to_string())?;
 
         if !is_subscribed {
-            tracing::info!(name, route = %cron.route, "the app has no handler for the cron binding, and gets no ticks");
+            tracing::info!(
+                name,
+                route = %cron.route,
+                "the app has no handler for the cron binding, and gets no ticks"
+            );
         }
         self.subscriptions
             .lock()
@@ -318,12 +326,12 @@ impl CronTicks {
             }
             Err(error) => return Err(BindingFailure::no_response(error)),
         };
-        let (operation, headers) = ("create".to_owned(), event.headers.clone());
+
         let request = BindingRequest {
-            operation,
+            operation: "create".to_owned(),
             data: handled.data,
             metadata: BTreeMap::new(),
-            headers,
+            headers: event.headers.clone(),
         };
         for output in &handled.to {
             // The app has handled the tick, so it does not get it again.

@@ -80,19 +80,23 @@ fn build_message(defaults: &[(&str, String)], request: &BindingRequest) -> Resul
             HeaderName::new_from_ascii_str("X-Priority"),
             priority.to_owned(),
         ));
-    let builder = to.into_iter().fold(builder, |builder, one| builder.to(one));
-    let builder = cc.into_iter().fold(builder, |builder, one| builder.cc(one));
+    let builder = to
+        .into_iter()
+        .fold(builder, |builder, address| builder.to(address));
+    let builder = cc
+        .into_iter()
+        .fold(builder, |builder, address| builder.cc(address));
     let builder = bcc
         .into_iter()
-        .fold(builder, |builder, one| builder.bcc(one));
+        .fold(builder, |builder, address| builder.bcc(address));
 
     let MailContent { body, attachments } = parse_content(&request.unquoted_data());
     let message = if attachments.is_empty() {
         builder.singlepart(SinglePart::html(body))
     } else {
         let mut parts = MultiPart::mixed().singlepart(SinglePart::html(body));
-        for one in attachments {
-            parts = parts.singlepart(attachment_part(one)?);
+        for attachment in attachments {
+            parts = parts.singlepart(attachment_part(attachment)?);
         }
         builder.multipart(parts)
     };

@@ -43,14 +43,12 @@ pub(crate) async fn call(
     server: &HttpBinding,
     binding_request: &BindingRequest,
 ) -> BindingResult {
-    let request = build_request(
-        target_uri(
-            &server.path,
-            &server.query,
-            binding_request.metadata_value("path"),
-        )?,
-        binding_request,
+    let uri = target_uri(
+        &server.path,
+        &server.query,
+        binding_request.metadata_value("path"),
     )?;
+    let request = build_request(uri, binding_request)?;
     let response = invoker
         .call_endpoint(&server.endpoint, request)
         .await
@@ -93,7 +91,8 @@ pub(crate) async fn call(
 
 /// Appends the path and query in `suffix`, the request's `path`, to those of the binding's URL.
 fn target_uri(path: &str, query: &str, suffix: Option<&str>) -> Result<Uri, BindingFailure> {
-    let (mut target, mut query) = (path.to_owned(), query.to_owned());
+    let mut target = path.to_owned();
+    let mut query = query.to_owned();
     if let Some(suffix) = suffix {
         let (suffix, suffix_query) = suffix.split_once('?').unwrap_or((suffix, ""));
         target = format!("{}/", path.trim_end_matches('/'));
@@ -160,37 +159,28 @@ fn build_request(
             headers.insert(name, value);
         }
     }
-    let mut request = Request::new(if has_body {
+
+    let body = if has_body {
         Body::full(binding_request.data.clone())
     } else {
         Body::empty()
-    });
-    (
-        *request.method_mut(),
-        *request.uri_mut(),
-        *request.headers_mut(),
-    ) = (method, target, headers);
+    };
+    let mut request = Request::new(body);
+    *request.method_mut() = method;
+    *request.uri_mut() = target;
+    *request.headers_mut() = headers;
     Ok(request)
 }
 
 /// Returns the status, and the headers under their canonical names, such as `Content-Type`.
 fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String, String> {
-    let capital = |word: &str| {
-        let mut letters = word.chars();
-        letters
-            .next()
-            .map(|first| first.to_ascii_uppercase())
-            .into_iter()
-            .chain(letters)
-            .collect::<String>()
-    };
     let mut metadata = BTreeMap::new();
     for name in headers.keys() {
         let values = headers
             .get_all(name)
             .iter()
             .map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let words: Vec<_> = name.as_str().split('-').map(capital).collect();
+        let words: Vec<_> = name.as_str().split('-').map(capitalize).collect();
         metadata.insert(words.join("-"), values.collect::<Vec<_>>().join(", "));
     }
 
@@ -199,6 +189,16 @@ fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String
     metadata.insert("statusCode".to_owned(), status.as_str().to_owned());
     metadata.insert("status".to_owned(), status.to_string());
     metadata
+}
+
+fn capitalize(word: &str) -> String {
+    let mut letters = word.chars();
+    letters
+        .next()
+        .map(|first| first.to_ascii_uppercase())
+        .into_iter()
+        .chain(letters)
+        .collect::<String>()
 }
 
 #[cfg(test)]

@@ -40,14 +40,7 @@ impl PeerRequests for AppService {
             let (head, body) = request.into_parts();
             let (body, _until_response) = Body::received(body, head.version, limit);
             let mut request = Request::from_parts(head, body);
-            let refusal_response = |status, reason: &str| {
-                let mut response = Response::new(tonic::body::Body::empty());
-                *response.status_mut() = status;
-                let reason = HeaderValue::from_bytes(reason.as_bytes())
-                    .unwrap_or_else(|_| HeaderValue::from_static("1"));
-                response.headers_mut().insert(REFUSED, reason);
-                response
-            };
+
             let is_admitted = invoker
                 .remote()
                 .is_some_and(|remote| remote.admits(request.headers()));
@@ -93,18 +86,7 @@ impl PeerRequests for AppService {
                 Ok(mut response) => {
                     app.metrics
                         .record_response_sent(caller, kind, response.status());
-                    // Only nodes may set this header, not apps.
-                    response.headers_mut().remove(&REFUSED);
-
-                    // HTTP/2 shows where a body ends. Only the response to HEAD needs this header,
-                    // as it has no body.
-                    if is_head {
-                        // Apps that speak gRPC respond to HEAD with a body, too.
-                        *response.body_mut() = Body::empty();
-                    } else {
-                        response.headers_mut().remove(http::header::CONTENT_LENGTH);
-                    }
-                    tunnel::encode_response(&mut response);
+                    prepare_response(&mut response, is_head);
                     if let Some(permit) = tunnel_permit {
                         response = response.map(|body| body.holding(permit));
                     }
@@ -118,4 +100,30 @@ impl PeerRequests for AppService {
             }
         })
     }
+}
+
+/// Builds the response with which this node, rather than its app, refuses a call.
+fn refusal_response(status: StatusCode, reason: &str) -> Response<tonic::body::Body> {
+    let mut response = Response::new(tonic::body::Body::empty());
+    *response.status_mut() = status;
+    let reason = HeaderValue::from_bytes(reason.as_bytes())
+        .unwrap_or_else(|_| HeaderValue::from_static("1"));
+    response.headers_mut().insert(REFUSED, reason);
+    response
+}
+
+/// Adapts the app's response for the link to the calling node.
+fn prepare_response(response: &mut Response<Body>, is_head: bool) {
+    // Only nodes may set this header, not apps.
+    response.headers_mut().remove(&REFUSED);
+
+    // HTTP/2 shows where a body ends. Only the response to HEAD needs this header, as
+    // it has no body.
+    if is_head {
+        // Apps that speak gRPC respond to HEAD with a body, too.
+        *response.body_mut() = Body::empty();
+    } else {
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    }
+    tunnel::encode_response(response);
 }

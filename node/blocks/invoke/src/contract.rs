@@ -26,7 +26,9 @@ impl ServiceInvoker {
     /// anonymous.
     pub fn own_app_call(&self) -> OwnAppCall {
         // The invoker holds the registry, so the registry must not hold the invoker.
-        let (inner, origin) = (Arc::downgrade(&self.inner), self.origin);
+        let inner = Arc::downgrade(&self.inner);
+        let origin = self.origin;
+
         Box::new(move |request: Request<Body>| {
             let invoker = inner
                 .upgrade()
@@ -62,10 +64,9 @@ pub(super) async fn handle_chassis_request(
         let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         let instance_id = query.find_map(|(name, value)| (name == "instanceId").then_some(value));
         let is_healthy = app.channel.watch().borrow().healthy;
-        return Some(json(
-            (is_healthy && instance_id.as_deref() == Some(registry.own_instance_id().as_str()))
-                .to_string(),
-        ));
+        let is_callable =
+            is_healthy && instance_id.as_deref() == Some(registry.own_instance_id().as_str());
+        return Some(json(is_callable.to_string()));
     }
 
     let (verb, path) = ContractDocument::ChassisSchemas.request();

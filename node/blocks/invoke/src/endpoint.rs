@@ -100,7 +100,8 @@ impl AppEndpoint {
         if let Some(reason) = app.denial_reason(&request) {
             return Err(call.failure(&LocalError::Denied(reason)).into());
         }
-        let (http_method, path) = (request.method().clone(), request.uri().path());
+        let http_method = request.method().clone();
+        let path = request.uri().path();
         // These are closed to unauthenticated clients even if the app hosts no actors.
         if callbacks::is_reserved(path, |_| false) {
             return Err(call.failure(&callbacks::refusal(path)).into());

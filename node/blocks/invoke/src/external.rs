@@ -101,7 +101,9 @@ impl ExternalClient {
             proxies,
             tasks: tasks.clone(),
         });
-        let (client, node_tasks) = (external.clone(), tasks.clone());
+
+        let client = external.clone();
+        let node_tasks = tasks.clone();
         tasks.spawn(TaskKind::Service, "external-sweep", async move {
             loop {
                 tokio::select! {
@@ -349,7 +351,9 @@ fn redirect_target(response: &Response<Body>, from: &Uri) -> Option<Uri> {
 /// Resolves a `Location` header against the URL that returned it.
 pub fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     let location = location.split('#').next().unwrap_or_default();
-    let (scheme, authority) = (from.scheme_str()?, from.authority()?.as_str());
+    let scheme = from.scheme_str()?;
+    let authority = from.authority()?.as_str();
+
     let absolute = if location.starts_with("http://") || location.starts_with("https://") {
         location.to_owned()
     } else if let Some(rest) = location.strip_prefix("//") {

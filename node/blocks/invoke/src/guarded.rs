@@ -192,7 +192,8 @@ impl RepeatableCall for GuardedInvocation<'_> {
     }
 
     async fn attempt(&mut self) -> Self::Response {
-        let (request, started_at) = (self.source.next(), clock::runtime());
+        let request = self.source.next();
+        let started_at = clock::runtime();
         self.invocation.deadline = self
             .executor
             .rule
@@ -278,13 +279,13 @@ impl RepeatableCall for GuardedProxyCall<'_> {
     }
 
     async fn attempt(&mut self) -> Self::Response {
-        let (request, started_at) = (self.source.next(), clock::runtime());
-        let (invoker, invocation, lookup_retry, is_streaming) = (
-            self.invoker,
-            &self.invocation,
-            self.lookup_retry,
-            self.is_streaming,
-        );
+        let request = self.source.next();
+        let started_at = clock::runtime();
+        let invoker = self.invoker;
+        let invocation = &self.invocation;
+        let lookup_retry = self.lookup_retry;
+        let is_streaming = self.is_streaming;
+
         let call = async {
             let response = invoker.pass(invocation, lookup_retry, request).await?;
             Ok(if is_streaming {
@@ -414,7 +415,9 @@ async fn read_single_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcSt
                    dapr-stream: true in its metadata";
         GrpcStatus::new(Code::FailedPrecondition, reason)
     };
-    let (mut buffer, mut pace) = (BytesMut::new(), CollectPace::default());
+
+    let mut buffer = BytesMut::new();
+    let mut pace = CollectPace::default();
     loop {
         let length = buffer
             .first_chunk::<PREFIX_LEN>()

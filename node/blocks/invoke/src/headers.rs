@@ -122,12 +122,8 @@ pub fn wants_events(headers: &HeaderMap) -> bool {
 /// Marks a response as a stream of events, unless the app says that it is something else.
 pub(crate) fn mark_events(headers: &mut HeaderMap, version: http::Version) {
     const EVENTS: HeaderValue = HeaderValue::from_static("text/event-stream");
-    if !headers
-        .entry(CONTENT_TYPE)
-        .or_insert(EVENTS)
-        .as_bytes()
-        .starts_with(EVENTS.as_bytes())
-    {
+    let content_type = headers.entry(CONTENT_TYPE).or_insert(EVENTS);
+    if !content_type.as_bytes().starts_with(EVENTS.as_bytes()) {
         return;
     }
 

@@ -83,7 +83,9 @@ impl ServiceInvoker {
         tasks: &Tasks,
     ) -> Self {
         let local = LocalApp::new(config, app.clone(), resources.clone());
-        let (app_id, namespace) = (config.app_id.clone(), config.namespace.clone());
+        let app_id = config.app_id.clone();
+        let namespace = config.namespace.clone();
+
         let inner = ServiceInvokerInner {
             resolver: AppResolver {
                 app_id,
@@ -236,7 +238,8 @@ impl ServiceInvoker {
 
         *request.uri_mut() =
             callee_uri(&method, request.uri().query()).map_err(|reason| invoke_error(&reason))?;
-        let (version, wants_events) = (request.version(), headers::wants_events(request.headers()));
+        let version = request.version();
+        let wants_events = headers::wants_events(request.headers());
         let timeout = StartTimeout::from_headers(request.headers());
         let call = InvokeRequest {
             origin: self.origin,
@@ -297,12 +300,12 @@ impl ServiceInvoker {
             ..InvokeRequest::without_key(target)
         };
         let location = self.search(&call).find(None).await?;
-        match matches!(location, CalleeLocation::Local)
-            && !self.inner.local.channel.is_initialized()
-        {
-            true => Err(call.failure(&LocalError::NoApp).into()),
-            false => Ok(()),
+
+        let is_local = matches!(location, CalleeLocation::Local);
+        if is_local && !self.inner.local.channel.is_initialized() {
+            return Err(call.failure(&LocalError::NoApp).into());
         }
+        Ok(())
     }
 
     /// Finds the callee and sends it the request once. `lookup_retry` applies only to a request

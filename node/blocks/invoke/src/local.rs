@@ -47,7 +47,9 @@ impl LocalApp {
         let value = |text: &str| {
             HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
         };
-        let (app_id, namespace) = (config.app_id.clone(), config.namespace.clone());
+        let app_id = config.app_id.clone();
+        let namespace = config.namespace.clone();
+
         Self {
             parties: CallParties {
                 caller: value(&app_id),

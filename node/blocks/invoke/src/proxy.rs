@@ -42,11 +42,9 @@ impl ServiceInvoker {
     /// `Unavailable` the client may retry.
     pub async fn proxy(&self, mut request: Request<Body>) -> Result<Response<Body>, GrpcStatus> {
         let headers = request.headers_mut();
-        let (callee, app_id, key) = (
-            headers.remove(CALLEE),
-            headers.remove(APP_ID),
-            headers.remove(&HASH_KEY),
-        );
+        let callee = headers.remove(CALLEE);
+        let app_id = headers.remove(APP_ID);
+        let key = headers.remove(&HASH_KEY);
         let requested_target = callee
             .or(app_id)
             .map(|target| String::from_utf8_lossy(target.as_bytes()).into_owned());

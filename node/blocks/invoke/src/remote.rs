@@ -331,7 +331,8 @@ impl RemoteApps {
         let connections =
             Http2Pool::to_node(server, MAX_HEADER_LIST_BYTES as usize, self.tasks.clone()).ok()?;
         let fell_back_at = Arc::<OnceLock<Instant>>::default();
-        let (reach, shared_fell_back_at) = (self.reach.clone(), fell_back_at.clone());
+        let reach = self.reach.clone();
+        let shared_fell_back_at = fell_back_at.clone();
         connections.set_opener(Box::new(move |server| {
             Box::pin(connect(
                 reach.clone(),

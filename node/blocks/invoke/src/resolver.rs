@@ -132,7 +132,8 @@ impl AppResolver {
         name: AppName<'_>,
         call: &InvokeRequest<'_>,
     ) -> Result<CalleeLocation, ResolveError> {
-        let (remote, key) = (self.remote.get(), call.key.as_ref());
+        let remote = self.remote.get();
+        let key = call.key.as_ref();
         let found = self.choose_instance(name, remote, key);
 
         if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)

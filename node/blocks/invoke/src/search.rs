@@ -47,14 +47,16 @@ impl<'a> CalleeSearch<'a> {
         self,
         lookup_retry: Option<&RetryPolicy>,
     ) -> Result<CalleeLocation, CallFailure> {
-        let (call, target) = (self.call, self.call.target);
+        let call = self.call;
+        let target = call.target;
         let mut attempts =
             lookup_retry.map(|lookup_retry| RetryAttempts::new(lookup_retry, clock::monotonic()));
         let mut skips_left = MAX_SKIPPED;
         let mut has_waited = lookup_retry.is_some();
 
         loop {
-            let (mut reach_error, mut hint) = (None, "");
+            let mut reach_error = None;
+            let mut hint = "";
             let unloaded = self.services().filter(|services| !services.is_loaded());
             let mut resolved = self.lookup();
             if self.is_starting(&resolved) {
@@ -76,13 +78,7 @@ impl<'a> CalleeSearch<'a> {
                     }
                 }
                 Ok(destination) => return Ok(destination),
-                Err(ResolveError::Refused) => {
-                    let reason = format!(
-                        "the access rules of {target} do not admit this app; a service of \
-                         another application also needs the property allowCrossApp=true"
-                    );
-                    return Err(call.failure(&LocalError::Denied(reason)));
-                }
+                Err(ResolveError::Refused) => return Err(self.access_denied()),
                 // Only a service can have this name.
                 Err(ResolveError::Invalid(reason)) => {
                     let reason = match lookup_retry.and(unloaded) {
@@ -91,11 +87,7 @@ impl<'a> CalleeSearch<'a> {
                         None => reason,
                     };
                     // It may be registered later, so the user's policy may try again.
-                    let outcome = AttemptOutcome::Failed(FailureKind::NoResponse);
-                    return Err(CallFailure::new(
-                        ApiError::invoke(target, reason).unsent(true),
-                        outcome,
-                    ));
+                    return Err(self.unsent_failure(reason));
                 }
                 Err(ResolveError::Down) => {
                     hint = ": no instance of it is UP and has a rest: endpoint"
@@ -131,11 +123,7 @@ impl<'a> CalleeSearch<'a> {
                     "failed to invoke target {target} after {retries} retries. Error: couldn't \
                      find service: {target}{hint}"
                 );
-                let outcome = AttemptOutcome::Failed(FailureKind::NoResponse);
-                return Err(CallFailure::new(
-                    ApiError::invoke(target, reason).unsent(true),
-                    outcome,
-                ));
+                return Err(self.unsent_failure(reason));
             };
 
             match reach_error {
@@ -145,13 +133,29 @@ impl<'a> CalleeSearch<'a> {
         }
     }
 
+    /// Returns the failure for a service whose access rules refuse the caller.
+    fn access_denied(self) -> CallFailure {
+        let target = self.call.target;
+        let reason = format!(
+            "the access rules of {target} do not admit this app; a service of \
+             another application also needs the property allowCrossApp=true"
+        );
+        self.call.failure(&LocalError::Denied(reason))
+    }
+
+    /// Returns a retryable failure for a call that was never sent.
+    fn unsent_failure(self, reason: impl std::fmt::Display) -> CallFailure {
+        let error = ApiError::invoke(self.call.target, reason).unsent(true);
+        CallFailure::new(error, AttemptOutcome::Failed(FailureKind::NoResponse))
+    }
+
     /// Waits until the callee has started, and returns where it is.
     async fn wait_for_start(self) -> Result<ResolvedCallee, CallFailure> {
-        let (mut local_app, mut views) = (
-            self.resolver.app.watch(),
-            self.remote().map(RemoteApps::views),
-        );
-        let (started_at, StartTimeout { start, restart }) = (clock::monotonic(), self.call.timeout);
+        let mut local_app = self.resolver.app.watch();
+        let mut views = self.remote().map(RemoteApps::views);
+        let started_at = clock::monotonic();
+        let StartTimeout { start, restart } = self.call.timeout;
+
         let mut timeout = start;
         let resolved = loop {
             // Marked as seen before the lookup, so that no change is missed.
@@ -186,12 +190,10 @@ impl<'a> CalleeSearch<'a> {
                 () = tokio::time::sleep(GOSSIP_DELAY.min(timeout - waited)) => {}
             }
         };
-        let local_app = self
-            .resolver
-            .app
-            .unavailable_reason()
-            .filter(|_| matches!(resolved, Ok(CalleeLocation::Local)));
-        let cause = local_app.unwrap_or_else(|| match (&resolved, self.call.target) {
+
+        let is_local = matches!(resolved, Ok(CalleeLocation::Local));
+        let local_cause = self.resolver.app.unavailable_reason().filter(|_| is_local);
+        let cause = local_cause.unwrap_or_else(|| match (&resolved, self.call.target) {
             (Err(ResolveError::Restarting), app) => {
                 format!("the node of app {app} stops, and has not started again")
             }
@@ -206,11 +208,7 @@ impl<'a> CalleeSearch<'a> {
             "{cause} within {:.1} s; nothing was sent to it",
             timeout.as_secs_f32()
         );
-        let error = ApiError::invoke(self.call.target, reason).unsent(true);
-        Err(CallFailure::new(
-            error,
-            AttemptOutcome::Failed(FailureKind::NoResponse),
-        ))
+        Err(self.unsent_failure(reason))
     }
 
     /// Waits as long as the callee is found only at nodes that have refused a call a moment ago,

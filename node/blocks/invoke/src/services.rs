@@ -269,10 +269,9 @@ impl ServiceDirectory {
         let (app_id, name) = target
             .split_once(':')
             .unwrap_or((&self.scope.application, target));
-        let (name, caller) = (
-            [&*self.scope.environment, app_id, name],
-            (&*self.scope.application, &*self.caller),
-        );
+        let name = [&*self.scope.environment, app_id, name];
+        let caller = (&*self.scope.application, &*self.caller);
+
         let found = self
             .registry
             .find_callable(&self.tenant, name, caller, service.revision);

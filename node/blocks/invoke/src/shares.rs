@@ -46,9 +46,10 @@ impl CallShares {
         headers: &HeaderMap,
         actor_type: &str,
     ) -> Result<Option<RequestPermit>, ApiError> {
-        (!headers.has_rare(&REENTRANCY_ID))
-            .then(|| self.acquire_for_actor_type(version, actor_type))
-            .transpose()
+        if headers.has_rare(&REENTRANCY_ID) {
+            return Ok(None);
+        }
+        self.acquire_for_actor_type(version, actor_type).map(Some)
     }
 
     /// Acquires a permit for an invocation of an app, a service or a URL.

@@ -80,7 +80,10 @@ pub enum NotableKind {
 /// Defines numeric parameters with a range and a default. A client may send any number, and the
 /// node checks it.
 macro_rules! bounded {
-    ($($(#[$doc:meta])* $name:ident($number:ty): $min:literal..=$max:literal, $default:literal;)*) => {$(
+    ($(
+        $(#[$doc:meta])*
+        $name:ident($number:ty): $min:literal..=$max:literal, $default:literal;
+    )*) => {$(
         $(#[$doc])*
         #[doc = concat!("From ", $min, " to ", $max, ". Default: ", $default, ".")]
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -99,8 +102,12 @@ macro_rules! bounded {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let number = <$number>::deserialize(deserializer).ok().filter(|number| ($min..=$max).contains(number));
-                number.map(Self).ok_or_else(|| D::Error::custom(concat!("expected a number from ", $min, " to ", $max)))
+                let number = <$number>::deserialize(deserializer)
+                    .ok()
+                    .filter(|number| ($min..=$max).contains(number));
+                number.map(Self).ok_or_else(|| {
+                    D::Error::custom(concat!("expected a number from ", $min, " to ", $max))
+                })
             }
         }
 
@@ -110,8 +117,12 @@ macro_rules! bounded {
         #[cfg(test)]
         impl utoipa::PartialSchema for $name {
             fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-                let integer = utoipa::openapi::ObjectBuilder::new().schema_type(utoipa::openapi::Type::Integer);
-                integer.minimum(Some($min)).maximum(Some($max)).default(Some($default.into())).into()
+                utoipa::openapi::ObjectBuilder::new()
+                    .schema_type(utoipa::openapi::Type::Integer)
+                    .minimum(Some($min))
+                    .maximum(Some($max))
+                    .default(Some($default.into()))
+                    .into()
             }
         }
     )*};
@@ -272,7 +283,7 @@ impl<'de> Deserializer<'de> for &mut FieldProbe {
     }
 
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
-        newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
     }
 }

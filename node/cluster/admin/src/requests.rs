@@ -15,7 +15,11 @@ use crate::parameters::{
 macro_rules! requests {
     ($($request:item)*) => {$(
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        #[cfg_attr(test, derive(utoipa::ToSchema, utoipa::IntoParams), into_params(parameter_in = Query))]
+        #[cfg_attr(
+            test,
+            derive(utoipa::ToSchema, utoipa::IntoParams),
+            into_params(parameter_in = Query)
+        )]
         #[serde(deny_unknown_fields)]
         $request
     )*};

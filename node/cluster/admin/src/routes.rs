@@ -23,7 +23,8 @@ pub const MAX_BODY: u64 = 32 << 20;
 /// Generates `AdminRoute` and the `AdminRequest` implementations from the route table.
 macro_rules! routes {
     ($($tag:literal {$(
-        $name:ident: $method:ident $path:literal, $right:ident, $body:ty => $answer:ty $(, $rule:ident = $value:expr)*;
+        $name:ident: $method:ident $path:literal, $right:ident, $body:ty => $response:ty
+        $(, $rule:ident = $value:expr)*;
     )*})*) => {
         /// A route of the cluster API. It has the name of its request type.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -53,17 +54,20 @@ macro_rules! routes {
 
             /// Returns the rules that a node applies to the route's requests.
             pub fn rules(self) -> AdminRules {
-                let usual = AdminRules { audited: self.method() != Method::GET, ..AdminRules::default() };
-                match self { $($(Self::$name => AdminRules { $($rule: $value,)* ..usual },)*)* }
+                let defaults = AdminRules {
+                    audited: self.method() != Method::GET,
+                    ..AdminRules::default()
+                };
+                match self { $($(Self::$name => AdminRules { $($rule: $value,)* ..defaults },)*)* }
             }
         }
 
         $($(impl AdminRequest for $name {
             const ROUTE: AdminRoute = AdminRoute::$name;
             type Body = <$body as BodyFormat>::Value;
-            type Response = <$answer as BodyFormat>::Value;
+            type Response = <$response as BodyFormat>::Value;
             type BodyFormat = $body;
-            type ResponseFormat = $answer;
+            type ResponseFormat = $response;
         })*)*
 
         #[cfg(test)]
@@ -83,8 +87,10 @@ routes! {
         ListMoves: GET "moves", Read, NoBody => Json<MovesAnswer>;
         CheckReady: GET "ready", Member, NoBody => NoBody;
         DrainNode: POST "drain", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;
-        LeaveCluster: POST "leave", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;
-        RemoveNode: POST "remove", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;
+        LeaveCluster: POST "leave", Change, NoBody => JsonOr202<DepartureAnswer>,
+            refuses_empty = true;
+        RemoveNode: POST "remove", Change, NoBody => JsonOr202<DepartureAnswer>,
+            refuses_empty = true;
         GetReplicas: GET "replicas", Read, NoBody => Json<ReplicasAnswer>;
         SetReplicas: PUT "replicas", Change, NoBody => Json<ReplicasAnswer>;
         RecoverCluster: POST "recover", Change, NoBody => JsonOr202<RecoveryAnswer>;
@@ -108,7 +114,8 @@ routes! {
     "apps" {
         ListApps: GET "apps", Read, NoBody => Json<AppRoster>;
         GetApp: GET "app", Read, NoBody => Json<AppDetails>;
-        ListStoreValues: GET "store/values", Read, NoBody => Json<StoreValuePage>, held_by_restore = true;
+        ListStoreValues: GET "store/values", Read, NoBody => Json<StoreValuePage>,
+            held_by_restore = true;
     }
     "calls" {
         ListCalls: GET "calls", Read, NoBody => Json<RunningCalls>;
@@ -120,11 +127,13 @@ routes! {
         GetTrace: GET "traces/{trace}", Read, NoBody => Json<Waterfall>;
     }
     "schedules" {
-        ListReminders: GET "reminders", Read, NoBody => Json<RemindersAnswer>, held_by_restore = true;
+        ListReminders: GET "reminders", Read, NoBody => Json<RemindersAnswer>,
+            held_by_restore = true;
         ListJobs: GET "jobs", Read, NoBody => Json<SchedulePage>, held_by_restore = true;
         ListFirings: GET "firings", Read, NoBody => Json<SchedulePage>;
         ListDroppedFirings: GET "firings/dropped", Read, NoBody => Json<DroppedPage>;
-        FireReminders: POST "reminders/fire", Change, NoBody => Json<ScheduleChanges>, refuses_empty = true;
+        FireReminders: POST "reminders/fire", Change, NoBody => Json<ScheduleChanges>,
+            refuses_empty = true;
         DeleteReminders: DELETE "reminders", Change, NoBody => Json<ScheduleChanges>,
             refuses_empty = true, held_by_restore = true;
     }
@@ -133,16 +142,22 @@ routes! {
         ListEvents: GET "topics/events", Read, NoBody => Json<EventPage>;
         ListParked: GET "topics/parked", Read, NoBody => Json<EventPage>;
         GetEvent: GET "topics/event", Read, NoBody => Json<EventContent>;
-        RedeliverParked: POST "topics/redeliver", Change, NoBody => Json<TopicChange>, refuses_empty = true;
-        SendBackLetters: POST "topics/send-back", Change, NoBody => Json<TopicChange>, refuses_empty = true;
-        SeekConsumerGroup: POST "topics/seek", Change, NoBody => Json<SeekCounts>, refuses_empty = true;
-        DiscardParked: DELETE "topics/parked", Change, NoBody => Json<TopicChange>, refuses_empty = true;
-        PurgeTopic: DELETE "topics/events", Change, NoBody => Json<TopicChange>, refuses_empty = true;
+        RedeliverParked: POST "topics/redeliver", Change, NoBody => Json<TopicChange>,
+            refuses_empty = true;
+        SendBackLetters: POST "topics/send-back", Change, NoBody => Json<TopicChange>,
+            refuses_empty = true;
+        SeekConsumerGroup: POST "topics/seek", Change, NoBody => Json<SeekCounts>,
+            refuses_empty = true;
+        DiscardParked: DELETE "topics/parked", Change, NoBody => Json<TopicChange>,
+            refuses_empty = true;
+        PurgeTopic: DELETE "topics/events", Change, NoBody => Json<TopicChange>,
+            refuses_empty = true;
         RemoveConsumerGroup: DELETE "topics/group", Change, NoBody => NoBody, refuses_empty = true;
     }
     "workflows" {
         ListWorkflows: GET "workflows", Read, NoBody => Json<WorkflowPage>, held_by_restore = true;
-        RunWorkflow: POST "workflows", Change, Utf8Text => Json<WorkflowAddress>, refuses_empty = true;
+        RunWorkflow: POST "workflows", Change, Utf8Text => Json<WorkflowAddress>,
+            refuses_empty = true;
         PurgeWorkflows: DELETE "workflows", Change, NoBody => Json<PurgedWorkflows>,
             refuses_empty = true, held_by_restore = true;
         GetWorkflow: GET "workflow", Read, NoBody => Json<WorkflowDetails>;
@@ -150,14 +165,17 @@ routes! {
         RaiseWorkflowEvent: POST "workflow/raise", Change, Utf8Text => NoBody, refuses_empty = true;
         SuspendWorkflow: POST "workflow/suspend", Change, Utf8Text => NoBody, refuses_empty = true;
         ResumeWorkflow: POST "workflow/resume", Change, Utf8Text => NoBody, refuses_empty = true;
-        TerminateWorkflow: POST "workflow/terminate", Change, Utf8Text => NoBody, refuses_empty = true;
-        RerunWorkflow: POST "workflow/rerun", Change, Utf8Text => Json<WorkflowAddress>, refuses_empty = true;
+        TerminateWorkflow: POST "workflow/terminate", Change, Utf8Text => NoBody,
+            refuses_empty = true;
+        RerunWorkflow: POST "workflow/rerun", Change, Utf8Text => Json<WorkflowAddress>,
+            refuses_empty = true;
     }
     "configuration" {
         ListSettingStores: GET "configuration/stores", Read, NoBody => Json<SettingStores>;
         ListSettings: GET "configuration/items", Read, NoBody => Json<SettingPage>;
         GetSettingHistory: GET "configuration/history", Read, NoBody => Json<SettingHistory>;
-        SetSetting: PUT "configuration/items", Change, Utf8Text => NoBody, max_body = Some(128 << 10);
+        SetSetting: PUT "configuration/items", Change, Utf8Text => NoBody,
+            max_body = Some(128 << 10);
         DeleteSetting: DELETE "configuration/items", Change, NoBody => NoBody;
         ListKieValues: GET "kie/items", Change, NoBody => Json<SettingPage>;
         GetKieHistory: GET "kie/history", Change, NoBody => Json<SettingHistory>;
@@ -180,14 +198,17 @@ routes! {
     }
     "ingress" {
         ListProxies: GET "proxies", Read, NoBody => Json<ProxiesAnswer>;
-        TraceProxy: GET "proxies/{name}/trace", Read, NoBody => Json<ProxyTraceAnswer>, refuses_empty = true;
+        TraceProxy: GET "proxies/{name}/trace", Read, NoBody => Json<ProxyTraceAnswer>,
+            refuses_empty = true;
         SetEnvironment: PUT "environment", Change, Binary => NoBody, max_body = Some(1 << 20);
     }
     "backup" {
         CutBackup: POST "backup/cut", Change, NoBody => JsonLike<ClusterCutShape>;
-        ReadBackupRows: POST "backup/rows", Change, JsonLike<BaseScanShape> => JsonLike<BasePageShape>,
+        ReadBackupRows: POST "backup/rows", Change, JsonLike<BaseScanShape>
+            => JsonLike<BasePageShape>,
             audited = false, max_body = Some(1 << 20);
-        ReadBackupChanges: POST "backup/changes", Change, JsonLike<ChangeRangeShape> => JsonLike<ChangePageShape>,
+        ReadBackupChanges: POST "backup/changes", Change, JsonLike<ChangeRangeShape>
+            => JsonLike<ChangePageShape>,
             audited = false, max_body = Some(1 << 20);
     }
     "restore" {
@@ -195,12 +216,15 @@ routes! {
             keeps_empty = &["run"], max_body = Some(MAX_BODY);
         ImportActors: POST "import/batch", Change, Binary => JsonLike<BatchOutcomeShape>,
             keeps_empty = &["run"], max_body = Some(MAX_BODY);
-        ImportActorType: POST "import/type", Change, Json<ImportedType> => NoBody, max_body = Some(16 << 10);
+        ImportActorType: POST "import/type", Change, Json<ImportedType> => NoBody,
+            max_body = Some(16 << 10);
         RaiseRevisions: PUT "import/floor", Change, Json<u64> => NoBody, max_body = Some(16 << 10);
         InspectRestoreTarget: POST "restore/target", Change, NoBody => JsonLike<RestoreTargetShape>;
-        BeginRestore: POST "restore/begin", Change, JsonLike<RestoreRequestShape> => JsonLike<RestoreMarkShape>,
+        BeginRestore: POST "restore/begin", Change, JsonLike<RestoreRequestShape>
+            => JsonLike<RestoreMarkShape>,
             max_body = Some(512 << 10);
-        RestoreRegistryRows: PUT "restore/registry", Change, Binary => NoBody, max_body = Some(MAX_BODY);
+        RestoreRegistryRows: PUT "restore/registry", Change, Binary => NoBody,
+            max_body = Some(MAX_BODY);
         RecordRestoreProgress: PUT "restore/progress", Change, NoBody => NoBody;
         CompleteRestore: POST "restore/complete", Change, NoBody => JsonLike<RestoreMarkShape>;
         AbandonRestore: POST "restore/abandon", Change, NoBody => JsonLike<RestoreMarkShape>;
@@ -262,19 +286,17 @@ impl AdminRoute {
             .iter()
             .copied()
             .filter(|route| route.has_path(segments));
-        at_path
-            .clone()
-            .find(|route| route.method() == method)
-            .ok_or_else(|| {
-                let methods: Vec<_> = at_path.map(|route| route.method().to_string()).collect();
-                if methods.is_empty() {
-                    NoAdminRoute::Path
-                } else {
-                    NoAdminRoute::Method {
-                        allow: methods.join(", "),
-                    }
-                }
-            })
+        if let Some(route) = at_path.clone().find(|route| route.method() == method) {
+            return Ok(route);
+        }
+
+        let methods: Vec<_> = at_path.map(|route| route.method().to_string()).collect();
+        if methods.is_empty() {
+            return Err(NoAdminRoute::Path);
+        }
+        Err(NoAdminRoute::Method {
+            allow: methods.join(", "),
+        })
     }
 
     fn has_path(self, segments: &[&str]) -> bool {

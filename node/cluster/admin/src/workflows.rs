@@ -176,9 +176,13 @@ pub struct WorkflowEventLine {
 impl WorkflowEventLine {
     /// Returns `open` or `queued` if the instance has not dealt with the event yet.
     pub fn remark(&self) -> Option<&'static str> {
-        self.is_open
-            .then_some("open")
-            .or(self.turn.is_none().then_some("queued"))
+        if self.is_open {
+            Some("open")
+        } else if self.turn.is_none() {
+            Some("queued")
+        } else {
+            None
+        }
     }
 }
 

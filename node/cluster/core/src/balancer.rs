@@ -72,11 +72,14 @@ pub fn pick(instances: &[InvokeCandidate], random: [u64; 2]) -> Option<InstanceI
         1 => [0, 0],
         count => {
             // The second one is different from the first.
-            let (first, other) = (random[0] % count, random[1] % (count - 1));
+            let first = random[0] % count;
+            let other = random[1] % (count - 1);
             [first, other + u64::from(other >= first)]
         }
     };
-    let (first, second) = (healthy[first as usize], healthy[second as usize]);
+
+    let first = healthy[first as usize];
+    let second = healthy[second as usize];
     Some(if second.load < first.load {
         second.id
     } else {

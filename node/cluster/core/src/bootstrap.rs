@@ -229,24 +229,11 @@ impl BootstrapDecision {
 
     /// Returns the next step, given the promise and the latest responses.
     pub fn next(&self) -> BootstrapStep {
-        let members = |of: Option<ClusterId>| -> BTreeSet<NodeId> {
-            let is_member = |message: &&BootstrapMessage| match message.promise {
-                BootstrapPromise::Member(cluster) => of.is_none_or(|wanted| wanted == cluster),
-                BootstrapPromise::Free
-                | BootstrapPromise::Granted { .. }
-                | BootstrapPromise::Making(_) => false,
-            };
-            self.responses
-                .values()
-                .filter(is_member)
-                .map(|message| message.node)
-                .collect()
-        };
         match self.promise {
             BootstrapPromise::Making(cluster) => BootstrapStep::Form(cluster),
             BootstrapPromise::Member(_) => BootstrapStep::Join(BTreeSet::new()),
             BootstrapPromise::Granted { cluster, proposer } => {
-                let members = members(Some(cluster));
+                let members = self.known_members(Some(cluster));
                 match (members.is_empty(), proposer == self.me) {
                     (false, _) => BootstrapStep::Join(members),
                     (true, true) => BootstrapStep::Poll(MissingNodes::Grants(
@@ -256,7 +243,7 @@ impl BootstrapDecision {
                 }
             }
             BootstrapPromise::Free => {
-                let members = members(None);
+                let members = self.known_members(None);
                 if !members.is_empty() {
                     return BootstrapStep::Join(members);
                 }
@@ -280,6 +267,22 @@ impl BootstrapDecision {
                 }
             }
         }
+    }
+
+    /// Returns the nodes that have reported membership of the `wanted` cluster, or of any if it is
+    /// `None`.
+    fn known_members(&self, wanted: Option<ClusterId>) -> BTreeSet<NodeId> {
+        let is_member = |message: &&BootstrapMessage| match message.promise {
+            BootstrapPromise::Member(cluster) => wanted.is_none_or(|wanted| wanted == cluster),
+            BootstrapPromise::Free
+            | BootstrapPromise::Granted { .. }
+            | BootstrapPromise::Making(_) => false,
+        };
+        self.responses
+            .values()
+            .filter(is_member)
+            .map(|message| message.node)
+            .collect()
     }
 
     fn set_promise(&mut self, promise: BootstrapPromise) {

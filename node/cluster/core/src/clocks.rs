@@ -80,10 +80,8 @@ pub fn judge(
     let missing = voters.len() - voter_offsets.len();
     // The missing voters could be at either end, so the median is between these two.
     let middle = voters.len() / 2;
-    let (low, high) = (
-        voter_offsets[middle - missing.min(middle)],
-        voter_offsets[middle.min(voter_offsets.len() - 1)],
-    );
+    let low = voter_offsets[middle - missing.min(middle)];
+    let high = voter_offsets[middle.min(voter_offsets.len() - 1)];
 
     let max_skew = micros(max_skew);
     let excessive_skew = |median: MeasuredOffset| {

@@ -42,7 +42,9 @@ pub fn next_update_source(
         .into_iter()
         .filter(|node| *node != me)
         .partition(|node| is_member(*node));
-    let (round, index) = (attempt / (members.len() + 1), attempt % (members.len() + 1));
+
+    let round = attempt / (members.len() + 1);
+    let index = attempt % (members.len() + 1);
     let other = || {
         others
             .get(round % others.len().max(1))

@@ -57,23 +57,20 @@ impl<T: Send + 'static> DigestCache<T> {
     ) -> bool {
         let mut outdated: BTreeMap<u64, Vec<NodeId>> = BTreeMap::new();
         for (node, digest) in announced {
-            if self
-                .entries
-                .get(&node)
-                .is_none_or(|(cached, _)| *cached != digest)
-            {
+            let entry = self.entries.get(&node);
+            if entry.is_none_or(|(cached, _)| *cached != digest) {
                 outdated.entry(digest).or_default().push(node);
             }
         }
 
         let mut has_changed = false;
         for (digest, nodes) in outdated {
-            match self
+            let entry = self
                 .entries
                 .values()
                 .find(|(cached, _)| *cached == digest)
-                .cloned()
-            {
+                .cloned();
+            match entry {
                 Some(details) => {
                     self.entries
                         .extend(nodes.into_iter().map(|node| (node, details.clone())));
@@ -138,9 +135,11 @@ impl<T: Send + 'static> DigestCache<T> {
         };
 
         self.in_flight.remove(&node);
-        response
-            .map(|(digest, details)| self.entries.insert(node, (digest, Arc::new(details))))
-            .is_some()
+        let Some((digest, details)) = response else {
+            return false;
+        };
+        self.entries.insert(node, (digest, Arc::new(details)));
+        true
     }
 
     /// Forgets the nodes that `keep` rejects. Returns whether there were any.

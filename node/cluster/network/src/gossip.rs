@@ -206,11 +206,9 @@ impl GossipHandle {
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> (Self, GossipChannels) {
-        let (announcement, seeds, storage_nodes) = (
-            watch::Sender::new(me),
-            watch::Sender::new(seeds),
-            watch::Sender::default(),
-        );
+        let announcement = watch::Sender::new(me);
+        let seeds = watch::Sender::new(seeds);
+        let storage_nodes = watch::Sender::default();
 
         let (addresses_tx, addresses) = watch::channel(Arc::default());
         let (needs_seeds, needs_seeds_rx) = watch::channel(true);

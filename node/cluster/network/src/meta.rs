@@ -211,7 +211,8 @@ impl MetaClient {
     /// Keeps this node's copy up to date, unless it leads the meta group. A node with a replica
     /// follows too: if the replica was removed from the group, its log does not say so.
     pub async fn follow(self, tasks: Tasks) {
-        let (mut attempt, mut unanswered) = (0, 0);
+        let mut attempt = 0;
+        let mut unanswered = 0;
         loop {
             let step = async {
                 if self
@@ -292,7 +293,11 @@ impl MetaClient {
         {
             Ok(StoredBody(update)) => update,
             Err(error) => {
-                tracing::debug!(%source, %error, "a node did not answer with an update of the meta group");
+                tracing::debug!(
+                    %source,
+                    %error,
+                    "a node did not answer with an update of the meta group"
+                );
                 return FollowResult::Unavailable;
             }
         };
@@ -301,7 +306,11 @@ impl MetaClient {
             Ok(new_position) if new_position == position => FollowResult::Unchanged,
             Ok(_) => FollowResult::Updated,
             Err(error) => {
-                tracing::debug!(%source, %error, "an update of the meta group does not fit this node's copy");
+                tracing::debug!(
+                    %source,
+                    %error,
+                    "an update of the meta group does not fit this node's copy"
+                );
                 FollowResult::Unavailable
             }
         }

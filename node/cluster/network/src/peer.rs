@@ -133,7 +133,8 @@ impl NodeLinks {
         directory: AddressDirectory,
         tasks: Tasks,
     ) -> Self {
-        let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
+        let closing = CancellationToken::new();
+        let cut = CancellationToken::new();
         let dialler = PeerDialler {
             config: Arc::new(config),
             generation: GenerationSeen::new(identity.recovery_generation),
@@ -148,7 +149,10 @@ impl NodeLinks {
             live_links: TaskTracker::new(),
         };
         let remotes = RemoteNodes::new(dialler.clone(), directory.clone(), closing.clone());
-        let (all_closing, all_cut, stopping) = (closing.clone(), cut, tasks.clone());
+
+        let all_closing = closing.clone();
+        let all_cut = cut;
+        let stopping = tasks.clone();
         let rounds = remotes.clone();
         // One task runs the rounds of the tunnels, and waits for the node's stop on behalf of all
         // links.
@@ -239,11 +243,10 @@ impl NodeLinks {
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, PeerError> {
-        decode_response::<R>(
-            self.call_address(address, R::KIND, request.to_body(), limit)
-                .await?
-                .1,
-        )
+        let (_, body) = self
+            .call_address(address, R::KIND, request.to_body(), limit)
+            .await?;
+        decode_response::<R>(body)
     }
 
     /// Calls another node and waits for its response, at most for `timeout`.
@@ -261,21 +264,12 @@ impl NodeLinks {
         timeout: Duration,
     ) -> CallResult {
         let wait = self.inner.dialler.config.connect_wait;
-        self.record_outcome(
-            self.inner
-                .remotes
-                .call(
-                    to,
-                    lane,
-                    OutgoingCall {
-                        kind,
-                        body,
-                        timeout,
-                    },
-                    wait,
-                )
-                .await,
-        )
+        let call = OutgoingCall {
+            kind,
+            body,
+            timeout,
+        };
+        self.record_outcome(self.inner.remotes.call(to, lane, call, wait).await)
     }
 
     /// Calls another node, but waits only briefly for a missing link. This suits a caller that can
@@ -293,21 +287,12 @@ impl NodeLinks {
         timeout: Duration,
     ) -> CallResult {
         let wait = self.inner.dialler.config.try_wait;
-        self.record_outcome(
-            self.inner
-                .remotes
-                .call(
-                    to,
-                    lane,
-                    OutgoingCall {
-                        kind,
-                        body,
-                        timeout,
-                    },
-                    wait,
-                )
-                .await,
-        )
+        let call = OutgoingCall {
+            kind,
+            body,
+            timeout,
+        };
+        self.record_outcome(self.inner.remotes.call(to, lane, call, wait).await)
     }
 
     /// Calls the node at `address`, over a connection of its own. Used for joining, when no node id
@@ -342,14 +327,13 @@ impl NodeLinks {
     /// The node at `address` must be that process or have links with it. Also returns `None` if no
     /// node responds there within `limit`.
     pub async fn find_duplicate_process(&self, address: &str, limit: Duration) -> Option<String> {
-        let (target, offsets) = (
-            DialTarget {
-                address,
-                node: None,
-                lane: PeerLane::Calls,
-            },
-            Arc::default(),
-        );
+        let target = DialTarget {
+            address,
+            node: None,
+            lane: PeerLane::Calls,
+        };
+        let offsets = Arc::default();
+
         match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
                 drop(SingleCallLink(link));
@@ -368,14 +352,13 @@ impl NodeLinks {
     /// Whether a node responds at `address` within `limit`, and one of the two does not accept the
     /// other's keys. That includes a node that encrypts its links while the other one does not.
     pub async fn has_other_keys(&self, address: &str, limit: Duration) -> bool {
-        let (target, offsets) = (
-            DialTarget {
-                address,
-                node: None,
-                lane: PeerLane::Calls,
-            },
-            Arc::default(),
-        );
+        let target = DialTarget {
+            address,
+            node: None,
+            lane: PeerLane::Calls,
+        };
+        let offsets = Arc::default();
+
         match tokio::time::timeout(limit, self.inner.dialler.dial(target, &offsets)).await {
             Ok(Ok((link, _))) => {
                 drop(SingleCallLink(link));
@@ -405,14 +388,13 @@ impl NodeLinks {
         if self.inner.acceptor.closing.is_cancelled() {
             return Err(PeerError::NotSent("this node is stopping".to_owned()));
         }
-        let (target, offsets) = (
-            DialTarget {
-                address,
-                node: None,
-                lane: PeerLane::Calls,
-            },
-            Arc::default(),
-        );
+
+        let target = DialTarget {
+            address,
+            node: None,
+            lane: PeerLane::Calls,
+        };
+        let offsets = Arc::default();
         let (link, peer) =
             match tokio::time::timeout_at(deadline, dialler.dial(target, &offsets)).await {
                 Ok(Ok(dialled)) => dialled,

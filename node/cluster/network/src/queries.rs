@@ -195,7 +195,9 @@ impl NodeQueryClient {
                 || self.is_discovery_overdue(node),
                 |presence| presence == NodePresence::Down,
             );
-        let (links, holders) = (self.links.clone(), self.holders.clone());
+
+        let links = self.links.clone();
+        let holders = self.holders.clone();
         Box::pin(async move {
             if is_down {
                 return (node, None);
@@ -280,7 +282,8 @@ impl NodeQueryHandlers {
     ) -> PeerHandlers {
         let queries = Arc::new(self);
         handlers.on_cancellable(Kind::Question, move |call: PeerCall| {
-            let (queries, holder) = (queries.clone(), holder());
+            let queries = queries.clone();
+            let holder = holder();
             async move {
                 // The first poll runs on the task of the link, and other calls wait for it.
                 tokio::task::yield_now().await;

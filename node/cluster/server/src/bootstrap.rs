@@ -190,15 +190,7 @@ impl ClusterBootstrap {
 
             let now = clock::monotonic();
             if let Some(missing) = missing {
-                let should_log = match &last_logged {
-                    // In most starts the others agree at once, and the log needs no line.
-                    None => matches!(missing, MissingNodes::Nodes(_)),
-                    Some((before, at)) => {
-                        let counts =
-                            matches!(missing, MissingNodes::Nodes(_)) && missing != *before;
-                        counts || now.saturating_since(*at) >= LOG_INTERVAL
-                    }
-                };
+                let should_log = should_log_missing(&missing, last_logged.as_ref(), now);
                 if should_log {
                     tracing::info!("{}", self.describe_missing(&missing).await);
                 }
@@ -279,7 +271,8 @@ impl ClusterBootstrap {
         let mut next = state.decision.clone();
         step(&mut next);
         if next.promise() != state.decision.promise() {
-            let (file, promise) = (self.inner.file.clone(), next.promise());
+            let file = self.inner.file.clone();
+            let promise = next.promise();
             tokio::task::spawn_blocking(move || write_promise(&file, promise))
                 .await
                 .map_err(io::Error::other)??;
@@ -406,6 +399,23 @@ impl BootstrapProgress {
     }
 }
 
+/// Whether to log what the bootstrap waits for, given what was last logged and when.
+fn should_log_missing(
+    missing: &MissingNodes,
+    last_logged: Option<&(MissingNodes, Instant)>,
+    now: Instant,
+) -> bool {
+    let is_waiting_for_nodes = matches!(missing, MissingNodes::Nodes(_));
+    match last_logged {
+        // In most starts the others agree at once, and the log needs no line.
+        None => is_waiting_for_nodes,
+        Some((previous, logged_at)) => {
+            let count_changed = is_waiting_for_nodes && missing != previous;
+            count_changed || now.saturating_since(*logged_at) >= LOG_INTERVAL
+        }
+    }
+}
+
 /// Responds to a bootstrap query on a node that already has a cluster.
 pub async fn respond_as_member(
     (meta, node): (MetaClient, NodeId),
@@ -478,17 +488,17 @@ fn read_promise(file: &Path) -> anyhow::Result<BootstrapPromise> {
     };
 
     let cluster = |id: &str| u128::from_str_radix(id, 16).map(ClusterId);
-    Ok(
-        match text.split_whitespace().collect::<Vec<_>>().as_slice() {
-            ["free"] => BootstrapPromise::Free,
-            ["granted", id, proposer] => BootstrapPromise::Granted {
-                cluster: cluster(id)?,
-                proposer: NodeId(u64::from_str_radix(proposer, 16)?),
-            },
-            ["making", id] => BootstrapPromise::Making(cluster(id)?),
-            _ => anyhow::bail!("it says {text:?}, which is no promise of this version"),
+    let fields: Vec<_> = text.split_whitespace().collect();
+    let promise = match fields.as_slice() {
+        ["free"] => BootstrapPromise::Free,
+        ["granted", id, proposer] => BootstrapPromise::Granted {
+            cluster: cluster(id)?,
+            proposer: NodeId(u64::from_str_radix(proposer, 16)?),
         },
-    )
+        ["making", id] => BootstrapPromise::Making(cluster(id)?),
+        _ => anyhow::bail!("it says {text:?}, which is no promise of this version"),
+    };
+    Ok(promise)
 }
 
 fn write_promise(file: &Path, promise: BootstrapPromise) -> io::Result<()> {

@@ -24,7 +24,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the clocks until the tasks stop.
 pub async fn monitor(own_clock: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLeadership) {
-    let (mut set_back, mut set_back_at) = (ClockSetBack::default(), clock::monotonic());
+    let mut set_back = ClockSetBack::default();
+    let mut set_back_at = clock::monotonic();
     let mut set_forward = ClockSetForward::default();
 
     loop {

@@ -189,7 +189,10 @@ impl NodeDeparture {
         let survey = self.surveyor.survey().await;
         check_removal(&survey, node)?;
         if self.mark_leaving(node).await? {
-            tracing::info!(%node, "an operator removes a dead node: other nodes get copies in place of its own");
+            tracing::info!(
+                %node,
+                "an operator removes a dead node: other nodes get copies in place of its own"
+            );
         }
 
         let placed = |state: &MetaState| {
@@ -206,13 +209,9 @@ impl NodeDeparture {
         let is_emptied = tokio::time::timeout(timeout, meta.wait_for(is_free))
             .await
             .is_ok_and(|seen| seen.is_ok());
-        let left = is_emptied
-            && self
-                .joined
-                .meta
-                .propose(MetaCommand::RemoveNode { node })
-                .await?
-                == MetaResponse::Done;
+
+        let command = MetaCommand::RemoveNode { node };
+        let left = is_emptied && self.joined.meta.propose(command).await? == MetaResponse::Done;
         if left {
             let _ = tokio::time::timeout(
                 APPLY_TIMEOUT,
@@ -249,12 +248,8 @@ impl NodeDeparture {
             leaving: true,
             ..record
         };
-        match self
-            .joined
-            .meta
-            .propose(MetaCommand::PutNode { node, record })
-            .await?
-        {
+        let command = MetaCommand::PutNode { node, record };
+        match self.joined.meta.propose(command).await? {
             MetaResponse::Done => Ok(true),
             // Another node has begun to leave since.
             MetaResponse::Rejected(MetaRejection::LastStorage(_)) => Err(Error::LastStorageNode),
@@ -329,12 +324,8 @@ impl NodeDeparture {
         let node = self.joined.node();
         loop {
             self.wait_until_empty().await;
-            match self
-                .joined
-                .meta
-                .propose(MetaCommand::RemoveNode { node })
-                .await
-            {
+            let command = MetaCommand::RemoveNode { node };
+            match self.joined.meta.propose(command).await {
                 Ok(MetaResponse::Done) => break,
                 Ok(MetaResponse::Rejected(why)) => {
                     tracing::debug!(%why, "this node does not leave yet")
@@ -360,7 +351,8 @@ impl NodeDeparture {
     /// Removes the node if it is a gateway and holds nothing. Its row may exist although this node
     /// has not seen it yet.
     async fn unregister_gateway(&self) {
-        let (meta, node) = (&self.joined.meta, self.joined.node());
+        let meta = &self.joined.meta;
+        let node = self.joined.node();
         let is_gateway = match meta.state().nodes.get(&node) {
             Some(record) => record.role == StoredRole::Gateway,
             None => self.joined.local.config.role != Some(NodeRole::Storage),

@@ -28,9 +28,8 @@ pub fn node_id(dir: &Path) -> anyhow::Result<NodeId> {
 
     let id = u64::from_str_radix(&text, 16)
         .map_err(|_| checksum::CorruptFile("it does not hold a node id"));
-    Ok(NodeId(
-        id.with_context(|| format!("read {}", path.display()))?,
-    ))
+    let id = id.with_context(|| format!("read {}", path.display()))?;
+    Ok(NodeId(id))
 }
 
 #[cfg(test)]

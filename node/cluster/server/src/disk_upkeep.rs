@@ -208,10 +208,9 @@ impl DiskUpkeep {
             if let Err(error) = groups.compact(available_space).await {
                 tracing::warn!(%error, "cannot compact the store");
             }
-            tokio::time::sleep(
-                clock::monotonic().saturating_since(started) * COMPACTION_COOLDOWN_FACTOR,
-            )
-            .await;
+
+            let elapsed = clock::monotonic().saturating_since(started);
+            tokio::time::sleep(elapsed * COMPACTION_COOLDOWN_FACTOR).await;
         }
     }
 
@@ -247,7 +246,10 @@ impl DiskUpkeep {
                 if let Ok(Err(error)) =
                     tokio::task::spawn_blocking(move || ballast::resize(&dir, target_size)).await
                 {
-                    tracing::warn!(%error, "cannot resize the ballast: on a full disk this node may not start");
+                    tracing::warn!(
+                        %error,
+                        "cannot resize the ballast: on a full disk this node may not start"
+                    );
                     grows_from = clock::monotonic().saturating_add(BALLAST_RETRY_DELAY);
                 }
             }

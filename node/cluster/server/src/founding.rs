@@ -194,10 +194,9 @@ impl ClaimVerifier {
         first_contact: Option<ForeignContact>,
     ) -> anyhow::Result<Option<AddressClaimed>> {
         let claimed = self.first_claim(listeners, first_contact).await;
-        if tokio::time::timeout(RESPONSE_TIMEOUT, self.tasks.join())
-            .await
-            .is_err()
-        {
+
+        let stopped = tokio::time::timeout(RESPONSE_TIMEOUT, self.tasks.join()).await;
+        if stopped.is_err() {
             tracing::debug!("some connections of other nodes have not ended yet");
         }
         claimed.context("listen for other nodes")
@@ -218,8 +217,10 @@ impl ClaimVerifier {
         } else {
             MembershipStage::Empty
         };
-        let (contacts, identity) = (self.links.foreign_contacts().clone(), self.links.identity());
-        let (started, mut buffer) = (clock::monotonic(), vec![0; DATAGRAM_BUFFER_BYTES]);
+        let contacts = self.links.foreign_contacts().clone();
+        let identity = self.links.identity();
+        let started = clock::monotonic();
+        let mut buffer = vec![0; DATAGRAM_BUFFER_BYTES];
 
         while clock::monotonic().saturating_since(started) < LISTEN_DURATION {
             for socket in &listeners.gossip {

@@ -123,13 +123,11 @@ impl GossipSync {
             !self.gossip.is_gossiping() || view.is_up(gateway)
         });
         let configured = self.joined.local.config.join.iter().cloned();
-        self.gossip.set_seeds(
-            configured
-                .chain(machine_peers.into_values())
-                .chain(member_seeds)
-                .take(MAX_SEEDS)
-                .collect(),
-        );
+
+        let addresses = configured
+            .chain(machine_peers.into_values())
+            .chain(member_seeds);
+        self.gossip.set_seeds(addresses.take(MAX_SEEDS).collect());
     }
 
     /// Returns the addresses of the other nodes of this cluster on this machine.
@@ -137,7 +135,8 @@ impl GossipSync {
     /// It warns once about each node of another cluster of this name, and records those in
     /// `warned`.
     fn machine_peers(&self, warned: &mut BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
-        let (neighbours, cluster) = (self.neighbours.borrow(), self.joined.meta.state().cluster);
+        let neighbours = self.neighbours.borrow();
+        let cluster = self.joined.meta.state().cluster;
         let (ours, other_clusters): (Vec<_>, Vec<_>) = neighbours
             .iter()
             .filter(|entry| entry.node != self.joined.node())
@@ -231,16 +230,18 @@ impl GossipSync {
                         .get(replica)
                         .is_some_and(|node| *node == local_node || !seems_dead(node))
                 };
-                // Without a majority, no election can succeed.
-                votes
-                    && status
+                let has_majority = || {
+                    status
                         .voters
                         .iter()
                         .all(|voters| voters.iter().filter(is_alive).count() * 2 > voters.len())
-                    && status.role != ReplicaRole::Leader
-                    && status
-                        .leader
-                        .is_some_and(|(_, leader)| dead.contains(&leader))
+                };
+                let is_leader_dead = status
+                    .leader
+                    .is_some_and(|(_, leader)| dead.contains(&leader));
+
+                // Without a majority, no election can succeed.
+                votes && has_majority() && status.role != ReplicaRole::Leader && is_leader_dead
             };
 
             let orphaned: Vec<_> = if dead.is_empty() {

@@ -11,7 +11,8 @@ use crate::{bootstrap, join, status_report};
 /// Registers the handlers for the messages of the groups, the meta group's commands and log, and
 /// requests to join.
 pub fn serve_groups(handlers: PeerHandlers, joined: &JoinedNode) -> PeerHandlers {
-    let (groups, meta) = (joined.groups().clone(), &joined.meta);
+    let groups = joined.groups().clone();
+    let meta = &joined.meta;
 
     handlers
         .serve(meta, MetaClient::handle_propose)

@@ -175,10 +175,8 @@ impl ClusterHealth {
             .copied()
             .filter(|zone| !may_lose(zone))
             .map(str::to_owned);
-        zones
-            .iter()
-            .any(|zone| !zone.is_empty())
-            .then(|| needed.collect())
+        let has_zones = zones.iter().any(|zone| !zone.is_empty());
+        has_zones.then(|| needed.collect())
     }
 
     /// Whether the verdict may be better in a moment: while a leader changes, the reports do not
@@ -226,14 +224,12 @@ impl ClusterHealth {
             .iter()
             .flat_map(|group| &group.replicas)
             .any(|replica| replica.node == node);
-        (
-            flaw,
-            if flaw.is_none() && has_replicas && !awaits_replicas {
-                ProbeHistory::WasReady
-            } else {
-                history
-            },
-        )
+        let history = if flaw.is_none() && has_replicas && !awaits_replicas {
+            ProbeHistory::WasReady
+        } else {
+            history
+        };
+        (flaw, history)
     }
 
     /// Returns why `node` is not ready, or `None` if it is ready. It is ready in spite of a flaw if
@@ -403,14 +399,12 @@ impl HealthEvidence<'_> {
             };
 
             let expected = leader.expected.unwrap_or(leader.last_log);
-            lag_flaw(
-                member.last_contact.filter(|_| follower.term == leader.term),
-                member.matched.min(follower.applied),
-                expected,
-            )
-            .or((votes && follower.voter_sets() != leader.voter_sets())
-                .then_some(ReplicaFlaw::Behind))
-            .or((votes && follower.restricted).then_some(ReplicaFlaw::Restricted))
+            let since_contact = member.last_contact.filter(|_| follower.term == leader.term);
+            let index = member.matched.min(follower.applied);
+            let has_stale_voters = votes && follower.voter_sets() != leader.voter_sets();
+            lag_flaw(since_contact, index, expected)
+                .or(has_stale_voters.then_some(ReplicaFlaw::Behind))
+                .or((votes && follower.restricted).then_some(ReplicaFlaw::Restricted))
         });
 
         ReplicaHealth {
@@ -468,10 +462,8 @@ impl HealthEvidence<'_> {
 
 /// Whether a replica of a group that this node leads has responded recently, and is nearly current.
 pub fn is_keeping_up(status: &GroupStatus, replica: ReplicaId) -> bool {
-    let (since_contact, matched) = (
-        status.since_last_ack.get(&replica).copied(),
-        status.matched.get(&replica).copied().unwrap_or(0),
-    );
+    let since_contact = status.since_last_ack.get(&replica).copied();
+    let matched = status.matched.get(&replica).copied().unwrap_or(0);
     replica == status.replica || lag_flaw(since_contact, matched, status.expected_index).is_none()
 }
 

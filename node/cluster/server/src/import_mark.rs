@@ -57,11 +57,10 @@ pub fn mark_imported(directory: &Path, cluster: &str) -> io::Result<()> {
 
 /// The bucket with the marks of a namespace.
 pub fn bucket(namespace: &str) -> StateBucket {
-    let [namespace, store, prefix] = [namespace, STORE, STORE].map(str::to_owned);
     StateBucket {
-        namespace,
-        store,
-        prefix,
+        namespace: namespace.to_owned(),
+        store: STORE.to_owned(),
+        prefix: STORE.to_owned(),
         partition_key: String::new(),
     }
 }

@@ -1,15 +1,16 @@
-//! How a node with an empty data directory gets a cluster: it makes one, or joins an existing one.
+//! Gives a node with an empty data directory a cluster: it bootstraps one, or joins an existing
+//! one.
 //!
 //! ```text
-//!   --join A,B          asks A and B, again and again, until one of them accepts it
-//!   --bootstrap-expect  agrees on one cluster with the nodes that start at the same time (`bootstrap`)
-//!   --standalone        makes a cluster
-//!   neither             looks for nodes of this cluster's name and this user on this machine; joins the one it finds,
-//!                       else makes the cluster. A lock lets one node at a time do this
+//!   --join A,B          sends join requests to A and B until one of them accepts
+//!   --bootstrap-expect  agrees on one cluster with the nodes that start together (`bootstrap`)
+//!   --standalone        bootstraps a cluster
+//!   none of these       joins this user's cluster of that name on this machine, or else
+//!                       bootstraps it. A lock lets one node at a time do this
 //! ```
 //!
-//! A node that has data belongs to the cluster of that data. Before a node makes a cluster, it
-//! listens whether an older one has a member at its address (`founding`).
+//! A node that has data belongs to the cluster of that data. Before a node bootstraps a cluster, it
+//! listens for an older one that has a member at its address (`founding`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -308,16 +309,15 @@ impl ClusterJoin<'_> {
                 self.secure(KeySource::Joins {
                     local_token: local_token.transpose()?,
                 })?;
-                if self
-                    .join_any(|| {
-                        directory
-                            .join_targets()
-                            .into_iter()
-                            .flat_map(|entry| entry.peer)
-                            .collect()
-                    })
-                    .await?
-                {
+
+                let addresses = || {
+                    directory
+                        .join_targets()
+                        .into_iter()
+                        .flat_map(|entry| entry.peer)
+                        .collect()
+                };
+                if self.join_any(addresses).await? {
                     return self.register_locally(None);
                 }
             }
@@ -465,17 +465,19 @@ impl ClusterJoin<'_> {
 
         let mut last_logged = None;
         loop {
-            let (names, mut last) = (addresses(), String::new());
+            let names = addresses();
             if names.is_empty() {
                 return Ok(false);
             }
+
+            let mut last = String::new();
             for address in &resolve_all(&names).await {
-                let joined = match self
+                let result = self
                     .local
                     .peers
                     .request_at_address(address, &request, JOIN_TIMEOUT)
-                    .await
-                {
+                    .await;
+                let joined = match result {
                     Ok(response) => self.adopt(response).await,
                     Err(callboard_network::peer::PeerError::Refused(failure))
                         if failure.code == REFUSED_CODE =>
@@ -573,12 +575,11 @@ pub(crate) async fn handle_join(
     let existing = state.nodes.get(&node);
     // A node without a disk stores nothing for a cluster that keeps its data on disk.
     let may_store = !join.ephemeral || settings.ephemeral;
+    let wants_storage =
+        join.storage || existing.is_some_and(|record| record.role == StoredRole::Storage);
     let record = NodeRecord {
         name: join.name,
-        role: if may_store
-            && (join.storage
-                || existing.is_some_and(|existing| existing.role == StoredRole::Storage))
-        {
+        role: if may_store && wants_storage {
             StoredRole::Storage
         } else {
             StoredRole::Gateway

@@ -72,19 +72,15 @@ impl JoinedNode {
         if !local.store.groups.is_empty() {
             resume_membership(&local, mode)?;
         }
-        let neighbours = match local.config.standalone {
-            true => None,
-            false => Some(
-                LocalNodes::open(&local.config.cluster)
-                    .context("look for other nodes on this machine (--standalone: never)")?
-                    .with_filter(PeerFilter::before_join(&local.config)),
-            ),
-        };
+
+        let neighbours = open_neighbours(&local.config)?;
         let address = AdvertisedAddress::new(&local.config, &local.listeners);
         if !local.store.groups.is_empty() {
             copied_data::ensure_sole_process(&local, neighbours.as_ref(), &address.peer).await?;
         }
-        let (node, expect) = (local.store.node, local.config.bootstrap.expect);
+
+        let node = local.store.node;
+        let expect = local.config.bootstrap.expect;
         let bootstrap = match local.store.groups.is_empty() && local.former_membership.is_none() {
             true => ClusterBootstrap::open(
                 &local.dir,
@@ -136,21 +132,7 @@ impl JoinedNode {
                  nodes ends"
             );
         }
-        if let Some(secured) = local
-            .peers
-            .secured()
-            .filter(|_| local.store.groups.meta().state().keys.is_some())
-        {
-            secured.end_permissive();
-        }
-        if !local.peers.is_encrypted() && !local.config.peer_listen.iter().all(IpAddr::is_loopback)
-        {
-            tracing::warn!(
-                "the port for other nodes is open to the network, without encryption and without \
-                 a check of who connects: let only the nodes of the cluster reach it, or give \
-                 --enable-mtls"
-            );
-        }
+        finish_link_security(&local);
 
         let meta = MetaClient::new(local.store.groups.clone(), local.peers.clone(), node);
         if let Some(former) = &local.former_membership {
@@ -232,9 +214,42 @@ impl JoinedNode {
     }
 }
 
+/// Opens the directory of this machine's nodes, unless the node is standalone.
+fn open_neighbours(config: &Config) -> anyhow::Result<Option<LocalNodes>> {
+    if config.standalone {
+        return Ok(None);
+    }
+
+    let neighbours = LocalNodes::open(&config.cluster)
+        .context("look for other nodes on this machine (--standalone: never)")?;
+    Ok(Some(
+        neighbours.with_filter(PeerFilter::before_join(config)),
+    ))
+}
+
+/// Ends permissive mode if the cluster has keys, and warns if the peer port is unprotected.
+fn finish_link_security(local: &LocalNode) {
+    if let Some(secured) = local
+        .peers
+        .secured()
+        .filter(|_| local.store.groups.meta().state().keys.is_some())
+    {
+        secured.end_permissive();
+    }
+
+    if !local.peers.is_encrypted() && !local.config.peer_listen.iter().all(IpAddr::is_loopback) {
+        tracing::warn!(
+            "the port for other nodes is open to the network, without encryption and without \
+                 a check of who connects: let only the nodes of the cluster reach it, or give \
+                 --enable-mtls"
+        );
+    }
+}
+
 /// Restores the recovery generation and the keys of the cluster from the store.
 fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()> {
-    let (node, peers) = (local.store.node, &local.peers);
+    let node = local.store.node;
+    let peers = &local.peers;
     let state = local.store.groups.meta().state();
     check_settings(&state, &local.config)?;
     peers.require_protocol(state.protocol);

@@ -123,26 +123,22 @@ impl Keyring {
             namespace: config.namespace.clone(),
             app_id: config.app_id.clone(),
         };
-        let tokens = config.mtls.token.into_iter().collect();
-        let (made, is_permissive) = (Timestamp::MIN, false);
         let held = HeldKeys {
-            tokens,
+            tokens: config.mtls.token.into_iter().collect(),
             has_latest_keys: false,
-            issued_at: made,
+            issued_at: Timestamp::MIN,
             content: None,
-            is_permissive,
+            is_permissive: false,
             open_gossip: None,
         };
-        let (file, gossip) = (dir.join(TOKEN), ClusterKeys::new([]));
-        let (config, held, version) =
-            (config.mtls.clone(), Mutex::new(held), watch::Sender::new(0));
+
         let inner = KeyringInner {
             name,
-            config,
-            file,
-            held,
-            gossip,
-            version,
+            config: config.mtls.clone(),
+            file: dir.join(TOKEN),
+            held: Mutex::new(held),
+            gossip: ClusterKeys::new([]),
+            version: watch::Sender::new(0),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -385,37 +381,15 @@ impl Keyring {
 
             let result = match &keys {
                 Some(keys) if keys.token.is_some() || self.has_files() => {
-                    let (own, secured, keys) = (self.clone(), secured.clone(), keys.clone());
-                    let kept = tokio::task::spawn_blocking(move || {
-                        let kept = own.refresh_certificate(&secured, Some(&keys));
-                        secured
-                            .renewals()
-                            .failed
-                            .fetch_add(u64::from(kept.is_err()), Ordering::Relaxed);
-                        kept
-                    });
-                    let kept = kept.await;
-                    kept.map_err(anyhow::Error::new).flatten().and_then(
-                        |KeyCheck {
-                             renew_links,
-                             warning: last_warning,
-                         }| {
-                            if renew_links {
-                                peers.renew();
-                            }
-                            last_warning.map_or(Ok(()), |last_warning| {
-                                Err(anyhow::Error::msg(last_warning))
-                            })
-                        },
-                    )
+                    self.refresh_and_renew_links(&secured, keys, &peers).await
                 }
                 None if blocker.is_some() => {
-                    let (own, secured) = (self.clone(), secured.clone());
-                    let kept = tokio::task::spawn_blocking(move || {
-                        own.refresh_certificate(&secured, None).map(drop)
-                    })
-                    .await;
-                    kept.map_err(anyhow::Error::new)
+                    let keyring = self.clone();
+                    let secured = secured.clone();
+                    let refresh = move || keyring.refresh_certificate(&secured, None).map(drop);
+                    let refreshed = tokio::task::spawn_blocking(refresh).await;
+                    refreshed
+                        .map_err(anyhow::Error::new)
                         .flatten()
                         .and(Err(anyhow::Error::msg(blocker.unwrap_or_default())))
                 }
@@ -434,14 +408,16 @@ impl Keyring {
                         .token
                         .or(first)
                         .unwrap_or_else(token::generate);
-                    tokio::select! {
+                    let version = keys.map_or(0, |keys| keys.version) + 1;
+                    let proposed = tokio::select! {
                         biased;
                         () = tasks.stopping() => return,
-                        set = self.propose_keys(&meta, keys.map_or(0, |keys| keys.version) + 1, token) => match set {
-                            // Another node has set the keys first.
-                            Ok(()) | Err(Error::Rejected(MetaRejection::StaleKeys { .. })) => Ok(()),
-                            Err(error) => Err(error.into()),
-                        }
+                        proposed = self.propose_keys(&meta, version, token) => proposed,
+                    };
+                    match proposed {
+                        // Another node has set the keys first.
+                        Ok(()) | Err(Error::Rejected(MetaRejection::StaleKeys { .. })) => Ok(()),
+                        Err(error) => Err(error.into()),
                     }
                 }
             };
@@ -462,6 +438,34 @@ impl Keyring {
                 () = clock::next_beat(POLL_INTERVAL) => {}
             }
         }
+    }
+
+    /// Refreshes the certificate on a blocking thread, and reopens the links if that requires it.
+    async fn refresh_and_renew_links(
+        &self,
+        secured: &SecuredLinks,
+        keys: &ClusterSecrets,
+        peers: &NodeLinks,
+    ) -> anyhow::Result<()> {
+        let keyring = self.clone();
+        let secured = secured.clone();
+        let keys = keys.clone();
+        let refreshing = tokio::task::spawn_blocking(move || {
+            let result = keyring.refresh_certificate(&secured, Some(&keys));
+            secured
+                .renewals()
+                .failed
+                .fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
+            result
+        });
+        let check = refreshing.await??;
+
+        if check.renew_links {
+            peers.renew();
+        }
+        check
+            .warning
+            .map_or(Ok(()), |warning| Err(anyhow::Error::msg(warning)))
     }
 
     /// Runs `joining`, which ends when the node is in its cluster, and keeps the certificate valid
@@ -582,15 +586,12 @@ impl Keyring {
         version: u64,
         token: ClusterSecret,
     ) -> Result<(), Error> {
-        let (current, token) = (token::generate(), (!self.has_files()).then_some(token));
-        match meta
-            .propose(MetaCommand::SetKeys {
-                version,
-                current,
-                token,
-            })
-            .await?
-        {
+        let command = MetaCommand::SetKeys {
+            version,
+            current: token::generate(),
+            token: (!self.has_files()).then_some(token),
+        };
+        match meta.propose(command).await? {
             MetaResponse::Done => Ok(()),
             MetaResponse::Rejected(rejection) => Err(Error::Rejected(rejection)),
         }
@@ -600,7 +601,9 @@ impl Keyring {
 /// Whether enough other nodes respond over this node's encrypted links for the first keys to be
 /// set.
 async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope) -> bool {
-    let (state, local_node) = (meta.state(), peers.identity().node);
+    let state = meta.state();
+    let local_node = peers.identity().node;
+
     let mut responsive = BTreeSet::from([local_node]);
     if !may_set_first_keys(&state, local_node, scope, &responsive) {
         responsive.extend(responsive_peers(&state, peers).await);
@@ -618,7 +621,9 @@ async fn check_all_encrypt(
 ) -> Result<(), String> {
     const OPEN: &str =
         "mTLS is not on yet: this node still takes links without it (--mtls-permissive)";
-    let (state, local_node) = (meta.state(), peers.identity().node);
+
+    let state = meta.state();
+    let local_node = peers.identity().node;
     if state
         .meta
         .voters()
@@ -695,7 +700,9 @@ fn may_set_first_keys(
         .nodes
         .get(&local_node)
         .map_or("", |record| record.address.as_str());
-    let (mut storage, mut others) = (Vec::new(), Vec::new());
+
+    let mut storage = Vec::new();
+    let mut others = Vec::new();
     for (node, record) in &state.nodes {
         if record.role == StoredRole::Storage {
             storage.push(encrypting.contains(node));

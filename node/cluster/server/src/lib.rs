@@ -13,7 +13,7 @@
 //!
 //! ```text
 //!   shared_store    one store for the nodes of a machine, in whichever process holds it
-//!   replica_count   changes the number of copies
+//!   replica_count   changes the number of replicas
 //!   partition_count raises the number of partitions
 //!   member          phase 3, the running member: gossip, and the jobs below
 //!     handlers        the requests of other nodes
@@ -25,23 +25,23 @@
 //!     key_rotation    changes the keys of the cluster
 //!     status          the cluster as operators see it
 //!     upgrade         switches the protocol of a later version on
-//!     disk_upkeep     measures the topics, keeps the ballast, and compacts the store while the disk is short
-//!     short_disks     a node whose disk is nearly full or hangs leads nothing, if others are better off
+//!     disk_upkeep     measures topics, keeps the ballast, and compacts while disk space is low
+//!     short_disks     moves leadership off a full or hanging disk, if others are healthier
 //!     clocks          a node whose clock is wrong owns nothing
 //!     placement       plans and carries out the placement table, and hands groups over
-//!     clock_offsets   whose clock is wrong
+//!     clock_offsets   finds the nodes whose clock is wrong
 //!   joined_node     phase 2, the node in its cluster: which cluster, which role
 //!     join            makes a cluster, or joins one
 //!     bootstrap       nodes that start together make one cluster
 //!     founding        a node that has lost its disk makes no second cluster
 //!     copied_data     refuses a second process on a copy of the data
 //!     meta_records    this node's row, and the settings of a cluster
-//!     shared_folder   the lock of the shared store, and the processes that use it
+//!     shared_dir      the lock of the shared store, and the processes that use it
 //!   local_node      phase 1, the node by itself: its directory, store, links and keys
-//!     damaged_data    finds damage, and resets the node if others have all of its data
-//!     recovery        continues the cluster after nodes were lost for good
+//!     corrupt_data    detects corruption, and resets the node if others have all of its data
+//!     recovery        continues the cluster after nodes were permanently lost
 //!     reports         which replicas a node has
-//!     health          which copies count, and how many nodes may fail
+//!     health          which replicas count, and how many nodes may fail
 //!     status_report   what one node reports, and its message
 //!     keyring         whether links are encrypted, and with which keys
 //!     store           opens the store and its groups
@@ -84,19 +84,19 @@
 //!
 //! The leader of a group takes one step after another towards its row of the placement table
 //! (`node/cluster/core/src/placement/step.rs`) and commits `Settled` when all replicas are there;
-//! the next leader goes on from what it sees.
+//! the next leader resumes from the state that it finds.
 //!
 //! # Guarantees
 //!
-//! - "one may fail" and "ready" count only copies that have acknowledged lately, are nearly
+//! - "one may fail" and "ready" count only replicas that have acknowledged recently, are nearly
 //!   current, may vote, and whose disks sync (`health.rs`).
 //! - After a recovery the older history is refused (`recovery.rs`,
 //!   `node/cluster/network/src/peer/hello.rs`).
-//! - A damaged copy claims nothing while a sound one can; if it cannot apply, it stays a witness
-//!   that votes, keeps the log, and shows no outdated row (`placement/driver.rs`,
+//! - A corrupt replica claims nothing while an intact one can; if it cannot apply, it stays a
+//!   witness that votes, keeps the log, and serves no outdated row (`placement/driver.rs`,
 //!   `intact_successor`; `raft/src/state/{state_store,skipped_writes}.rs`).
-//! - A node leaves damaged data only if every group has its majority and a sound copy without it
-//!   (`corrupt_data/redundancy.rs`, `can_spare`).
+//! - A node discards corrupt data only if every group has its majority and an intact replica
+//!   without it (`corrupt_data/redundancy.rs`, `can_spare`).
 //! - Only one process at a time uses a node id (`copied_data.rs`,
 //!   `node/cluster/network/src/peer/processes.rs`).
 //! - Only one process at a time has the shared store (`shared_dir.rs`, by the kernel's lock).

@@ -20,6 +20,7 @@ use callboard_os::discovery::{
 use callboard_os::listeners::PeerListeners;
 use callboard_os::port_holder;
 use callboard_resources::LiveResources;
+use callboard_types::NodeId;
 use parking_lot::Mutex;
 
 use crate::corrupt_data::{self, FormerMembership};
@@ -116,35 +117,9 @@ impl LocalNode {
 
         let former_membership = corrupt_data::set_aside(dir)?;
         let node = node_id(dir)?;
-        let entry = LocalEntry {
-            node,
-            name: config.node_name.clone(),
-            pid: std::process::id(),
-            started: clock::wall(),
-            peer: Vec::new(),
-            cluster: None,
-            token: None,
-            uses_shared_store: false,
-            ephemeral: config.data == DataDir::Ephemeral,
-            data: dir.to_owned(),
-            location: current_location(),
-            running,
-        };
+        let entry = initial_entry(&config, dir, node, running);
         let registration = Mutex::new(register(&config, &entry)?);
-        let identity = NodeIdentity {
-            cluster: None,
-            cluster_name: config.cluster.clone(),
-            recovery_generation: 0,
-            protocol: OLDEST_PROTOCOL,
-            node,
-            node_name: config.node_name.clone(),
-        };
-        let peers = NodeLinks::new(
-            PeerConfig::default(),
-            identity,
-            AddressDirectory::new(),
-            process.tasks.clone(),
-        );
+        let peers = new_links(&config, node, &process.tasks);
         let keyring = Keyring::new(&config, dir)?;
         let marks = RecoveryMarks::read(dir)?;
 
@@ -260,7 +235,10 @@ impl LocalNode {
             .as_mut()
             .map(LocalRegistration::restore)
         {
-            tracing::debug!(%error, "commands and other nodes of this machine do not find this node");
+            tracing::debug!(
+                %error,
+                "commands and other nodes of this machine do not find this node"
+            );
         }
     }
 
@@ -268,6 +246,47 @@ impl LocalNode {
     pub(crate) fn unregister(&self) {
         *self.registration.lock() = None;
     }
+}
+
+/// Builds the entry of a node that has no cluster yet.
+fn initial_entry(
+    config: &Config,
+    dir: &Path,
+    node: NodeId,
+    running: Option<RunningNode>,
+) -> LocalEntry {
+    LocalEntry {
+        node,
+        name: config.node_name.clone(),
+        pid: std::process::id(),
+        started: clock::wall(),
+        peer: Vec::new(),
+        cluster: None,
+        token: None,
+        uses_shared_store: false,
+        ephemeral: config.data == DataDir::Ephemeral,
+        data: dir.to_owned(),
+        location: current_location(),
+        running,
+    }
+}
+
+/// Creates the links of a node that has no cluster yet.
+fn new_links(config: &Config, node: NodeId, tasks: &Tasks) -> NodeLinks {
+    let identity = NodeIdentity {
+        cluster: None,
+        cluster_name: config.cluster.clone(),
+        recovery_generation: 0,
+        protocol: OLDEST_PROTOCOL,
+        node,
+        node_name: config.node_name.clone(),
+    };
+    NodeLinks::new(
+        PeerConfig::default(),
+        identity,
+        AddressDirectory::new(),
+        tasks.clone(),
+    )
 }
 
 /// Registers the node on this machine. A node with `--standalone` starts even if this fails.

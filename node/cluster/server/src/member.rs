@@ -216,6 +216,41 @@ impl ClusterMember {
         let joined = &self.joined;
         let local = &joined.local;
         let tasks = joined.tasks();
+
+        self.start_coordination_tasks();
+        self.start_monitoring_tasks(list_others);
+        self.start_security_tasks();
+        tasks.spawn(
+            TaskKind::Service,
+            "protocol",
+            crate::upgrade::enforce_protocol(joined.clone()),
+        );
+        tasks.spawn(TaskKind::Service, "entry", keep_entry(joined.clone()));
+
+        let finish = recovery::finish(
+            local.marks.clone(),
+            local.store.clone(),
+            joined.meta.clone(),
+            tasks.clone(),
+        );
+        tasks.spawn(TaskKind::Work, "recovery", finish);
+        tasks.spawn(
+            TaskKind::Work,
+            "register",
+            register(joined.clone(), self.record.clone(), self.departure.clone()),
+        );
+
+        let updates = GossipSync::new(joined.clone(), self.gossip.clone()).start();
+        self.start_disk_tasks(disk);
+        updates
+    }
+
+    /// Starts the tasks that follow placement, clocks, the meta state and the recovery generation.
+    fn start_coordination_tasks(&self) {
+        let joined = &self.joined;
+        let local = &joined.local;
+        let tasks = joined.tasks();
+
         placement::start(
             joined,
             self.record.node_start,
@@ -232,6 +267,7 @@ impl ClusterMember {
             "meta-follow",
             joined.meta.clone().follow(tasks.clone()),
         );
+
         let generation = recovery::follow_generation(
             self.recovery.participant.clone(),
             joined.groups().clone(),
@@ -240,6 +276,14 @@ impl ClusterMember {
             tasks.clone(),
         );
         tasks.spawn(TaskKind::Service, "generation", generation);
+    }
+
+    /// Starts the tasks that track moves, health and problems, and that check the stored data.
+    fn start_monitoring_tasks(&self, list_others: ProblemLister) {
+        let joined = &self.joined;
+        let local = &joined.local;
+        let tasks = joined.tasks();
+
         tasks.spawn(
             TaskKind::Service,
             "moves",
@@ -252,12 +296,14 @@ impl ClusterMember {
             "health",
             self.surveyor.clone().monitor_health(),
         );
+
         let past_events = PastEventFile::restore(&local.dir, tasks.problems());
         tasks.spawn(
             TaskKind::Service,
             "past-events",
             past_events.follow(tasks.clone()),
         );
+
         let problems = OwnProblemWatch {
             joined: joined.clone(),
             gossip: self.gossip.clone(),
@@ -269,15 +315,22 @@ impl ClusterMember {
             "check-data",
             self.data_check.clone().run(tasks.clone()),
         );
+    }
+
+    /// Starts the tasks that maintain keys and operator tokens, and watch for a second cluster.
+    fn start_security_tasks(&self) {
+        let joined = &self.joined;
+        let local = &joined.local;
+        let tasks = joined.tasks();
+
         if let Some(secured) = local.peers.secured() {
-            let (keyring, peers, scope) = (
-                local.keyring.clone(),
-                local.peers.clone(),
-                second_cluster::scope(joined),
-            );
+            let keyring = local.keyring.clone();
+            let peers = local.peers.clone();
+            let scope = second_cluster::scope(joined);
             let keys = keyring.follow(secured, joined.meta.clone(), peers, scope, tasks.clone());
             tasks.spawn(TaskKind::Service, "keys", keys);
         }
+
         if second_cluster::is_watched(joined) {
             tasks.spawn(
                 TaskKind::Service,
@@ -285,35 +338,23 @@ impl ClusterMember {
                 second_cluster::watch(joined.clone()),
             );
         }
+
         tasks.spawn(
             TaskKind::Service,
             "operator-tokens",
             self.operator_tokens.clone().follow(),
         );
-        tasks.spawn(
-            TaskKind::Service,
-            "protocol",
-            crate::upgrade::enforce_protocol(joined.clone()),
-        );
-        tasks.spawn(TaskKind::Service, "entry", keep_entry(joined.clone()));
-        let finish = recovery::finish(
-            local.marks.clone(),
-            local.store.clone(),
-            joined.meta.clone(),
-            tasks.clone(),
-        );
-        tasks.spawn(TaskKind::Work, "recovery", finish);
-        tasks.spawn(
-            TaskKind::Work,
-            "register",
-            register(joined.clone(), self.record.clone(), self.departure.clone()),
-        );
-        let updates = GossipSync::new(joined.clone(), self.gossip.clone()).start();
+    }
+
+    /// Starts the tasks that maintain the disk and react when it is short or slow.
+    fn start_disk_tasks(&self, disk: DiskMonitor) {
+        let joined = &self.joined;
         DiskUpkeep {
             joined: joined.clone(),
             disk: disk.clone(),
         }
         .start();
+
         let leadership = self.leadership.clone();
         ShortDiskWatch {
             joined: joined.clone(),
@@ -322,7 +363,6 @@ impl ClusterMember {
             disk,
         }
         .start();
-        updates
     }
 
     /// Fetches the reports of all registered nodes. It waits up to 1.5 seconds for each response.
@@ -482,18 +522,18 @@ impl ClusterMember {
 
     /// Whether another node that stores data is up. It can take over from this one.
     pub(crate) fn has_other_storage_nodes(&self) -> bool {
-        let (state, view, local_node) = (
-            self.joined.meta.state(),
-            self.gossip.view().borrow().clone(),
-            self.joined.node(),
-        );
+        let state = self.joined.meta.state();
+        let view = self.gossip.view().borrow().clone();
+        let local_node = self.joined.node();
+
         state.nodes.iter().any(|(node, record)| {
             *node != local_node && record.role == StoredRole::Storage && view.is_up(*node)
         })
     }
 
     fn is_alone(&self) -> bool {
-        let (view, local_node) = (self.gossip.view(), self.joined.node());
+        let local_node = self.joined.node();
+        let view = self.gossip.view();
         let view = view.borrow();
         !view
             .nodes()
@@ -573,7 +613,8 @@ fn accept_links(
     handlers: PeerHandlers,
     bootstrap: Option<PeerHandlers>,
 ) -> anyhow::Result<()> {
-    let (peers, process) = (&joined.local.peers, &joined.local.process);
+    let peers = &joined.local.peers;
+    let process = &joined.local.process;
     process.nodes.add(&peers.identity(), handlers.clone());
 
     match bootstrap {
@@ -593,7 +634,10 @@ fn start_gossip(
     record: &NodeRecord,
     sockets: Vec<BoundUdp>,
 ) -> anyhow::Result<GossipHandle> {
-    let (config, node, state) = (&joined.local.config, joined.node(), joined.meta.state());
+    let config = &joined.local.config;
+    let node = joined.node();
+    let state = joined.meta.state();
+
     // A node that has come back as a gateway may still have the only replicas.
     let gossips = record.role == StoredRole::Storage || !joined.groups().statuses().is_empty();
     let role = if gossips {

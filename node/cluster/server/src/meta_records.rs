@@ -105,7 +105,8 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
     );
 
     if settings.partitions != config.bootstrap.partitions {
-        let (has, asked) = (settings.partitions, config.bootstrap.partitions);
+        let has = settings.partitions;
+        let asked = config.bootstrap.partitions;
         tracing::info!(
             has,
             asked,

@@ -164,7 +164,8 @@ impl OperatorTokens {
     ///
     /// See [`Error`].
     pub async fn rotate(self: &Arc<Self>) -> Result<(), Error> {
-        let (meta, node) = (&self.joined.meta, self.joined.node());
+        let meta = &self.joined.meta;
+        let node = self.joined.node();
         let secret = secret_after(self.required_secret().ok_or(Error::NotWanted)?.version);
 
         let rotation = async {
@@ -178,11 +179,9 @@ impl OperatorTokens {
                 operator_secret: Some(secret),
                 ..current
             };
-            if let MetaResponse::Rejected(why) = meta
-                .propose(MetaCommand::StartNode { node, record })
-                .await?
-            {
-                return Err(why.into());
+            let command = MetaCommand::StartNode { node, record };
+            if let MetaResponse::Rejected(rejection) = meta.propose(command).await? {
+                return Err(rejection.into());
             }
 
             let mut state = meta.watch();
@@ -248,7 +247,8 @@ impl OperatorTokens {
     /// The node requires the tokens even if it cannot write their files.
     fn adopt(&self) -> anyhow::Result<()> {
         let _adopting = self.adopting.lock();
-        let (secret, local) = (self.required_secret(), &self.joined.local);
+        let secret = self.required_secret();
+        let local = &self.joined.local;
         local.guard_links(secret.as_ref());
 
         let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);

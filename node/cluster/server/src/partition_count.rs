@@ -33,18 +33,16 @@ pub enum Error {
 /// Any [`Error`]. After [`Error::NoLeader`] the target may have changed.
 pub async fn set(client: &MetaClient, partitions: u32) -> Result<(), Error> {
     let target = client.state().target_partitions();
-    if partitions <= target {
-        return if partitions == target {
-            Ok(())
-        } else {
-            Err(Error::Fewer(target))
-        };
+    if partitions < target {
+        return Err(Error::Fewer(target));
     }
-    if let MetaResponse::Rejected(why) = client
-        .propose(MetaCommand::SetPartitions { partitions })
-        .await?
-    {
-        return Err(Error::Rejected(why));
+    if partitions == target {
+        return Ok(());
+    }
+
+    let command = MetaCommand::SetPartitions { partitions };
+    if let MetaResponse::Rejected(rejection) = client.propose(command).await? {
+        return Err(Error::Rejected(rejection));
     }
     tracing::info!(
         partitions,

@@ -45,13 +45,11 @@ pub fn start(
     view: watch::Receiver<Arc<ClusterView>>,
     leadership: GroupLeadership,
 ) {
-    let (gossip, limits) = (
-        GossipedNodes {
-            local_node: joined.node(),
-            view,
-        },
-        MoveLimits::default(),
-    );
+    let gossip = GossipedNodes {
+        local_node: joined.node(),
+        view,
+    };
+    let limits = MoveLimits::default();
     let driver = GroupDriver {
         joined: joined.clone(),
         node_start,

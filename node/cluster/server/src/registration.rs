@@ -21,7 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Registers this start of the node, with its address. Registers again whenever the cluster has
 /// removed the node as lost.
 pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: NodeDeparture) {
-    let (meta, node) = (&joined.meta, joined.node());
+    let meta = &joined.meta;
+    let node = joined.node();
     let mut command = match joined.local.config.role {
         Some(_) => MetaCommand::PutNode {
             node,
@@ -52,7 +53,8 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
             let mut last_record = record.clone();
             let is_gone = |state: &Arc<MetaState>| match state.nodes.get(&node) {
                 Some(current) => {
-                    (last_record.role, last_record.leaving) = (current.role, current.leaving);
+                    last_record.role = current.role;
+                    last_record.leaving = current.leaving;
                     false
                 }
                 None => true,

@@ -104,11 +104,10 @@ pub async fn set(member: &ClusterMember, replicas: u32) -> Result<(), Error> {
             return Err(Error::NodesDown(names.join(", ")));
         }
     }
-    if let MetaResponse::Rejected(why) = client
-        .propose(MetaCommand::SetReplicas { replicas })
-        .await?
-    {
-        return Err(Error::Rejected(why));
+
+    let command = MetaCommand::SetReplicas { replicas };
+    if let MetaResponse::Rejected(rejection) = client.propose(command).await? {
+        return Err(Error::Rejected(rejection));
     }
     tracing::info!(replicas, "an operator has set the number of copies");
 

@@ -162,8 +162,10 @@ impl SharedStoreDirectory {
     /// serve it. The duration says for how long that is normal.
     pub(crate) fn unreachable_reason(&self) -> Option<(String, Duration)> {
         let lock_holder = data_dir::find_holder(&self.path)?;
-        let (text, path) = (lock_holder.text, self.path.display());
-        let (served, place) = (self.holder.peers(), current_location());
+        let text = lock_holder.text;
+        let path = self.path.display();
+        let served = self.holder.peers();
+        let place = current_location();
 
         if let Some(entry) = served.iter().find(|entry| {
             entry.location != place && entry.peer.iter().all(|address| is_loopback(address))

@@ -1,7 +1,7 @@
 //! One store for all nodes of a user, a machine and a cluster name that were given no directory of
 //! their own.
 //!
-//! A developer starts other services each day. If each node kept its own data, some of it would be
+//! A developer starts different services each day. If each node kept its own data, some would be
 //! missing on most days. So one process *holds* the store, which means that it has the lock, and
 //! the others send their requests to it. When the holder ends, another process takes over. The
 //! store has no replicas, because copies on one disk would protect nothing.
@@ -12,9 +12,10 @@
 //! storage node that starts again.
 //!
 //! ```text
-//!   <user data>/callboard/<cluster>/@shared/   directory: the processes that use, could take and hold the store
-//!                                   @shared/data/   the data directory of the store's node
-//!                                   @apps/<node>/   what belongs to one app
+//!   <user data>/callboard/<cluster>/
+//!     @shared/        the processes that use, could take and hold the store
+//!     @shared/data/   the data directory of the store's node
+//!     @apps/<node>/   what belongs to one app
 //! ```
 //!
 //! A holder that is told to stop first hands the store over, if another process can take it. All
@@ -308,11 +309,10 @@ impl SharedStore {
             }
         };
         let _ = tokio::time::timeout(limit, others_end).await;
+
         // Without other users, the app of a turn that still runs has ended.
-        let (now, is_used) = (
-            clock::monotonic(),
-            !self.inner.directory.users.peers().is_empty(),
-        );
+        let now = clock::monotonic();
+        let is_used = !self.inner.directory.users.peers().is_empty();
         let turn_deadline = if is_used {
             end.max(now.saturating_add(TURN_DRAIN_TIMEOUT))
         } else {
@@ -431,7 +431,10 @@ impl SharedStore {
         };
 
         trouble.send_replace(None);
-        tracing::info!(data = %lock.path().display(), "serves the store that the nodes of this machine share");
+        tracing::info!(
+            data = %lock.path().display(),
+            "serves the store that the nodes of this machine share"
+        );
         directory.log_unshared_data();
         *self.inner.node.lock() = Some(node.clone());
 
@@ -440,7 +443,9 @@ impl SharedStore {
             _ = goal.wait_for(|goal| *goal != StoreGoal::Hold) => {}
             () = node.ended() => {}
             () = self.better_holder_needed(&node, offered) => {
-                tracing::info!("hands the shared store over to a process that other machines can reach");
+                tracing::info!(
+                    "hands the shared store over to a process that other machines can reach"
+                );
             }
         }
 
@@ -471,7 +476,9 @@ impl SharedStore {
         if is_remotely_reachable(&self.inner.entry) {
             return std::future::pending().await;
         }
-        let (mut machines, mut has_warned) = (OtherMachines::default(), false);
+
+        let mut machines = OtherMachines::default();
+        let mut has_warned = false;
         loop {
             tokio::time::sleep(RETRY_INTERVAL).await;
             if !machines.check(&node.member) {
@@ -554,7 +561,8 @@ impl SharedStore {
 ///
 /// The directory cannot be written.
 pub fn register_single_holder(joined: &JoinedNode) -> anyhow::Result<Option<LocalRegistration>> {
-    let (data, config) = (&joined.local.dir, &joined.local.config);
+    let data = &joined.local.dir;
+    let config = &joined.local.config;
     match data.parent() {
         Some(directory) if data_dir::is_shared_store(data) && !config.standalone => {
             SharedStoreDirectory::open(directory, &config.cluster)?

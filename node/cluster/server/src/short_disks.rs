@@ -65,17 +65,15 @@ impl ShortDiskWatch {
 
     /// Publishes the state of the disk by gossip, and limits what this node's replicas accept.
     async fn publish_and_limit_writes(self) {
-        let (disk, mut was_slow) = (&self.disk, false);
+        let disk = &self.disk;
+        let mut was_slow = false;
         let mut exhausted_at: Option<Instant> = None;
 
         loop {
             // The warning lasts longer than a slow sync, so that a disk with some of them does not
             // fill the log.
             let is_slow_lately = self.joined.groups().slowest_sync() >= SLOW_SYNC;
-            match (
-                std::mem::replace(&mut was_slow, is_slow_lately),
-                is_slow_lately,
-            ) {
+            match (was_slow, is_slow_lately) {
                 (false, true) => tracing::warn!(
                     sync = ?self.joined.groups().slowest_sync(),
                     "the disk of this node hangs or is slow: a sync of the log takes a second or \
@@ -84,6 +82,7 @@ impl ShortDiskWatch {
                 (true, false) => tracing::info!("the disk of this node syncs in time again"),
                 (false, false) | (true, true) => {}
             }
+            was_slow = is_slow_lately;
 
             let is_slow = self.is_slow();
             self.gossip.publish(|announcement| {
@@ -195,7 +194,10 @@ impl ShortDiskWatch {
                     results = join_all(moves) => results,
                 };
                 for error in results.into_iter().filter_map(Result::err) {
-                    tracing::debug!(%error, "this node still leads a group, although its disk is full or slow");
+                    tracing::debug!(
+                        %error,
+                        "this node still leads a group, although its disk is full or slow"
+                    );
                 }
             }
             was_unfit = is_unfit;

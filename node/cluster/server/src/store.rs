@@ -101,17 +101,7 @@ pub async fn open_store(
         .map(|(_, size)| DiskPlan::new(size))
         .unwrap_or_default();
     let pauses_compactions = space.is_some_and(|(free, _)| free < 2 * disk.reserve());
-    let share = StoreShare::new(
-        config,
-        memory_size(),
-        std::thread::available_parallelism().map_or(1, usize::from),
-    );
-    if share.memory > memory_size().max(MIN_MEMORY) {
-        tracing::warn!(
-            memory_mib = memory_size() >> 20,
-            "--store-memory is more than this process may use"
-        );
-    }
+    let share = store_share(config);
     let options = callboard_storage::OpenOptions {
         wall_clock: wall_clock.clone(),
         memory_bytes: usize::try_from(share.memory).unwrap_or(usize::MAX),
@@ -179,14 +169,7 @@ pub async fn open_store(
         .with_context(error_context)?;
 
     if is_loss_accepted || groups.truncated_logs() > 0 {
-        let description = "the log had lost its end, and the node has started without it: acknowledged \
-                    writes may be lost";
-        let advice =
-            "check the latest data of your apps, or restore a backup. See `callboard help data`";
-        tasks.problems().record(
-            Problem::new(ProblemKind::WritesLost, description, advice).with_subject("start"),
-            1,
-        );
+        report_lost_writes(tasks);
     }
 
     // The marker exists only after a refused start.
@@ -198,6 +181,34 @@ pub async fn open_store(
         pauses_compactions,
         state,
     })
+}
+
+/// Computes the store's share of this machine, and warns if it exceeds the available memory.
+fn store_share(config: &Config) -> StoreShare {
+    let share = StoreShare::new(
+        config,
+        memory_size(),
+        std::thread::available_parallelism().map_or(1, usize::from),
+    );
+    if share.memory > memory_size().max(MIN_MEMORY) {
+        tracing::warn!(
+            memory_mib = memory_size() >> 20,
+            "--store-memory is more than this process may use"
+        );
+    }
+    share
+}
+
+/// Reports that the node has started with a truncated log.
+fn report_lost_writes(tasks: &Tasks) {
+    let description = "the log had lost its end, and the node has started without it: acknowledged \
+                    writes may be lost";
+    let advice =
+        "check the latest data of your apps, or restore a backup. See `callboard help data`";
+    tasks.problems().record(
+        Problem::new(ProblemKind::WritesLost, description, advice).with_subject("start"),
+        1,
+    );
 }
 
 /// Adds what an operator can do about a log that has lost its end, and records the loss for the

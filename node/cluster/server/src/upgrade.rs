@@ -157,7 +157,8 @@ fn format_nodes(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Optio
 /// Makes the links refuse older nodes as soon as an upgrade is finished. Runs until the node's
 /// tasks stop.
 pub(crate) async fn enforce_protocol(joined: Arc<JoinedNode>) {
-    let (mut states, peers) = (joined.meta.watch(), &joined.local.peers);
+    let mut states = joined.meta.watch();
+    let peers = &joined.local.peers;
     loop {
         let protocol = states.borrow_and_update().protocol;
         if protocol > peers.identity().protocol {

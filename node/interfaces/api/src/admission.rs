@@ -76,17 +76,15 @@ impl RequestAdmission {
                 count,
             )]
         });
-        let (tokens, logs_calls) = (
-            AcceptedTokens {
-                app_token: config.api_token.clone(),
-                operator_secret,
-            },
-            config.api_logging,
-        );
+
+        let tokens = AcceptedTokens {
+            app_token: config.api_token.clone(),
+            operator_secret,
+        };
         let metrics = Arc::new(ApiMetrics::register(&config.metrics, metrics));
         Self {
             tokens,
-            logs_calls,
+            logs_calls: config.api_logging,
             metrics,
             calls,
             others,

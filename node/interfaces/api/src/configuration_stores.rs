@@ -40,10 +40,9 @@ pub fn register_handlers(
     handlers.on(move |_: DefinedStoresQuery| -> Vec<DefinedStore> {
         let mut defined = Vec::new();
         for store in resources.current().configurations.iter().take(MAX_STORES) {
-            let (namespace, name) = (namespace.clone(), store.name.clone());
             defined.push(DefinedStore {
-                namespace,
-                name,
+                namespace: namespace.clone(),
+                name: store.name.clone(),
                 is_encrypted: store.encryption.is_some(),
             });
         }

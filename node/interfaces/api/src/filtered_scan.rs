@@ -29,6 +29,8 @@ pub enum FilterVerdict {
 pub trait RowFilter {
     /// Returns a position up to which no row matches, or `None` if no row can match at all.
     fn start(&self) -> Option<ScanPosition>;
+
+    /// Decides whether a row matches, and if not, how far the scan can skip.
     fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict;
 
     /// Whether the rows of workflows can match.
@@ -79,7 +81,8 @@ where
     };
 
     let mut after = after.map_or_else(|| start.clone(), |after| after.max(start.clone()));
-    let (mut visited, mut bytes) = (0, 0);
+    let mut visited = 0;
+    let mut bytes = 0;
     loop {
         let GatheredRows { rows: page, more } = read(after.clone(), bounds.page_size).await?;
         // A page that is shorter because its rows are large counts as a whole one.
@@ -91,12 +94,14 @@ where
             if row_position <= after {
                 continue;
             }
-            let mut verdict = filter.evaluate(&row_position.0, &row_position.1);
+
+            let (actor, key) = &row_position;
+            let mut verdict = filter.evaluate(actor, key);
             if verdict == FilterVerdict::Match
-                && row_position.0.is_service_key()
+                && actor.is_service_key()
                 && !filter.includes_workflows()
             {
-                verdict = FilterVerdict::SkipTo(after_type(&row_position.0));
+                verdict = FilterVerdict::SkipTo(after_type(actor));
             }
 
             after = row_position;
@@ -246,7 +251,8 @@ impl RowFilter for ActorRows<'_> {
     }
 
     fn evaluate(&self, actor: &ActorKey, _key: &str) -> FilterVerdict {
-        let (kind, id) = (&*actor.actor_type, &*actor.actor_id);
+        let kind = &*actor.actor_type;
+        let id = &*actor.actor_id;
         if *actor.namespace != *self.namespace || self.actor_type.is_some_and(|only| kind > only) {
             return FilterVerdict::Stop;
         }
@@ -295,7 +301,8 @@ impl<'a, A: Fn(&str) -> &'a str> RowFilter for PrefixRows<'a, A> {
     }
 
     fn evaluate(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
-        let (kind, id) = (&*actor.actor_type, &*actor.actor_id);
+        let kind = &*actor.actor_type;
+        let id = &*actor.actor_id;
         if *actor.namespace != *self.namespace {
             return FilterVerdict::Stop;
         }

@@ -118,12 +118,8 @@ impl GrpcApi {
 
 impl RequestHandler for GrpcApi {
     async fn handle(&self, mut request: Request<Incoming>) -> Response<ServedResponse> {
-        let Some(content_type) = request
-            .headers()
-            .get(CONTENT_TYPE)
-            .filter(|content_type| is_grpc(content_type))
-            .cloned()
-        else {
+        let content_type = request.headers().get(CONTENT_TYPE);
+        let Some(content_type) = content_type.filter(|value| is_grpc(value)).cloned() else {
             return text(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "this port speaks gRPC only\n",
@@ -133,16 +129,7 @@ impl RequestHandler for GrpcApi {
 
         let started = clock::monotonic();
         let admission = &self.inner.admission;
-        let mut called_method = CalledMethod::from_path(request.uri().path());
-        let offers = |rpc: &DaprMethod| match *rpc == DaprMethod::Unlock {
-            true => admission.offers_unlock(ApiProtocol::Grpc),
-            false => admission.offers(ApiProtocol::Grpc, rpc.label()),
-        };
-        if let CalledMethod::Dapr(rpc) = &called_method
-            && !offers(rpc)
-        {
-            called_method = CalledMethod::NotOffered;
-        }
+        let called_method = self.inner.resolve_method(request.uri().path());
         let label = called_method.label();
         let is_subscription =
             matches!(called_method, CalledMethod::Dapr(rpc) if rpc.is_subscription());
@@ -157,18 +144,16 @@ impl RequestHandler for GrpcApi {
         let log = admission.begin_log(label, request.headers(), |_| {
             request.uri().path().to_owned()
         });
-        let (metrics, uri) = (admission.metrics.clone(), request.uri().clone());
-        let (span, status, code, lengths) = (Span::none(), None, None, None);
         let mut rpc = RpcRecord {
-            metrics,
+            metrics: admission.metrics.clone(),
             label,
-            uri,
+            uri: request.uri().clone(),
             started,
             log,
-            span,
-            status,
-            code,
-            lengths,
+            span: Span::none(),
+            status: None,
+            code: None,
+            lengths: None,
         };
 
         // Only a message that is read as a whole counts.
@@ -219,6 +204,24 @@ impl RequestHandler for GrpcApi {
 }
 
 impl GrpcApiInner {
+    /// Returns the method at `path`, or `NotOffered` if the configuration disables it.
+    fn resolve_method(&self, path: &str) -> CalledMethod {
+        let called_method = CalledMethod::from_path(path);
+        let CalledMethod::Dapr(rpc) = &called_method else {
+            return called_method;
+        };
+
+        let is_offered = match *rpc == DaprMethod::Unlock {
+            true => self.admission.offers_unlock(ApiProtocol::Grpc),
+            false => self.admission.offers(ApiProtocol::Grpc, rpc.label()),
+        };
+        if is_offered {
+            called_method
+        } else {
+            CalledMethod::NotOffered
+        }
+    }
+
     /// Handles an admitted call: reads its trace context, begins its `span`, checks its token, and
     /// runs the method.
     async fn handle_admitted(
@@ -229,10 +232,10 @@ impl GrpcApiInner {
         span: &mut Span,
     ) -> Response<Body> {
         let headers = request.headers_mut();
-        let read = read_trace(headers).map_err(InvalidTraceHeaders::from);
-        let trace = match read
-            .and_then(|()| trace_context::accept(headers, rand::random, export::should_sample))
-        {
+        let accepted = read_trace(headers)
+            .map_err(InvalidTraceHeaders::from)
+            .and_then(|()| trace_context::accept(headers, rand::random, export::should_sample));
+        let trace = match accepted {
             Ok(trace) => trace,
             Err(invalid) => {
                 // The token is not checked yet, and behind a proxy an unauthenticated client may
@@ -251,11 +254,9 @@ impl GrpcApiInner {
             span.set_attribute("dapr.api", request.uri().path());
             tag_headers(span, request.headers());
         }
-        if let Err(denied) = self
-            .admission
-            .tokens
-            .authorize(RouteRight::App, request.headers_mut())
-        {
+
+        let tokens = &self.admission.tokens;
+        if let Err(denied) = tokens.authorize(RouteRight::App, request.headers_mut()) {
             taskhub::settle_upload(request.extensions());
             return unary::status_response(unauthenticated(denied));
         }
@@ -275,16 +276,7 @@ impl GrpcApiInner {
                 Code::Unimplemented,
                 "requested endpoint is not available",
             )),
-            CalledMethod::Unknown => {
-                let (service, name) = request
-                    .uri()
-                    .path()
-                    .trim_start_matches('/')
-                    .split_once('/')
-                    .unwrap_or_default();
-                let why = format!("unknown method {name} for service {service}");
-                unary::status_response(GrpcStatus::new(Code::Unimplemented, why))
-            }
+            CalledMethod::Unknown => unary::status_response(unknown_method(request.uri().path())),
             CalledMethod::Reflection(version) => {
                 let request = request.map(|messages| streams::until_draining(&self.node, messages));
                 self.reflection.handle(version, request).await
@@ -293,16 +285,8 @@ impl GrpcApiInner {
                 .await
                 .unwrap_or_else(unary::status_response),
         };
-        if let Some(CalledService { app_id, method }) =
-            response.extensions().get().filter(|_| span.is_recorded())
-        {
-            span.set_name(format!(
-                "CallLocal/{app_id}/{}",
-                method.trim_start_matches('/')
-            ));
-            span.set_attribute("rpc.service", "ServiceInvocation");
-            span.set_attribute("net.peer.name", app_id);
-        }
+
+        tag_service_invocation(span, &response);
         trace.add_to_response(response.headers_mut());
         response
     }
@@ -589,6 +573,30 @@ async fn shut_down(
         ShutdownKind::from_header(headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes)),
     );
     Ok(())
+}
+
+/// Returns the status for a call of a method that its service does not have.
+fn unknown_method(path: &str) -> GrpcStatus {
+    let (service, name) = path
+        .trim_start_matches('/')
+        .split_once('/')
+        .unwrap_or_default();
+    let message = format!("unknown method {name} for service {service}");
+    GrpcStatus::new(Code::Unimplemented, message)
+}
+
+/// Names the span after the app and its method, if the call was a service invocation.
+fn tag_service_invocation(span: &mut Span, response: &Response<Body>) {
+    if let Some(CalledService { app_id, method }) =
+        response.extensions().get().filter(|_| span.is_recorded())
+    {
+        span.set_name(format!(
+            "CallLocal/{app_id}/{}",
+            method.trim_start_matches('/')
+        ));
+        span.set_attribute("rpc.service", "ServiceInvocation");
+        span.set_attribute("net.peer.name", app_id);
+    }
 }
 
 /// Returns the status for a missing or wrong API token.

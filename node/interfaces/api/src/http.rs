@@ -142,16 +142,18 @@ impl RequestHandler for HttpApi {
         if self.transport != ConnectionTransport::Clear {
             request.extensions_mut().insert(self.transport);
         }
-        let (inner, client) = (&self.inner, self.client);
+
+        let inner = &self.inner;
+        let client = self.client;
         inner
             .middleware
             .serve(request, client, move |routed, request| {
-                match routed
+                let large_part = routed
                     .as_ref()
                     .ok()
                     .filter(|_| large_requests::may_be_large(request.body()))
-                    .and_then(parsed_part)
-                {
+                    .and_then(parsed_part);
+                match large_part {
                     Some(parsed) => {
                         Either::Left(inner.dispatch_large(parsed, routed, client, request))
                     }

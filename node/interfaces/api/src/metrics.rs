@@ -157,13 +157,12 @@ impl ApiMetrics {
     ) {
         self.grpc.record(method, status, lengths, elapsed);
         self.record_error(code);
-        self.record_served(
-            label,
-            !matches!(
-                status,
-                grpc::Code::Cancelled | grpc::Code::Internal | grpc::Code::Unavailable
-            ),
+
+        let has_failed = matches!(
+            status,
+            grpc::Code::Cancelled | grpc::Code::Internal | grpc::Code::Unavailable
         );
+        self.record_served(label, !has_failed);
     }
 
     /// Returns the number of app requests that this node has served.

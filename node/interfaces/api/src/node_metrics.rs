@@ -23,6 +23,7 @@ use callboard_registry_core::keys::RegistryTable;
 use callboard_resources::ResourceMetadata;
 use callboard_telemetry::metrics::{Metrics, computed, computed_by};
 use callboard_types::GroupId;
+use callboard_workflow_server::Workflows;
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
 
@@ -56,10 +57,9 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
             .iter()
             .flat_map(|executors| executors.metrics(namespace))
             .collect();
-        let (links, gossip) = (
-            link_metrics(node.cluster.joined.local.peers.counters()),
-            gossip_metrics(&node.cluster.gossip),
-        );
+
+        let links = link_metrics(node.cluster.joined.local.peers.counters());
+        let gossip = gossip_metrics(&node.cluster.gossip);
         let certificate = certificate_metrics(node.cluster.joined.local.peers.secured().as_ref());
         [
             store_and_actors(&node),
@@ -93,9 +93,26 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
             &node.workflows,
         ),
     };
-    let groups = member.joined.groups();
-    let log = groups.writer_stats();
-    let log = [
+
+    let log = log_metrics(member, workflows);
+    let actors = actor_metrics(node, owners);
+    let replicas = replica_metrics(&member.joined.groups().statuses(), owners);
+    let topics = topic_metrics(broker, node.subscriber.dropped_in_memory());
+    [
+        log,
+        actors,
+        replicas,
+        health_metrics(member),
+        backup_metrics(node),
+        topics,
+    ]
+    .concat()
+}
+
+/// Returns the counters of the log writer and of workflow commits.
+fn log_metrics(member: &ClusterMember, workflows: &Workflows) -> Vec<MetricFamily> {
+    let log = member.joined.groups().writer_stats();
+    let counters = [
         (
             "callboard_log_syncs_total",
             "Commits that the log has synced to disk.",
@@ -127,6 +144,14 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
             workflows.commits(),
         ),
     ];
+
+    counters
+        .map(|(name, help, value)| computed(COUNTER, name, help, value as f64))
+        .into()
+}
+
+/// Returns the gauges of the node and of the actors that it owns or hosts.
+fn actor_metrics(node: &NodeContext, owners: &PartitionOwners) -> Vec<MetricFamily> {
     let all = owners.all();
     let sum = |count: fn(MailboxCounts) -> usize| {
         all.iter()
@@ -136,6 +161,7 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
     };
     let owned = all.iter().filter(|owner| owner.is_serving()).count() as f64;
     let moves = node.cluster.moves.count() as f64;
+
     let gauges = [
         (
             "callboard_actors_active",
@@ -168,12 +194,20 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
             node.cluster.clock.off_by() as f64,
         ),
     ];
-    let log = log.map(|(name, help, value)| computed(COUNTER, name, help, value as f64));
     let gauges = gauges.map(|(name, help, value)| computed(GAUGE, name, help, value));
+
     let mut waiting: BTreeMap<Arc<str>, usize> = BTreeMap::new();
     for (actor_type, calls) in all.iter().flat_map(|owner| owner.waiting_by_type()) {
         *waiting.entry(actor_type).or_default() += calls;
     }
+    gauges
+        .into_iter()
+        .chain(actor_type_metrics(node, waiting))
+        .collect()
+}
+
+/// Returns the gauges by actor type. `waiting` has the number of waiting calls of each type.
+fn actor_type_metrics(node: &NodeContext, waiting: BTreeMap<Arc<str>, usize>) -> [MetricFamily; 3] {
     let by_type = |name, help, counts: BTreeMap<Arc<str>, usize>| {
         let counts = counts
             .into_iter()
@@ -185,7 +219,8 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
         .active_counts()
         .into_iter()
         .map(|(actor_type, count)| (actor_type.into(), count));
-    let by_type = [
+
+    [
         by_type(
             "callboard_hosted_actors",
             "Active actors in this node's app.",
@@ -201,67 +236,61 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
             "Timers of the actors in this node's app.",
             node.actors.timers(),
         ),
-    ];
-    let replicas = replica_metrics(&groups.statuses(), owners);
-    let topics = topic_metrics(broker, node.subscriber.dropped_in_memory());
-    [
-        log.into(),
-        gauges.into(),
-        by_type.into(),
-        replicas,
-        health_metrics(member),
-        backup_metrics(node),
-        topics,
     ]
-    .concat()
 }
 
 /// Returns the metrics of the topic shards that this node owns. The figure of a whole topic is the
 /// sum, or for an age the maximum, over all nodes.
 fn topic_metrics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
-    let (TopicList { topics, .. }, counts, now) = (
-        broker.owned_topics(),
-        broker.counts(),
-        clock::wall().as_micros(),
-    );
-    let labels = |line: &TopicLine| {
-        [
-            ("namespace", line.namespace.clone()),
-            ("component", line.pubsub.clone()),
-            ("topic", line.topic.clone()),
-        ]
-    };
+    let TopicList { topics, .. } = broker.owned_topics();
+    let counts = broker.counts();
+    let now = clock::wall().as_micros();
+
+    let total = |name: &str, help: &str, count: u64| computed(COUNTER, name, help, count as f64);
+    let totals = [
+        total(
+            "callboard_pubsub_dead_letters_total",
+            "Events that went to a dead letter topic.",
+            counts.dead_letters,
+        ),
+        total(
+            "callboard_pubsub_parkings_total",
+            "Events that were parked.",
+            counts.parked,
+        ),
+        total(
+            "callboard_pubsub_dropped_total",
+            "Events that are gone although a group has not handled them.",
+            counts.dropped + dropped_in_memory,
+        ),
+    ];
+
+    let mut families = topic_gauges(&topics);
+    families.extend(consumer_group_gauges(&topics, now));
+    families.extend(totals);
+    families
+}
+
+fn topic_labels(line: &TopicLine) -> [(&'static str, String); 3] {
+    [
+        ("namespace", line.namespace.clone()),
+        ("component", line.pubsub.clone()),
+        ("topic", line.topic.clone()),
+    ]
+}
+
+fn topic_gauges(topics: &[TopicLine]) -> Vec<MetricFamily> {
     let per_topic = |name: &str, help: &str, value: fn(&TopicLine) -> u64| {
         computed_by(
             GAUGE,
             name,
             help,
-            topics.iter().map(|line| (labels(line), value(line) as f64)),
+            topics
+                .iter()
+                .map(|line| (topic_labels(line), value(line) as f64)),
         )
     };
-    let per_group = |name: &str, help: &str, value: &dyn Fn(&ConsumerGroupLine) -> f64| {
-        let mut samples = Vec::new();
-        for line in &topics {
-            for group in &line.groups {
-                let [namespace, component, topic] = labels(line);
-                samples.push((
-                    [namespace, component, topic, ("group", group.group.clone())],
-                    value(group),
-                ));
-            }
-        }
-        computed_by(GAUGE, name, help, samples)
-    };
-    let age = |group: &ConsumerGroupLine| {
-        let oldest = group
-            .oldest_at
-            .as_deref()
-            .and_then(|at| chrono::DateTime::parse_from_rfc3339(at).ok());
-        oldest.map_or(0.0, |oldest| {
-            now.saturating_sub(oldest.timestamp_micros()).max(0) as f64 / 1e6
-        })
-    };
-    let total = |name: &str, help: &str, count: u64| computed(COUNTER, name, help, count as f64);
+
     vec![
         per_topic(
             "callboard_pubsub_kept_events",
@@ -301,6 +330,35 @@ fn topic_metrics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
                     .unwrap_or(0)
             },
         ),
+    ]
+}
+
+/// Returns the gauges of each consumer group. `now` is in microseconds since the Unix epoch.
+fn consumer_group_gauges(topics: &[TopicLine], now: i64) -> Vec<MetricFamily> {
+    let per_group = |name: &str, help: &str, value: &dyn Fn(&ConsumerGroupLine) -> f64| {
+        let mut samples = Vec::new();
+        for line in topics {
+            for group in &line.groups {
+                let [namespace, component, topic] = topic_labels(line);
+                samples.push((
+                    [namespace, component, topic, ("group", group.group.clone())],
+                    value(group),
+                ));
+            }
+        }
+        computed_by(GAUGE, name, help, samples)
+    };
+    let age = |group: &ConsumerGroupLine| {
+        let oldest = group
+            .oldest_at
+            .as_deref()
+            .and_then(|at| chrono::DateTime::parse_from_rfc3339(at).ok());
+        oldest.map_or(0.0, |oldest| {
+            now.saturating_sub(oldest.timestamp_micros()).max(0) as f64 / 1e6
+        })
+    };
+
+    vec![
         per_group(
             "callboard_pubsub_lag_events",
             "Events that a group has not handled.",
@@ -320,21 +378,6 @@ fn topic_metrics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
             "callboard_pubsub_parked_events",
             "Events that a group has given up.",
             &|group| group.parked as f64,
-        ),
-        total(
-            "callboard_pubsub_dead_letters_total",
-            "Events that went to a dead letter topic.",
-            counts.dead_letters,
-        ),
-        total(
-            "callboard_pubsub_parkings_total",
-            "Events that were parked.",
-            counts.parked,
-        ),
-        total(
-            "callboard_pubsub_dropped_total",
-            "Events that are gone although a group has not handled them.",
-            counts.dropped + dropped_in_memory,
         ),
     ]
 }
@@ -360,10 +403,12 @@ fn health_metrics(member: &ClusterMember) -> Vec<MetricFamily> {
     let gauge = |name: &str, help: &str, value: Option<f64>| {
         computed_by(GAUGE, name, help, value.map(|sample| ([], sample)))
     };
-    let (summary, dir) = (member.recent_summary(), &member.joined.local.dir);
+    let summary = member.recent_summary();
+    let dir = &member.joined.local.dir;
     let from_summary =
         |count: fn(&ClusterSummary) -> usize| summary.as_ref().map(|summary| count(summary) as f64);
-    let (disk_space, sync) = (free_bytes(dir), member.joined.groups().slowest_sync());
+    let disk_space = free_bytes(dir);
+    let sync = member.joined.groups().slowest_sync();
     let alarms = member.joined.groups().data_alarms();
     let has_lost_writes =
         alarms.lacks_writes || alarms.has_dropped_writes || !alarms.kept_stores.is_empty();
@@ -488,10 +533,9 @@ fn resource_metrics(node: &NodeContext) -> Vec<MetricFamily> {
     for binding in &resources.bindings {
         *components.entry(&binding.kind).or_default() += 1;
     }
-    let (loaded, ready) = (
-        "Components that the node has read.",
-        "Components that apps can use.",
-    );
+
+    let loaded = "Components that the node has read.";
+    let ready = "Components that apps can use.";
     let broken = "Resources, of any kind, that the node cannot use at the moment.";
     let faulty = resources.faulty.iter().map(|((component, name), count)| {
         let labels = [

@@ -91,9 +91,11 @@ impl AcceptedTokens {
 
     fn role_for(&self, token: &[u8]) -> Option<OperatorRole> {
         // Most requests with `Authorization` have it for an app.
-        let secret = token
-            .starts_with(b"callboard-")
-            .then(|| *self.operator_secret.borrow())??;
+        if !token.starts_with(b"callboard-") {
+            return None;
+        }
+
+        let secret = (*self.operator_secret.borrow())?;
         OperatorRole::ALL
             .into_iter()
             .find(|role| constant_time_eq(token, role.token(&secret).as_bytes()))

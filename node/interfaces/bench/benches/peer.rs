@@ -85,25 +85,25 @@ fn measure(child: &mut Child, runtime: &tokio::runtime::Runtime) -> anyhow::Resu
     println!("  frames per message");
 
     for concurrency in CONCURRENCY {
-        let (mut links, mut bares, mut batching) = (Vec::new(), Vec::new(), 0.0);
+        let mut links = Vec::new();
+        let mut bares = Vec::new();
+        let mut batching = 0.0;
         for _ in 0..ROUNDS {
             bares.push(runtime.block_on(over_bare_stream(bare, concurrency, pids))?);
             let (rate, frames) = runtime.block_on(over_link(link, concurrency, pids))?;
             links.push(rate);
             batching = frames;
         }
-        let (link, bare) = (
-            median(&links, |rate| rate.calls),
-            median(&bares, |rate| rate.calls),
-        );
+
+        let link = median(&links, |rate| rate.calls);
+        let bare = median(&bares, |rate| rate.calls);
         print!(
             "{concurrency:>9}  {link:>8.0}  {bare:>8.0}  {:>8.2}",
             link / bare
         );
-        let (link, bare) = (
-            median(&links, |rate| rate.cost),
-            median(&bares, |rate| rate.cost),
-        );
+
+        let link = median(&links, |rate| rate.cost);
+        let bare = median(&bares, |rate| rate.cost);
         println!(
             "  {link:>8.2}  {bare:>8.2}  {:>8.2}  {batching:>18.1}",
             bare / link
@@ -223,10 +223,8 @@ async fn run<F>(
 where
     F: Future<Output = anyhow::Result<()>> + Send,
 {
-    let (stop, count) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicU64::new(0)),
-    );
+    let stop = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicU64::new(0));
     for _ in 0..concurrency {
         let (stop, count, call) = (stop.clone(), count.clone(), call.clone());
         tasks.spawn(tasks::TaskKind::Work, "caller", async move {
@@ -242,11 +240,9 @@ where
     }
 
     tokio::time::sleep(WARM_UP).await;
-    let (started_at, calls_before, cpu_before) = (
-        clock::runtime(),
-        count.load(Ordering::Relaxed),
-        cpu_time(pids),
-    );
+    let started_at = clock::runtime();
+    let calls_before = count.load(Ordering::Relaxed);
+    let cpu_before = cpu_time(pids);
     tokio::time::sleep(MEASUREMENT_TIME).await;
 
     let calls = (count.load(Ordering::Relaxed) - calls_before) as f64;
@@ -328,10 +324,9 @@ async fn over_bare_stream(
             }
         }
     });
-    let (body, next_call_id) = (
-        Bytes::from(vec![7; BODY_BYTES]),
-        Arc::new(AtomicU64::new(0)),
-    );
+
+    let body = Bytes::from(vec![7; BODY_BYTES]);
+    let next_call_id = Arc::new(AtomicU64::new(0));
     let rate = run(concurrency, pids, &tasks, move || {
         let (request_tx, body, waiters) = (request_tx.clone(), body.clone(), waiters.clone());
         let call = next_call_id.fetch_add(1, Ordering::Relaxed);

@@ -33,7 +33,8 @@ pub struct BenchArgs {
     #[arg(skip)]
     pub binary: Option<PathBuf>,
     /// With --self: also start a cluster of N nodes, and compare it with the single node
-    #[arg(long, value_name = "N", requires = "own", value_parser = clap::value_parser!(u8).range(3..=9))]
+    #[arg(long, value_name = "N", requires = "own",
+          value_parser = clap::value_parser!(u8).range(3..=9))]
     pub nodes: Option<u8>,
     /// HTTP API of the sidecar [default: the node of --app-id on this machine]
     #[arg(long, value_name = "http://HOST:PORT")]
@@ -65,14 +66,16 @@ pub struct BenchArgs {
           value_parser = clap::value_parser!(u16).range(1..))]
     pub connections: Vec<u16>,
     /// Requests per second of the open loop; 0 = no open loop
-    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "1000", value_parser = rate)]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "1000",
+          value_parser = rate)]
     pub rates: Vec<f64>,
     /// Scenarios of the open loop
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = scenario,
           default_value = "direct,invoke,noop,rw")]
     pub open_scenarios: Vec<Scenario>,
     /// Number of connections of the open loop
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 64,
+          value_parser = clap::value_parser!(u16).range(1..))]
     pub open_connections: u16,
     /// Duration of each run
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_go_duration)]
@@ -85,7 +88,8 @@ pub struct BenchArgs {
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub actors: u32,
     /// Size of each request's body in bytes
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub body: u32,
     /// Number of reminders to register; 0 = none
     #[arg(long, value_name = "N", default_value_t = 1_000,
@@ -95,7 +99,8 @@ pub struct BenchArgs {
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_go_duration)]
     pub reminder_window: Duration,
     /// Threads of the load generator
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
+    #[arg(long, value_name = "N", default_value_t = 1,
+          value_parser = clap::value_parser!(u8).range(1..=64))]
     pub threads: u8,
     /// Folder on the disk whose syncs are measured [default: the node's data]
     #[arg(long, value_name = "DIR")]

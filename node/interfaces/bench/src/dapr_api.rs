@@ -36,17 +36,11 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
     // affects both.
     for connections in &args.connections {
         for scenario in &args.scenarios {
+            let connections = usize::from(*connections);
             for place in places {
-                runs.extend(
-                    run_scenario(
-                        args,
-                        place,
-                        *scenario,
-                        usize::from(*connections),
-                        ArrivalModel::Closed,
-                    )
-                    .await?,
-                );
+                let run =
+                    run_scenario(args, place, *scenario, connections, ArrivalModel::Closed).await?;
+                runs.extend(run);
             }
         }
     }
@@ -55,16 +49,9 @@ async fn measure(args: &BenchArgs, places: &[BenchDeployment]) -> anyhow::Result
         for scenario in &args.open_scenarios {
             let connections = usize::from(args.open_connections);
             for place in places {
-                runs.extend(
-                    run_scenario(
-                        args,
-                        place,
-                        *scenario,
-                        connections,
-                        ArrivalModel::Open(*rate),
-                    )
-                    .await?,
-                );
+                let arrival = ArrivalModel::Open(*rate);
+                let run = run_scenario(args, place, *scenario, connections, arrival).await?;
+                runs.extend(run);
             }
         }
     }
@@ -125,14 +112,13 @@ async fn run_scenario(
         .collect();
 
     let before = read_counters(place, scenario).await;
-    let (warm_up, duration) = (args.warm_up, args.duration);
     let plan = LoadPlan {
         servers,
         requests,
         connections,
         arrival,
-        warm_up,
-        duration,
+        warm_up: args.warm_up,
+        duration: args.duration,
         repeat: RepeatMode::Forever,
     };
     let outcome = load::run_on_threads(plan, args.threads).await?;

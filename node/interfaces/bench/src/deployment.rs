@@ -147,11 +147,10 @@ impl BenchDeployment {
             .iter()
             .filter(|rate| **rate > 0.0)
             .flat_map(|_| &args.open_scenarios);
-        if !args.own
-            || !closed_loop
-                .chain(open_loop)
-                .any(|scenario| *scenario == Scenario::GrpcProxy)
-        {
+        let needs_grpc = closed_loop
+            .chain(open_loop)
+            .any(|scenario| *scenario == Scenario::GrpcProxy);
+        if !args.own || !needs_grpc {
             return Ok(());
         }
 
@@ -232,12 +231,8 @@ impl BenchDeployment {
         variables: &[(String, String)],
         on_spawn: impl FnOnce(u32),
     ) -> anyhow::Result<(SidecarTarget, SocketAddr)> {
-        let directory = std::path::absolute(
-            self.directory
-                .as_ref()
-                .context("the place has no folder")?
-                .join(launch.name),
-        )?;
+        let root = self.directory.as_ref().context("the place has no folder")?;
+        let directory = std::path::absolute(root.join(launch.name))?;
         std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
 
         let runtime_dir = (
@@ -251,12 +246,10 @@ impl BenchDeployment {
             &directory.join("data"),
             &[&[runtime_dir], variables].concat(),
         )?);
-        on_spawn(
-            self.children[index]
-                .group()
-                .context("the node has no process id")?
-                .unsigned_abs(),
-        );
+        let process_group = self.children[index]
+            .group()
+            .context("the node has no process id")?;
+        on_spawn(process_group.unsigned_abs());
 
         let entry = wait_until_started(
             &mut self.children[index],
@@ -299,10 +292,8 @@ impl BenchDeployment {
         let localhost = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let targets = entries.iter().map(|entry| {
             let target = sidecar_target(args, env, resolve(&entry.http_address)?, &entry.app_id);
-            let (dapr_grpc, app) = (
-                Some(localhost(entry.grpc_port)),
-                entry.app_port.map(localhost),
-            );
+            let dapr_grpc = Some(localhost(entry.grpc_port));
+            let app = entry.app_port.map(localhost);
             Ok(SidecarTarget {
                 dapr_grpc,
                 app,
@@ -371,14 +362,16 @@ impl BenchDeployment {
                 .push(spawn_node(args, &launch, directory, &[])?);
         }
 
-        let (registry, mut entries) = (NodeRegistry::for_current_user(), Vec::new());
+        let registry = NodeRegistry::for_current_user();
+        let mut entries = Vec::new();
         for (name, node) in names.iter().zip(&mut deployment.children) {
             entries.push(wait_until_started(node, &registry, name).await?);
         }
 
         let discovered = Self::from_nodes(args, env, protocol, &entries)?;
-        (deployment.targets, deployment.metrics, deployment.processes) =
-            (discovered.targets, discovered.metrics, discovered.processes);
+        deployment.targets = discovered.targets;
+        deployment.metrics = discovered.metrics;
+        deployment.processes = discovered.processes;
         Ok(deployment)
     }
 
@@ -503,8 +496,7 @@ fn create_data_directory(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<t
         }
     };
 
-    let made = std::fs::create_dir_all(&base);
-    made.with_context(|| format!("--data-dir {}", base.display()))?;
+    std::fs::create_dir_all(&base).with_context(|| format!("--data-dir {}", base.display()))?;
     tempfile::Builder::new()
         .prefix(".bench-")
         .tempdir_in(&base)

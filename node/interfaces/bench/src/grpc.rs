@@ -130,12 +130,13 @@ impl GrpcConnection {
         let code = status
             .as_ref()
             .and_then(|status| status.to_str().ok()?.parse().ok());
-        match code.ok_or_else(|| {
+        let code = code.ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 "the response has no gRPC status",
             )
-        })? {
+        })?;
+        match code {
             0 => Ok(200),
             code => Ok(code),
         }

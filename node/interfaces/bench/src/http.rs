@@ -273,7 +273,8 @@ pub fn parse(head: &[u8]) -> Option<ResponseHead> {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else {
             continue;
         };
-        let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
+        let name = &line[..colon];
+        let value = line[colon + 1..].trim_ascii();
         if name.eq_ignore_ascii_case(b"content-length") {
             if parsed.length != BodyLength::Chunked {
                 parsed.length = BodyLength::Known(std::str::from_utf8(value).ok()?.parse().ok()?);

@@ -127,7 +127,9 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
 ///
 /// The directory cannot be written.
 pub fn prepare(files: &Path) -> anyhow::Result<(SocketAddr, Vec<String>)> {
-    let (port, file) = (free_port()?, files.join("environment.yaml"));
+    let port = free_port()?;
+    let file = files.join("environment.yaml");
+
     // Callouts of the same group start at the same time.
     let group =
         (0..5).map(|index| format!("{}/SC{index}: {{group: all}}", ProxyKind::FiveAtOnce.name()));
@@ -196,15 +198,14 @@ async fn measure(
 
             let request = http::request("GET", &path, &address.to_string(), &[], b"");
             wait_until_serving(address, &request).await?;
-            let (name, connections) = (kind.name(), usize::from(*connections));
-            let (warm_up, duration) = (args.warm_up, args.duration);
+
             let run = ServerRun {
-                name,
+                name: kind.name(),
                 address,
                 processes,
-                connections,
-                warm_up,
-                duration,
+                connections: usize::from(*connections),
+                warm_up: args.warm_up,
+                duration: args.duration,
             };
             let requests = vec![request.into()];
             runs.push(
@@ -293,13 +294,15 @@ fn write_bundle(
     }
 
     let target = format!(
-        "<TargetEndpoint name='default'><HTTPTargetConnection><URL>http://{backend}</URL></HTTPTargetConnection>\
+        "<TargetEndpoint name='default'>\
+         <HTTPTargetConnection><URL>http://{backend}</URL></HTTPTargetConnection>\
          </TargetEndpoint>"
     );
     write("targets/default.xml", target)?;
 
     let endpoint = format!(
-        "<ProxyEndpoint name='default'><PreFlow><Request>{steps}</Request></PreFlow><HTTPProxyConnection>\
+        "<ProxyEndpoint name='default'>\
+         <PreFlow><Request>{steps}</Request></PreFlow><HTTPProxyConnection>\
          <BasePath>/{name}</BasePath></HTTPProxyConnection><RouteRule name='default'>\
          <TargetEndpoint>default</TargetEndpoint></RouteRule></ProxyEndpoint>"
     );
@@ -326,16 +329,20 @@ impl NginxProxy {
     ) -> anyhow::Result<Option<Self>> {
         let directory = files.join("nginx");
         std::fs::create_dir_all(&directory)?;
-        let (port, dir) = (free_port()?, directory.display());
+
+        let port = free_port()?;
+        let dir = directory.display();
         let config = format!(
             "worker_processes auto; daemon off; pid {dir}/pid; error_log {dir}/error.log;\n\
              events {{ worker_connections 4096; }}\n\
              http {{ access_log off; keepalive_requests 1000000;\n\
-             client_body_temp_path {dir}/body; proxy_temp_path {dir}/proxy; fastcgi_temp_path {dir}/fastcgi;\n\
+             client_body_temp_path {dir}/body; proxy_temp_path {dir}/proxy; \
+             fastcgi_temp_path {dir}/fastcgi;\n\
              uwsgi_temp_path {dir}/uwsgi; scgi_temp_path {dir}/scgi;\n\
              upstream backend {{ server {backend}; keepalive 128; keepalive_requests 1000000; }}\n\
              server {{ listen 127.0.0.1:{port};\n\
-             location / {{ proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\"; }} }} }}\n"
+             location / {{ proxy_pass http://backend; proxy_http_version 1.1; \
+             proxy_set_header Connection \"\"; }} }} }}\n"
         );
         let file = directory.join("nginx.conf");
         std::fs::write(&file, config)?;

@@ -258,9 +258,11 @@ async fn run_open_loop(plan: &LoadPlan, rate: f64) -> io::Result<LoadOutcome> {
 
     let mut callers = JoinSet::new();
     for number in 0..plan.connections {
-        let (plan, outcome) = (plan.clone(), Rc::clone(&outcome));
-        let (next, released, waiting) =
-            (Rc::clone(&next), Rc::clone(&released), Rc::clone(&waiting));
+        let plan = plan.clone();
+        let outcome = Rc::clone(&outcome);
+        let next = Rc::clone(&next);
+        let released = Rc::clone(&released);
+        let waiting = Rc::clone(&waiting);
         callers.spawn_local(async move {
             let mut caller = LoadClient::new(&plan, number);
             // The semaphore is closed when no more requests are due.

@@ -42,7 +42,8 @@ pub fn with_places<T>(
         .build()?;
 
     let report = runtime.block_on(async {
-        let (interrupted, mut places) = (interruption()?, Vec::new());
+        let interrupted = interruption()?;
+        let mut places = Vec::new();
         let result = tokio::select! {
             report = measure(&mut places) => report.map(Some),
             () = interrupted => Ok(None),
@@ -59,10 +60,9 @@ pub fn with_places<T>(
 
 /// Resolves after Ctrl-C or SIGTERM. When this function returns, neither ends the process any more.
 fn interruption() -> io::Result<impl Future<Output = ()>> {
-    let (mut interrupt, mut terminate) = (
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-    );
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}

@@ -85,13 +85,9 @@ impl NatsConnection {
 
         let mut status = 200;
         for _ in 0..call.count {
-            if self
-                .receive()
-                .await?
-                .payload
-                .windows(ERROR_FIELD.len())
-                .any(|part| part == ERROR_FIELD)
-            {
+            let response = self.receive().await?;
+            let mut windows = response.payload.windows(ERROR_FIELD.len());
+            if windows.any(|part| part == ERROR_FIELD) {
                 status = 500;
             }
         }
@@ -104,12 +100,11 @@ impl NatsConnection {
     pub async fn receive(&mut self) -> io::Result<NatsMessage> {
         loop {
             let mut line = String::new();
-            if (&mut self.stream)
+            let bytes_read = (&mut self.stream)
                 .take(MAX_MESSAGE_BYTES as u64)
                 .read_line(&mut line)
-                .await?
-                == 0
-            {
+                .await?;
+            if bytes_read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
 

@@ -86,7 +86,8 @@ pub struct PubsubBenchArgs {
           value_parser = clap::value_parser!(u16).range(1..))]
     pub connections: Vec<u16>,
     /// Size of each event's data in bytes
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u16).range(..=10_000))]
     pub body: u16,
     /// Duration of each run
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_go_duration)]
@@ -116,15 +117,13 @@ impl PubsubBenchArgs {
         connections: u16,
         requests: Vec<PreparedRequest>,
     ) -> anyhow::Result<ScenarioRun> {
-        let (connections, warm_up, duration) =
-            (usize::from(connections), self.warm_up, self.duration);
         let run = ServerRun {
             name,
             address,
             processes,
-            connections,
-            warm_up,
-            duration,
+            connections: usize::from(connections),
+            warm_up: self.warm_up,
+            duration: self.duration,
         };
         run.measure(requests.clone(), requests, RepeatMode::Forever)
             .await
@@ -222,27 +221,8 @@ async fn measure_node_publishes(
     args: &PubsubBenchArgs,
     deployment: &BenchDeployment,
 ) -> anyhow::Result<Vec<ScenarioRun>> {
-    let (target, data) = (&deployment.targets[0], args.event_data());
-    let post =
-        |path: &str, body: Value| PreparedRequest::from(json_request(target, "POST", path, &body));
-    let write = |key: usize| {
-        post(
-            "/v1.0/state/statestore",
-            json!([{ "key": key.to_string(), "value": data }]),
-        )
-    };
-    let entry = |id: usize| json!({ "entryId": id.to_string(), "event": data, "contentType": "application/json" });
-    let scenarios: [(&'static str, Vec<PreparedRequest>); 3] = [
-        (STATE_WRITE, (0..STATE_KEYS).map(write).collect()),
-        (PUBLISH, vec![post("/v1.0/publish/bench/kept", json!(data))]),
-        (
-            PUBLISH_BULK,
-            vec![post(
-                "/v1.0/publish/bulk/bench/kept",
-                (0..BULK_SIZE).map(entry).collect(),
-            )],
-        ),
-    ];
+    let target = &deployment.targets[0];
+    let scenarios = publish_scenarios(target, &args.event_data());
 
     let server = (target.dapr, &deployment.processes[..]);
     let purge = json_request(
@@ -263,14 +243,7 @@ async fn measure_node_publishes(
                             .await?,
                     );
                     if *name != STATE_WRITE {
-                        let (status, response) = http::fetch_once(target.dapr, &purge)
-                            .await
-                            .context("purge the topic")?;
-                        ensure!(
-                            status == 200,
-                            "cannot purge the topic: {}",
-                            String::from_utf8_lossy(&response)
-                        );
+                        purge_topic(target.dapr, &purge).await?;
                     }
                 }
             }
@@ -291,6 +264,52 @@ async fn measure_node_publishes(
     Ok(runs.chunks_exact_mut(ROUNDS).map(median).collect())
 }
 
+/// Builds the name and the requests of each throughput scenario.
+fn publish_scenarios(
+    target: &SidecarTarget,
+    data: &str,
+) -> [(&'static str, Vec<PreparedRequest>); 3] {
+    let post =
+        |path: &str, body: Value| PreparedRequest::from(json_request(target, "POST", path, &body));
+    let write = |key: usize| {
+        post(
+            "/v1.0/state/statestore",
+            json!([{ "key": key.to_string(), "value": data }]),
+        )
+    };
+    let entry = |id: usize| {
+        json!({
+            "entryId": id.to_string(),
+            "event": data,
+            "contentType": "application/json",
+        })
+    };
+
+    [
+        (STATE_WRITE, (0..STATE_KEYS).map(write).collect()),
+        (PUBLISH, vec![post("/v1.0/publish/bench/kept", json!(data))]),
+        (
+            PUBLISH_BULK,
+            vec![post(
+                "/v1.0/publish/bulk/bench/kept",
+                (0..BULK_SIZE).map(entry).collect(),
+            )],
+        ),
+    ]
+}
+
+async fn purge_topic(address: SocketAddr, request: &Bytes) -> anyhow::Result<()> {
+    let (status, response) = http::fetch_once(address, request)
+        .await
+        .context("purge the topic")?;
+    ensure!(
+        status == 200,
+        "cannot purge the topic: {}",
+        String::from_utf8_lossy(&response)
+    );
+    Ok(())
+}
+
 /// Measures the node's delivery latency after a warm-up.
 async fn measure_node_deliveries(
     args: &PubsubBenchArgs,
@@ -308,10 +327,14 @@ async fn publish_and_wait(
     duration: Duration,
 ) -> anyhow::Result<ScenarioRun> {
     reminders::reset_app_stats(target).await?;
-    let (mut connection, data) = (BenchConnection::open(target.dapr).await?, args.event_data());
-    let (started, mut outcome) = (Instant::now(), LoadOutcome::default());
+    let mut connection = BenchConnection::open(target.dapr).await?;
+    let data = args.event_data();
+
+    let started = Instant::now();
+    let mut outcome = LoadOutcome::default();
     while outcome.latencies.is_empty() || started.elapsed() < duration {
-        let (sent, due) = (Instant::now(), u64::try_from(app::unix_now().as_micros())?);
+        let sent = Instant::now();
+        let due = u64::try_from(app::unix_now().as_micros())?;
         let publish = json_request(
             target,
             "POST",
@@ -364,7 +387,8 @@ impl JetStream {
         deployment: &mut BenchDeployment,
     ) -> anyhow::Result<Option<Self>> {
         std::fs::create_dir_all(directory)?;
-        let (port, store_dir) = (ingress::free_port()?, directory.display());
+        let port = ingress::free_port()?;
+        let store_dir = directory.display();
 
         let flags = [
             "--jetstream".to_owned(),
@@ -387,7 +411,8 @@ impl JetStream {
         }
 
         deployment.stop_with_nodes(command.start(&[]).context("start nats-server")?);
-        let (address, started) = (SocketAddr::from(([127, 0, 0, 1], port)), Instant::now());
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let started = Instant::now();
         let mut connection = loop {
             match NatsConnection::open(address).await {
                 Ok(connection) => break connection,
@@ -463,7 +488,9 @@ impl JetStream {
         let mut subscriber = NatsConnection::open(self.address).await?;
 
         let config = json!({
-            "durable_name": "app", "deliver_subject": subscriber.inbox(), "filter_subject": "bench.delivered",
+            "durable_name": "app",
+            "deliver_subject": subscriber.inbox(),
+            "filter_subject": "bench.delivered",
             "ack_policy": "explicit",
         });
         let consumer = json!({ "stream_name": "bench", "config": config }).to_string();
@@ -473,7 +500,9 @@ impl JetStream {
             consumer,
         )
         .await?;
-        let (warm_up_end, mut outcome) = (Instant::now() + args.warm_up, LoadOutcome::default());
+
+        let warm_up_end = Instant::now() + args.warm_up;
+        let mut outcome = LoadOutcome::default();
         while outcome.latencies.is_empty() || warm_up_end.elapsed() < args.duration {
             let sent = Instant::now();
             let arrival = async {

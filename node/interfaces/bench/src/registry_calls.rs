@@ -135,10 +135,12 @@ impl RegistryTarget {
 
     fn register(&self, name: &str, id: Option<&str>) -> PreparedRequest {
         let service = json!({
-            "serviceId": id, "appId": "bench", "serviceName": name, "version": "1.0.0", "level": "BACK",
+            "serviceId": id, "appId": "bench", "serviceName": name, "version": "1.0.0",
+            "level": "BACK",
             "description": "a service of callboard bench", "status": "UP", "registerBy": "SDK",
             "framework": {"name": "servicecomb-java-chassis", "version": "2.8.30"},
-            "schemas": ["orders", "payments"], "properties": {"team": "bench", "allowCrossApp": "false"},
+            "schemas": ["orders", "payments"],
+            "properties": {"team": "bench", "allowCrossApp": "false"},
         });
         self.request("POST", "microservices", &json!({ "service": service }))
             .into()

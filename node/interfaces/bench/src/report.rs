@@ -139,22 +139,37 @@ const COMPARED_SCENARIOS: [(Scenario, Scenario); 5] = [
 
 /// Computes the figures that compare runs with each other.
 pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
-    let alone: Vec<_> = runs.iter().filter(|run| run.nodes == 1).collect();
-    let closed = |scenario: &str, connections: usize| {
-        let of = |run: &&&ScenarioRun| {
-            run.scenario == scenario && run.arrival == "closed" && run.connections == connections
-        };
-        alone.iter().find(of).filter(|run| run.throughput > 0.0)
-    };
-    let mut derived = Vec::new();
+    let mut derived = compare_scenarios(runs);
+    derived.extend(compare_cluster_sizes(runs));
+    derived.extend(compare_latency_with_direct(runs));
+    derived
+}
+
+/// Finds the closed-loop run of a scenario on a single node, unless its throughput was zero.
+fn find_closed_run<'a>(
+    runs: &'a [ScenarioRun],
+    scenario: &str,
+    connections: usize,
+) -> Option<&'a ScenarioRun> {
+    runs.iter()
+        .filter(|run| run.nodes == 1 && run.arrival == "closed")
+        .find(|run| run.scenario == scenario && run.connections == connections)
+        .filter(|run| run.throughput > 0.0)
+}
+
+/// Computes the throughput ratios and the transactions per sync for each number of connections.
+fn compare_scenarios(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
     let mut counts: Vec<_> = runs.iter().map(|run| run.connections).collect();
     counts.sort_unstable();
     counts.dedup();
+
+    let mut derived = Vec::new();
     for connections in counts {
         for (scenario, baseline) in COMPARED_SCENARIOS {
-            let (scenario, baseline) = (scenario.name(), baseline.name());
-            if let (Some(run), Some(other)) =
-                (closed(scenario, connections), closed(baseline, connections))
+            let scenario = scenario.name();
+            let baseline = baseline.name();
+            if let Some(run) = find_closed_run(runs, scenario, connections)
+                && let Some(other) = find_closed_run(runs, baseline, connections)
             {
                 let name = format!("{scenario} / {baseline} throughput, {connections} connections");
                 derived.push(DerivedFigure {
@@ -164,9 +179,9 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
                 });
             }
         }
-        if let Some(value) = closed(Scenario::ReadWrite.name(), connections)
-            .and_then(|run| run.transactions_per_sync)
-        {
+
+        let read_write = find_closed_run(runs, Scenario::ReadWrite.name(), connections);
+        if let Some(value) = read_write.and_then(|run| run.transactions_per_sync) {
             let name = format!("state transactions per log sync, {connections} connections");
             derived.push(DerivedFigure {
                 name,
@@ -175,11 +190,18 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
             });
         }
     }
-    for run in runs
+    derived
+}
+
+/// Computes the throughput of each closed-loop cluster run relative to a single node.
+fn compare_cluster_sizes(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
+    let cluster_runs = runs
         .iter()
-        .filter(|run| run.nodes > 1 && run.arrival == "closed")
-    {
-        if let Some(single) = closed(run.scenario, run.connections) {
+        .filter(|run| run.nodes > 1 && run.arrival == "closed");
+
+    let mut derived = Vec::new();
+    for run in cluster_runs {
+        if let Some(single) = find_closed_run(runs, run.scenario, run.connections) {
             let name = format!(
                 "{}: {} nodes / 1 node throughput, {} connections",
                 run.scenario, run.nodes, run.connections
@@ -191,10 +213,17 @@ pub fn derive(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
             });
         }
     }
-    for run in alone
-        .iter()
-        .filter(|run| run.arrival == "open" && run.scenario != Scenario::Direct.name())
-    {
+    derived
+}
+
+/// Computes the median latency that a single node adds to a direct call in each open-loop run.
+fn compare_latency_with_direct(runs: &[ScenarioRun]) -> Vec<DerivedFigure> {
+    let open_runs = runs.iter().filter(|run| {
+        run.nodes == 1 && run.arrival == "open" && run.scenario != Scenario::Direct.name()
+    });
+
+    let mut derived = Vec::new();
+    for run in open_runs {
         let is_baseline = |direct: &&ScenarioRun| {
             direct.scenario == Scenario::Direct.name()
                 && direct.rate == run.rate
@@ -246,11 +275,11 @@ impl BenchReport {
         self.write_head(out)?;
 
         writeln!(out, "{HEADER}")?;
-        for run in self.runs.iter().chain(
-            self.reminders
-                .iter()
-                .map(|reminders| &reminders.registration),
-        ) {
+        let registration = self
+            .reminders
+            .iter()
+            .map(|reminders| &reminders.registration);
+        for run in self.runs.iter().chain(registration) {
             writeln!(out, "{}", format_row(run))?;
         }
 

@@ -50,15 +50,13 @@ impl ServerRun<'_> {
             repeat,
         );
         let (outcome, cpu_usage) = usage::during(self.processes, sending).await;
-        let (outcome, cpu_usage) = (
-            outcome?,
-            cpu_usage.map(|cpu_usage| cpu_usage.time.as_secs_f64()),
-        );
+        let outcome = outcome?;
+
         let sent = outcome.latencies.len() + outcome.errors();
         let run = ScenarioRun {
             cpu_us: cpu_usage
                 .filter(|_| !self.processes.is_empty() && sent > 0)
-                .map(|cpu_usage| cpu_usage * 1e6 / sent as f64),
+                .map(|cpu_usage| cpu_usage.time.as_secs_f64() * 1e6 / sent as f64),
             ..ScenarioRun::from_outcome(self.name, self.connections, ArrivalModel::Closed, &outcome)
         };
         eprintln!("{}", report::progress_line(&run));

@@ -23,12 +23,12 @@ type UsageByThread = BTreeMap<u32, CpuUsage>;
 pub async fn during<T>(processes: &[u32], work: impl Future<Output = T>) -> (T, Option<CpuUsage>) {
     let before = read_thread_usage(processes);
     let result = work.await;
-    (
-        result,
-        before
-            .zip(read_thread_usage(processes))
-            .map(|(before, after)| difference(&before, &after)),
-    )
+    let after = read_thread_usage(processes);
+
+    let usage = before
+        .zip(after)
+        .map(|(before, after)| difference(&before, &after));
+    (result, usage)
 }
 
 /// Returns the total resident memory of the processes in bytes, or `None` if it cannot be read.
@@ -55,12 +55,9 @@ pub fn children(parent: u32) -> Vec<u32> {
 pub fn parents() -> impl Iterator<Item = (u32, u32)> {
     let read_parent = |id: u32| -> Option<u32> {
         let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        stat.rsplit_once(')')?
-            .1
-            .split_whitespace()
-            .nth(1)?
-            .parse()
-            .ok()
+        // The command name is in parentheses and may itself contain spaces or parentheses.
+        let (_, after_name) = stat.rsplit_once(')')?;
+        after_name.split_whitespace().nth(1)?.parse().ok()
     };
 
     ids_in("/proc")
@@ -73,12 +70,8 @@ fn read_thread_usage(processes: &[u32]) -> Option<UsageByThread> {
     for process in processes {
         let directory = format!("/proc/{process}/task");
         let read_thread = |id: u32| {
-            Some((
-                id,
-                parse_schedstat(
-                    &std::fs::read_to_string(format!("{directory}/{id}/schedstat")).ok()?,
-                )?,
-            ))
+            let schedstat = std::fs::read_to_string(format!("{directory}/{id}/schedstat")).ok()?;
+            Some((id, parse_schedstat(&schedstat)?))
         };
 
         let threads: Vec<_> = ids_in(&directory)

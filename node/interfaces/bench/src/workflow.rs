@@ -88,14 +88,9 @@ pub struct WorkflowBenchArgs {
 pub fn run(args: &WorkflowBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let report = measurement::with_places(async |deployments| {
         let (grpc, metrics) = if let Some(grpc) = &args.dapr_grpc {
-            (
-                resolve(grpc).context("--dapr-grpc")?,
-                args.metrics
-                    .as_deref()
-                    .map(resolve)
-                    .transpose()
-                    .context("--metrics")?,
-            )
+            let grpc = resolve(grpc).context("--dapr-grpc")?;
+            let metrics = args.metrics.as_deref().map(resolve).transpose();
+            (grpc, metrics.context("--metrics")?)
         } else {
             let node_flags = args.node_flags.clone();
             let node_args = BenchArgs {
@@ -340,12 +335,8 @@ impl WorkflowBench<'_> {
 
         let completion = tokio::time::timeout(MAX_WAIT, async move {
             client.start_instance(start).await?;
-            Ok(client
-                .wait_for_instance_completion(wait)
-                .await?
-                .into_inner()
-                .workflow_state
-                .unwrap_or_default())
+            let response = client.wait_for_instance_completion(wait).await?;
+            Ok(response.into_inner().workflow_state.unwrap_or_default())
         });
         async {
             completion

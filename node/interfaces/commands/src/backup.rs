@@ -72,7 +72,8 @@ pub async fn run(
 
     writeln!(
         out,
-        "Backed up {} rows and {} changes ({}) to {}.\nThe backup is {}. It has the cluster as it was at {}.",
+        "Backed up {} rows and {} changes ({}) to {}.\n\
+         The backup is {}. It has the cluster as it was at {}.",
         summary.rows,
         summary.changes,
         human::size(summary.bytes),

@@ -78,13 +78,12 @@ pub async fn run(env: &ProcessEnv, args: BackupsArgs, out: &mut impl Write) -> a
     } else {
         table::print(out, &TITLES, &backups.iter().map(row).collect::<Vec<_>>())?;
     }
-    fail_if_any(
-        backups
-            .into_iter()
-            .filter_map(|backup| backup.summary.err())
-            .collect(),
-        "not all backups can be read",
-    )
+
+    let errors = backups
+        .into_iter()
+        .filter_map(|backup| backup.summary.err())
+        .collect();
+    fail_if_any(errors, "not all backups can be read")
 }
 
 /// Reads the whole backup, and fails if an object is missing or corrupt.
@@ -171,7 +170,8 @@ fn to_json(backup: &ListedBackup) -> Value {
     let id = backup.id.as_str();
     match &backup.summary {
         Ok(Some(summary)) => json!({
-            "id": id, "state": "whole", "origin": summary.origin, "isEncrypted": summary.is_encrypted,
+            "id": id, "state": "whole", "origin": summary.origin,
+            "isEncrypted": summary.is_encrypted,
             "from": time_text(summary.first_cut), "to": time_text(summary.last_cut),
             "rows": summary.rows, "changes": summary.changes, "bytes": summary.bytes,
         }),

@@ -32,7 +32,8 @@ pub struct CallsArgs {
     #[arg(long)]
     active: bool,
     /// At most this many
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u64).range(1..=1_000))]
     limit: u64,
     #[command(flatten)]
     report: ReportArgs,
@@ -85,12 +86,8 @@ pub async fn run(
     }
 
     writeln!(out, "{}", summary_line(&calls))?;
-    for line in calls
-        .cycles
-        .iter()
-        .map(cycle_line)
-        .chain(unresponsive_line(&calls.silent, &nodes))
-    {
+    let cycles = calls.cycles.iter().map(cycle_line);
+    for line in cycles.chain(unresponsive_line(&calls.silent, &nodes)) {
         writeln!(out, "{line}")?;
     }
     Ok(0)
@@ -147,13 +144,15 @@ pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> 
             human::millis(call.age_ms as f64)
         )
     };
-    let row = |RunningTurn {
-                   call,
-                   host,
-                   waiting,
-                   waiters,
-                   ..
-               }: &RunningTurn| {
+
+    let row = |turn: &RunningTurn| {
+        let RunningTurn {
+            call,
+            host,
+            waiting,
+            waiters,
+            ..
+        } = turn;
         vec![
             actor_name(&call.namespace, &call.actor_type, &call.actor_id),
             call.method.clone(),

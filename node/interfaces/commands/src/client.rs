@@ -76,10 +76,8 @@ impl ApiEndpoint {
     ///
     /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
-        if let Some(path) = self
-            .authority
-            .strip_prefix(UNIX_SOCKET)
-            .filter(|_| !self.is_tls)
+        if !self.is_tls
+            && let Some(path) = self.authority.strip_prefix(UNIX_SOCKET)
         {
             let stream = self.connect_with_timeout(UnixStream::connect(path)).await?;
             return ApiConnection::handshake("localhost", stream).await;

@@ -234,7 +234,11 @@ pub async fn reminders(
     };
 
     if form == OutputForm::Json {
-        let listing = json!({ "reminders": listing.reminders, "givenUp": listing.given_up, "moreGivenUp": listing.more_given_up });
+        let listing = json!({
+            "reminders": listing.reminders,
+            "givenUp": listing.given_up,
+            "moreGivenUp": listing.more_given_up,
+        });
         return table::json(&listing, out);
     }
     show_reminders(listing, out)?;
@@ -404,18 +408,17 @@ pub async fn state_export(
     let mut printed = 0;
     let mut warning = Some(NO_SNAPSHOT_WARNING);
     while let Some(limit) = args.range.next_limit(printed) {
-        let lines = fetch_state_page(
-            &client,
-            GetState {
-                limit,
-                ..request.clone()
-            },
-        )
-        .await
-        .map_err(|error| match printed {
-            0 => error,
-            _ => error.context("the export broke off; what was printed is incomplete"),
-        })?;
+        let page_request = GetState {
+            limit,
+            ..request.clone()
+        };
+        let lines =
+            fetch_state_page(&client, page_request)
+                .await
+                .map_err(|error| match printed {
+                    0 => error,
+                    _ => error.context("the export broke off; what was printed is incomplete"),
+                })?;
 
         let mut page = PageProgress::default();
         page.write_rows(&lines.0, out)?;

@@ -28,7 +28,8 @@ use crate::operator_client::{ClusterApiError, OperatorClient};
 #[derive(Debug, Args)]
 pub struct ReportArgs {
     /// Print JSON
-    #[arg(long = "json", action = ArgAction::SetTrue, value_parser = BoolValueParser::new().map(OutputForm::from_json_flag))]
+    #[arg(long = "json", action = ArgAction::SetTrue,
+          value_parser = BoolValueParser::new().map(OutputForm::from_json_flag))]
     pub form: OutputForm,
     #[command(flatten)]
     pub node: NodeSelector,
@@ -106,12 +107,8 @@ impl<'a> ClientContext<'a> {
     /// Returns the nodes of this machine that the command may use, oldest first.
     pub fn running_nodes(&self) -> Vec<RunningNode> {
         let mut running = self.registry.running();
-        if let Some(realm) = self
-            .realm
-            .get()
-            .copied()
-            .or_else(|| self.ephemeral_realm(&running))
-        {
+        let pinned_realm = self.realm.get().copied();
+        if let Some(realm) = pinned_realm.or_else(|| self.ephemeral_realm(&running)) {
             running.retain(|node| node.realm == realm);
         }
         running
@@ -136,21 +133,19 @@ impl<'a> ClientContext<'a> {
     /// Returns the token for the cluster API: from the environment, or from a storage node of this
     /// machine.
     pub fn token(&self) -> Option<&str> {
-        let of_node = || {
-            let endpoint = self.endpoint().ok()?;
-            let running = self.running_nodes();
-            let node = local_tokens::node_at(&endpoint, &running)?;
-            local_tokens::read(&self.registry, node, OperatorRole::Operator).ok()
-        };
-        // Only a token that was found is kept: a node that is starting has none yet.
-        let found = || {
-            self.cached_token
-                .get()
-                .or_else(|| of_node().map(|token| self.cached_token.get_or_init(|| token)))
-        };
-        self.env
-            .get("CALLBOARD_OPERATOR_TOKEN")
-            .or_else(|| found().map(String::as_str))
+        if let Some(token) = self.env.get("CALLBOARD_OPERATOR_TOKEN") {
+            return Some(token);
+        }
+        if let Some(token) = self.cached_token.get() {
+            return Some(token.as_str());
+        }
+
+        // A failed lookup is not cached: a node that is starting has no token yet.
+        let endpoint = self.endpoint().ok()?;
+        let running = self.running_nodes();
+        let node = local_tokens::node_at(&endpoint, &running)?;
+        let token = local_tokens::read(&self.registry, node, OperatorRole::Operator).ok()?;
+        Some(self.cached_token.get_or_init(|| token).as_str())
     }
 
     /// Chooses the node once, for requests that must all reach the same one.
@@ -207,24 +202,7 @@ impl<'a> ClientContext<'a> {
             self.env.get("DAPR_HTTP_PORT"),
             &running,
         )
-        .map_err(|error| {
-            if running.is_empty() && self.registry.has_hidden_services() {
-                return anyhow!(
-                    "{error}. Only root finds the nodes that systemd runs here: use sudo"
-                );
-            }
-
-            let data = data_dir::list_with_data(&data_dir::user_data_root(self.env));
-            if data.is_empty() || !running.is_empty() {
-                return error;
-            }
-            let data = data
-                .iter()
-                .map(|path| path.display().to_string())
-                .collect::<Vec<_>>()
-                .join(", ");
-            anyhow!("{error}. The data of nodes that ran here is in {data}")
-        })?;
+        .map_err(|error| self.add_discovery_hint(error, &running))?;
 
         if self.realm.get().is_none()
             && !running.is_empty()
@@ -244,6 +222,24 @@ impl<'a> ClientContext<'a> {
             });
         }
         Ok(chosen.endpoint)
+    }
+
+    /// Extends `error` with a hint about hidden services or leftover data, if no node was found.
+    fn add_discovery_hint(&self, error: anyhow::Error, running: &[RunningNode]) -> anyhow::Error {
+        if running.is_empty() && self.registry.has_hidden_services() {
+            return anyhow!("{error}. Only root finds the nodes that systemd runs here: use sudo");
+        }
+
+        let data = data_dir::list_with_data(&data_dir::user_data_root(self.env));
+        if data.is_empty() || !running.is_empty() {
+            return error;
+        }
+        let data = data
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect::<Vec<_>>()
+            .join(", ");
+        anyhow!("{error}. The data of nodes that ran here is in {data}")
     }
 }
 

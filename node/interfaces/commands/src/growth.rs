@@ -115,10 +115,8 @@ pub async fn remove(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let context = &context.with_node(args.report.node);
-    let id = find_node_id(
-        &context.request(ListNodes::default()).await?.nodes,
-        &args.dead,
-    )?;
+    let nodes = context.request(ListNodes::default()).await?.nodes;
+    let id = find_node_id(&nodes, &args.dead)?;
     let request = RemoveNode {
         node: id.clone().try_into()?,
         wait: WAIT_SECONDS,
@@ -208,14 +206,11 @@ async fn set_replica_count(
     count: u32,
     accept: Option<&str>,
 ) -> anyhow::Result<ReplicasAnswer> {
-    let mut replication = send_with_retries(
-        context,
-        &SetReplicas {
-            count,
-            accept: accept.map(str::to_owned),
-        },
-    )
-    .await?;
+    let request = SetReplicas {
+        count,
+        accept: accept.map(str::to_owned),
+    };
+    let mut replication = send_with_retries(context, &request).await?;
 
     let mut last_printed = String::new();
     loop {

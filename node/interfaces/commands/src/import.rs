@@ -116,15 +116,8 @@ pub async fn run(
         .cluster
         .as_deref()
         .context("the node has no cluster yet: try again soon")?;
-    let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
-    for directory in &args.directories {
-        let path = directory
-            .canonicalize()
-            .unwrap_or_else(|_| directory.clone());
-        if let Entry::Vacant(entry) = sources.entry(path) {
-            entry.insert(ImportSource::lock(directory)?);
-        }
-    }
+
+    let sources = take_sources(&args.directories)?;
     if !args.overwrite && sources.values().all(|source| source.is_imported(cluster)) {
         writeln!(
             out,
@@ -156,15 +149,8 @@ pub async fn run(
         copy.close().await;
     }
     result?;
-    for source in sources.values() {
-        if let Err(error) = source.mark_imported(cluster) {
-            print_note(format_args!(
-                "{} cannot be marked as imported: {error}. Nodes will keep logging that it can \
-                 be imported. Another import would bring back what the cluster has deleted since",
-                source.path.display()
-            ));
-        }
-    }
+
+    mark_imported(&sources, cluster);
     if let Some(Err(error)) = target.progress.map(ImportProgress::remove) {
         print_note(format_args!(
             "The list of what is imported cannot be removed: {error}"
@@ -174,6 +160,33 @@ pub async fn run(
     writeln!(out, "Read {}.\n", target.totals)?;
     target.totals.print(out)?;
     Ok(0)
+}
+
+/// Takes each directory as a source, only once even if several paths lead to it.
+fn take_sources(directories: &[PathBuf]) -> anyhow::Result<BTreeMap<PathBuf, ImportSource>> {
+    let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
+    for directory in directories {
+        let path = directory
+            .canonicalize()
+            .unwrap_or_else(|_| directory.clone());
+        if let Entry::Vacant(entry) = sources.entry(path) {
+            entry.insert(ImportSource::lock(directory)?);
+        }
+    }
+    Ok(sources)
+}
+
+/// Marks each source as imported into `cluster`. A failure only prints a warning.
+fn mark_imported(sources: &BTreeMap<PathBuf, ImportSource>, cluster: &str) {
+    for source in sources.values() {
+        if let Err(error) = source.mark_imported(cluster) {
+            print_note(format_args!(
+                "{} cannot be marked as imported: {error}. Nodes will keep logging that it can \
+                 be imported. Another import would bring back what the cluster has deleted since",
+                source.path.display()
+            ));
+        }
+    }
 }
 
 /// Opens the progress file of `source`. If that fails, warns and returns `None`.
@@ -212,10 +225,8 @@ async fn import_sources(
     let mut latest = LatestReplicas::default();
     for source in sources {
         let copy = source.open().await?;
-        latest.add(
-            &copy,
-            target.overwrite || !source.is_imported(target.cluster),
-        );
+        let should_import = target.overwrite || !source.is_imported(target.cluster);
+        latest.add(&copy, should_import);
         copies.push(copy);
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
     }
@@ -266,9 +277,16 @@ fn print_note(text: impl Display) {
 /// The latest replica of each partition.
 #[derive(Default)]
 struct LatestReplicas {
-    replicas: BTreeMap<(ClusterId, PartitionId), (SourcePosition, PartitionReader, bool)>,
+    replicas: BTreeMap<(ClusterId, PartitionId), SourceReplica>,
     /// The largest partition map that any store of each cluster knows of.
     partitions: BTreeMap<ClusterId, PartitionMap>,
+}
+
+/// One replica of a partition in a source directory.
+struct SourceReplica {
+    position: SourcePosition,
+    reader: PartitionReader,
+    should_import: bool,
 }
 
 /// How recent a replica is: the recovery generation of its cluster, and the revision of its last
@@ -294,14 +312,19 @@ impl LatestReplicas {
                 state.recovery_generation,
                 reader.revision().unwrap_or_default(),
             );
-            let place = (cluster, partition.id());
-            if self
+
+            let key = (cluster, partition.id());
+            let is_newer = self
                 .replicas
-                .get(&place)
-                .is_none_or(|(known, ..)| *known < position)
-            {
-                self.replicas
-                    .insert(place, (position, reader, should_import));
+                .get(&key)
+                .is_none_or(|latest| latest.position < position);
+            if is_newer {
+                let replica = SourceReplica {
+                    position,
+                    reader,
+                    should_import,
+                };
+                self.replicas.insert(key, replica);
             }
         }
     }
@@ -319,34 +342,46 @@ impl LatestReplicas {
         }
     }
 
+    /// Returns a reader for each partition to import.
     fn readers(self) -> Vec<PartitionReader> {
-        let all = || self.replicas.keys().copied();
-        let wanted = self
-            .replicas
+        self.replicas
             .iter()
-            .filter(|(_, (.., is_wanted))| *is_wanted);
-        let reader = |((cluster, partition), (_, reader, _)): (
-            &(ClusterId, PartitionId),
-            &(_, PartitionReader, _),
-        )| {
-            // A copy from before a split also has old rows of the children. They count only if no
-            // child is there.
-            let Some(map) = self.partitions.get(cluster) else {
-                return reader.clone();
-            };
-            let is_child = |child| {
-                map.parent_range(child)
-                    .is_some_and(|parent| parent.partition == *partition)
-            };
-            let last_child = all()
-                .filter(|(of, child)| of == cluster && is_child(*child))
-                .map(|(_, child)| child)
-                .max();
-            last_child
-                .and_then(|child| map.parent_range(child))
-                .map_or_else(|| reader.clone(), |split| reader.within(split.halves()[0]))
+            .filter(|(_, replica)| replica.should_import)
+            .map(|(&(cluster, partition), replica)| {
+                self.without_child_rows(cluster, partition, &replica.reader)
+            })
+            .collect()
+    }
+
+    /// Narrows `reader` to the rows that its partition kept after its splits.
+    ///
+    /// A replica from before a split also has stale rows of the children. These are imported only
+    /// if no child is among the sources.
+    fn without_child_rows(
+        &self,
+        cluster: ClusterId,
+        partition: PartitionId,
+        reader: &PartitionReader,
+    ) -> PartitionReader {
+        let Some(map) = self.partitions.get(&cluster) else {
+            return reader.clone();
         };
-        wanted.map(reader).collect()
+
+        let is_child = |child| {
+            map.parent_range(child)
+                .is_some_and(|parent| parent.partition == partition)
+        };
+        let last_child = self
+            .replicas
+            .keys()
+            .copied()
+            .filter(|(id, child)| *id == cluster && is_child(*child))
+            .map(|(_, child)| child)
+            .max();
+
+        last_child
+            .and_then(|child| map.parent_range(child))
+            .map_or_else(|| reader.clone(), |split| reader.within(split.halves()[0]))
     }
 }
 
@@ -362,11 +397,10 @@ impl ImportTarget<'_> {
         self.client
             .raise_revisions(max_revision.unwrap_or_default())
             .await?;
-        let (mut round, mut line, count) = (
-            ImportRound::default(),
-            ProgressLine::new(),
-            partitions.len(),
-        );
+
+        let mut round = ImportRound::default();
+        let mut line = ProgressLine::new();
+        let count = partitions.len();
         for (done, reader) in partitions.into_iter().enumerate() {
             for batch in batches(reader, self.started_at) {
                 let ImportBatch {
@@ -390,10 +424,8 @@ impl ImportTarget<'_> {
                 }
 
                 ops.iter().for_each(|op| round.size.add(&actor, op));
-                round.receipts.push((
-                    digest,
-                    is_first && !bucket::is_bucket_namespace(&actor.namespace),
-                ));
+                let is_counted = is_first && !bucket::is_bucket_namespace(&actor.namespace);
+                round.receipts.push((digest, is_counted));
                 round.actors.push(LoadedActor { actor, ops });
 
                 if round.size.is_full() {
@@ -417,7 +449,8 @@ impl ImportTarget<'_> {
             actors, receipts, ..
         }: ImportRound,
     ) -> anyhow::Result<()> {
-        let (progress, mut actor_count) = (&mut self.progress, 0);
+        let progress = &mut self.progress;
+        let mut actor_count = 0;
         let on_commit = |index: usize| {
             let (digest, is_counted) = receipts[index];
             actor_count += u64::from(is_counted);

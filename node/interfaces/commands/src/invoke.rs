@@ -83,24 +83,7 @@ pub async fn run(
         body: body.into(),
     }
     .api_token(context.api_token());
-    for header in &args.headers {
-        let (name, value) = header
-            .split_once(':')
-            .with_context(|| format!("--header {header}: write NAME: VALUE"))?;
-        request
-            .headers
-            .push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
-    }
-    if !request.body.is_empty()
-        && !request
-            .headers
-            .iter()
-            .any(|(name, _)| name == "content-type")
-    {
-        request
-            .headers
-            .push(("content-type".into(), "application/json".into()));
-    }
+    add_headers(&mut request, &args.headers)?;
 
     let response = endpoint.fetch(request).await?;
     if !response.status.is_success() {
@@ -121,4 +104,27 @@ pub async fn run(
         ProgramName::Callboard | ProgramName::Daprd => {}
     }
     Ok(0)
+}
+
+/// Adds the `--header` values to `request`. The content type of a body defaults to JSON.
+fn add_headers(request: &mut ApiRequest, headers: &[String]) -> anyhow::Result<()> {
+    for header in headers {
+        let (name, value) = header
+            .split_once(':')
+            .with_context(|| format!("--header {header}: write NAME: VALUE"))?;
+        request
+            .headers
+            .push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
+    }
+
+    let has_content_type = request
+        .headers
+        .iter()
+        .any(|(name, _)| name == "content-type");
+    if !request.body.is_empty() && !has_content_type {
+        request
+            .headers
+            .push(("content-type".into(), "application/json".into()));
+    }
+    Ok(())
 }

@@ -133,7 +133,10 @@ impl RowLoader {
             }
             // In an export, these reminders come long after the rows of their instance.
             BackupRecord::Reminder { actor, .. } if actor.is_workflow_instance() => true,
-            BackupRecord::Reminder { actor, .. } => self.begin_actor(actor).await.map(|()| true)?,
+            BackupRecord::Reminder { actor, .. } => {
+                self.begin_actor(actor).await?;
+                true
+            }
         };
 
         if is_deferred {
@@ -222,31 +225,24 @@ impl RowLoader {
                     actor_type,
                     app,
                 } => {
-                    self.client
-                        .send(
-                            ImportActorType {},
-                            ImportedType {
-                                namespace,
-                                actor_type,
-                                app,
-                            },
-                        )
-                        .await?;
+                    let imported = ImportedType {
+                        namespace,
+                        actor_type,
+                        app,
+                    };
+                    self.client.send(ImportActorType {}, imported).await?;
                 }
                 BackupRecord::Registry { key, value, .. } => {
                     self.add_to_registry(&key, &value).await?
                 }
                 BackupRecord::State { actor, key, value } => {
                     self.highest_revision = self.highest_revision.max(value.revision);
-                    self.add(
-                        &actor,
-                        ActorOp::Upsert {
-                            key,
-                            value: value.value,
-                            expires_at: value.expires_at,
-                        },
-                    )
-                    .await?;
+                    let op = ActorOp::Upsert {
+                        key,
+                        value: value.value,
+                        expires_at: value.expires_at,
+                    };
+                    self.add(&actor, op).await?;
                 }
                 BackupRecord::Reminder {
                     actor,

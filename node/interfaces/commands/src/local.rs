@@ -177,7 +177,10 @@ fn to_json(entry: &RunningNode) -> Value {
         "runTemplatePath": format_path(entry.template.as_ref().map(|template| &template.path)),
         "appLogPath": format_path(entry.app_log.as_ref()),
         "daprdLogPath": format_path(entry.node_log.as_ref()),
-        "runTemplateName": entry.template.as_ref().map(|template| &*template.name).unwrap_or_default(),
+        "runTemplateName": entry.template
+            .as_ref()
+            .map(|template| &*template.name)
+            .unwrap_or_default(),
         "metricsPort": entry.metrics_port,
         "internalGrpcPort": entry.peer_port,
         "nodeName": entry.node_name,
@@ -254,7 +257,8 @@ pub async fn stop(
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let running = context.running_nodes();
-    let (mut exit_code, mut total_stopped) = (0, 0);
+    let mut exit_code = 0;
+    let mut total_stopped = 0;
     for app_id in &args.app_ids {
         let mut stopped = 0;
         for entry in running.iter().filter(|entry| entry.app_id == *app_id) {

@@ -75,83 +75,101 @@ pub async fn run(
         range,
         report,
     } = command;
+
     match action {
-        Some(NameAction::Share {
-            with: app,
-            name:
-                OwnedNameArgs {
-                    kind,
-                    name,
-                    namespace,
-                    report,
-                },
-        }) => {
-            let context = &context.with_node(report.node);
-            let row = context
-                .request(ShareName {
-                    namespace,
-                    kind,
-                    name,
-                    app,
-                })
-                .await?;
-            print(context, vec![row], report.form, out).await
-        }
-        Some(NameAction::Move {
-            to: app,
-            name:
-                OwnedNameArgs {
-                    kind,
-                    name,
-                    namespace,
-                    report,
-                },
-        }) => {
-            let context = &context.with_node(report.node);
-            let row = context
-                .request(MoveName {
-                    namespace,
-                    kind,
-                    name,
-                    app,
-                })
-                .await?;
-            print(context, vec![row], report.form, out).await
-        }
-        Some(NameAction::Free(OwnedNameArgs {
-            kind,
-            name,
-            namespace,
-            report,
-        })) => {
-            let context = &context.with_node(report.node);
-            let row = context
-                .request(FreeName {
-                    namespace,
-                    kind,
-                    name,
-                })
-                .await?;
-            writeln!(
-                std::io::stderr(),
-                "The name is free. These were its owners:"
-            )?;
-            print(context, vec![row], report.form, out).await
-        }
+        Some(NameAction::Share { with, name }) => share_name(context, name, with, out).await,
+        Some(NameAction::Move { to, name }) => move_name(context, name, to, out).await,
+        Some(NameAction::Free(name)) => free_name(context, name, out).await,
         None => {
             let context = &context.with_node(report.node);
-            let found = fetch_pages(
-                context,
-                ListNames {
-                    namespace,
-                    ..Default::default()
-                },
-                &range,
-            )
-            .await?;
+            let request = ListNames {
+                namespace,
+                ..Default::default()
+            };
+            let found = fetch_pages(context, request, &range).await?;
             print(context, found.rows, report.form, out).await
         }
     }
+}
+
+/// Adds `app` to the owners of a name.
+async fn share_name(
+    context: ClientContext<'_>,
+    args: OwnedNameArgs,
+    app: String,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let OwnedNameArgs {
+        kind,
+        name,
+        namespace,
+        report,
+    } = args;
+    let context = &context.with_node(report.node);
+
+    let row = context
+        .request(ShareName {
+            namespace,
+            kind,
+            name,
+            app,
+        })
+        .await?;
+    print(context, vec![row], report.form, out).await
+}
+
+/// Makes `app` the only owner of a name.
+async fn move_name(
+    context: ClientContext<'_>,
+    args: OwnedNameArgs,
+    app: String,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let OwnedNameArgs {
+        kind,
+        name,
+        namespace,
+        report,
+    } = args;
+    let context = &context.with_node(report.node);
+
+    let row = context
+        .request(MoveName {
+            namespace,
+            kind,
+            name,
+            app,
+        })
+        .await?;
+    print(context, vec![row], report.form, out).await
+}
+
+/// Removes all owners of a name, and prints them.
+async fn free_name(
+    context: ClientContext<'_>,
+    args: OwnedNameArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let OwnedNameArgs {
+        kind,
+        name,
+        namespace,
+        report,
+    } = args;
+    let context = &context.with_node(report.node);
+
+    let row = context
+        .request(FreeName {
+            namespace,
+            kind,
+            name,
+        })
+        .await?;
+    writeln!(
+        std::io::stderr(),
+        "The name is free. These were its owners:"
+    )?;
+    print(context, vec![row], report.form, out).await
 }
 
 /// Prints names with their owners, and warns if the cluster does not enforce ownership.
@@ -175,14 +193,13 @@ async fn print(
         });
         table::show(out, &["NAMESPACE", "KIND", "NAME", "APPS", "REASON"], rows)?;
     }
-    if !context
-        .request(ListNames {
-            limit: PageLimit(1),
-            ..Default::default()
-        })
-        .await?
-        .enforced
-    {
+
+    let request = ListNames {
+        limit: PageLimit(1),
+        ..Default::default()
+    };
+    let is_enforced = context.request(request).await?.enforced;
+    if !is_enforced {
         writeln!(
             std::io::stderr(),
             "No node of this cluster has --name-owners, so every app may use every name."

@@ -312,16 +312,16 @@ async fn send_with_retries(
 }
 
 pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyhow::Result<()> {
-    for ListedProblem {
-        kind,
-        severity,
-        what,
-        advice,
-        since,
-        count,
-        ..
-    } in problems
-    {
+    for problem in problems {
+        let ListedProblem {
+            kind,
+            severity,
+            what,
+            advice,
+            since,
+            count,
+            ..
+        } = problem;
         let count = if *count > 0 {
             format!(", {count} in all")
         } else {

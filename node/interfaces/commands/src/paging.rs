@@ -56,8 +56,8 @@ macro_rules! paged {
                 Self { limit, after, ..self.clone() }
             }
 
-            fn take_rows(answer: &mut Self::Response) -> (Vec<$row>, Option<String>) {
-                (std::mem::take(&mut answer.$field), answer.next.take())
+            fn take_rows(response: &mut Self::Response) -> (Vec<$row>, Option<String>) {
+                (std::mem::take(&mut response.$field), response.next.take())
             }
         }
     )*};

@@ -28,7 +28,8 @@ pub struct ProgressLine {
 
 impl ProgressLine {
     pub fn new() -> Self {
-        let (now, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
+        let now = Instant::now();
+        let is_terminal = std::io::stderr().is_terminal();
         Self {
             title: String::new(),
             phase_start: (now, 0.0),
@@ -43,24 +44,23 @@ impl ProgressLine {
     pub fn show(&mut self, title: &str, fraction: f64, detail: &str) {
         let now = Instant::now();
         if self.title != title || fraction < self.phase_start.1 {
-            (self.title, self.phase_start) = (title.to_owned(), (now, fraction));
+            self.title = title.to_owned();
+            self.phase_start = (now, fraction);
         }
 
         if now < self.next_update {
             return;
         }
-        self.next_update = now
-            + if self.is_terminal {
-                TERMINAL_INTERVAL
-            } else {
-                LOG_INTERVAL
-            };
-        let line = format_line(
-            title,
-            fraction,
-            detail,
-            time_left(now - self.phase_start.0, self.phase_start.1, fraction),
-        );
+        let interval = if self.is_terminal {
+            TERMINAL_INTERVAL
+        } else {
+            LOG_INTERVAL
+        };
+        self.next_update = now + interval;
+
+        let (start_time, start_fraction) = self.phase_start;
+        let remaining = time_left(now - start_time, start_fraction, fraction);
+        let line = format_line(title, fraction, detail, remaining);
         self.is_on_screen = self.is_terminal;
         // The line may be lost if stderr is closed.
         let _ = match self.is_terminal {

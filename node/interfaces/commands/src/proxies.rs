@@ -1,5 +1,6 @@
 //! `proxies`: deploys API proxies, and shows what they do.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -9,8 +10,9 @@ use anyhow::{anyhow, bail};
 use callboard_admin::client::{AdminClient, AdminRefusal};
 use callboard_admin::cluster::DeployedProxyRow;
 use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
-use callboard_ingress_core::bundle::{BundleKind, ProblemList};
-use callboard_ingress_core::flow::compile;
+use callboard_ingress_core::bundle::{BundleFiles, BundleKind, ProblemList};
+use callboard_ingress_core::environment::IngressEnvironment;
+use callboard_ingress_core::flow::{CompiledProxy, compile};
 use callboard_ingress_core::routing::ProxyTable;
 use callboard_ingress_server::deployments::{shared_flows, stub_caller};
 use callboard_ingress_server::sources::{
@@ -102,19 +104,14 @@ pub async fn run(
             let environment = resolve_environment(context, to.env).await?;
             match revision {
                 Some(revision) => {
-                    let name = bundle.display().to_string();
-                    let deployed =
-                        deploy_revision(context, "apis", (&name, revision), &environment).await;
-                    if deployed.is_err() {
-                        deploy_revision(context, "sharedflows", (&name, revision), &environment)
-                            .await
-                            .or(deployed)?;
-                    }
-                    writeln!(
+                    redeploy(
+                        context,
+                        &bundle.display().to_string(),
+                        revision,
+                        &environment,
                         out,
-                        "Revision {revision} of {name} is deployed in {environment}"
-                    )?;
-                    Ok(0)
+                    )
+                    .await
                 }
                 None => deploy(context, &bundle, &environment, out).await,
             }
@@ -122,21 +119,7 @@ pub async fn run(
         ProxyCommand::Undeploy { name, from } => {
             let context = &context.with_node(from.node);
             let environment = resolve_environment(context, from.env).await?;
-            let path = |kind| {
-                format!(
-                    "/v1/o/callboard/e/{}/{kind}/{}/deployments",
-                    encode(&environment),
-                    encode(&name)
-                )
-            };
-            if call_management_api(context, "DELETE", path("apis"), Vec::new())
-                .await
-                .is_err()
-            {
-                call_management_api(context, "DELETE", path("sharedflows"), Vec::new()).await?;
-            }
-            writeln!(out, "{name} is not served any more")?;
-            Ok(0)
+            undeploy(context, &name, &environment, out).await
         }
         ProxyCommand::Check {
             bundles,
@@ -313,6 +296,53 @@ async fn deploy(
     Ok(0)
 }
 
+/// Deploys an earlier revision of the proxy `name` or, failing that, of the shared flow.
+async fn redeploy(
+    context: &ClientContext<'_>,
+    name: &str,
+    revision: u32,
+    environment: &str,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let deployed = deploy_revision(context, "apis", (name, revision), environment).await;
+    if deployed.is_err() {
+        deploy_revision(context, "sharedflows", (name, revision), environment)
+            .await
+            .or(deployed)?;
+    }
+
+    writeln!(
+        out,
+        "Revision {revision} of {name} is deployed in {environment}"
+    )?;
+    Ok(0)
+}
+
+/// Undeploys the proxy `name` or, failing that, the shared flow.
+async fn undeploy(
+    context: &ClientContext<'_>,
+    name: &str,
+    environment: &str,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let path = |kind| {
+        format!(
+            "/v1/o/callboard/e/{}/{kind}/{}/deployments",
+            encode(environment),
+            encode(name)
+        )
+    };
+    if call_management_api(context, "DELETE", path("apis"), Vec::new())
+        .await
+        .is_err()
+    {
+        call_management_api(context, "DELETE", path("sharedflows"), Vec::new()).await?;
+    }
+
+    writeln!(out, "{name} is not served any more")?;
+    Ok(0)
+}
+
 /// Deploys an imported revision and returns the node's warnings.
 async fn deploy_revision(
     context: &ClientContext<'_>,
@@ -320,7 +350,8 @@ async fn deploy_revision(
     (name, revision): (&str, u32),
     environment: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let (environment, name) = (encode(environment), encode(name));
+    let environment = encode(environment);
+    let name = encode(name);
     let path =
         format!("/v1/o/callboard/e/{environment}/{kind}/{name}/revisions/{revision}/deployments");
     let response: Value = serde_json::from_slice(
@@ -352,22 +383,10 @@ fn check(
         .iter()
         .filter_map(|(_, bundle)| bundle.as_ref().ok().cloned())
         .collect();
-    let (all_shared, mut proxies, mut broken) = (shared_flows(&readable), Vec::new(), 0);
-    // A shared flow with errors is not deployed, so a proxy that calls it can be.
-    let mut shared = all_shared.clone();
-    for flow in readable
-        .iter()
-        .filter(|bundle| bundle.kind == BundleKind::SharedFlow)
-    {
-        if compile(
-            stub_caller(flow).source(&all_shared, &environment.settings),
-            &mut ProblemList::default(),
-        )
-        .is_none()
-        {
-            shared.remove(&flow.name);
-        }
-    }
+    let shared = valid_shared_flows(&readable, &environment.settings);
+
+    let mut proxies = Vec::new();
+    let mut broken = 0;
     for (path, bundle) in &bundles {
         let mut problems = ProblemList::default();
         let failure = match bundle {
@@ -386,14 +405,7 @@ fn check(
                     Some(proxy) if !paths.contains(path) => ProxyTable::new([Arc::new(proxy)])
                         .err()
                         .map(|conflict| conflict.to_string()),
-                    Some(proxy) => {
-                        proxies.push(Arc::new(proxy));
-                        let conflict = ProxyTable::new(proxies.iter().cloned()).err();
-                        conflict.map(|conflict| {
-                            proxies.pop();
-                            conflict.to_string()
-                        })
-                    }
+                    Some(proxy) => add_unless_conflicting(&mut proxies, proxy),
                     None => Some(problems.to_string()),
                 }
             }
@@ -424,6 +436,42 @@ fn check(
         bail!("{broken} of {} bundles cannot be deployed", bundles.len());
     }
     Ok(0)
+}
+
+/// Returns the shared flows among `bundles` that compile, by name.
+///
+/// A shared flow with errors is not deployed, so it does not block a proxy that calls it.
+fn valid_shared_flows(
+    bundles: &[BundleSource],
+    settings: &IngressEnvironment,
+) -> BTreeMap<String, Arc<BundleFiles>> {
+    let all_shared = shared_flows(bundles);
+    let mut shared = all_shared.clone();
+
+    for flow in bundles
+        .iter()
+        .filter(|bundle| bundle.kind == BundleKind::SharedFlow)
+    {
+        let compiled = compile(
+            stub_caller(flow).source(&all_shared, settings),
+            &mut ProblemList::default(),
+        );
+        if compiled.is_none() {
+            shared.remove(&flow.name);
+        }
+    }
+    shared
+}
+
+/// Adds `proxy` to `proxies`, or returns a description of its path conflict with them.
+fn add_unless_conflicting(
+    proxies: &mut Vec<Arc<CompiledProxy>>,
+    proxy: CompiledProxy,
+) -> Option<String> {
+    proxies.push(Arc::new(proxy));
+    let conflict = ProxyTable::new(proxies.iter().cloned()).err()?;
+    proxies.pop();
+    Some(conflict.to_string())
 }
 
 /// Waits up to `wait` seconds for a request to the proxy, and prints its steps.

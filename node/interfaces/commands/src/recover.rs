@@ -59,7 +59,8 @@ pub async fn run(
             };
             writeln!(
                 out,
-                "\nNothing has been changed. To continue without them: callboard recover --accept-data-loss{node_flag}"
+                "\nNothing has been changed. To continue without them: callboard recover \
+                 --accept-data-loss{node_flag}"
             )?;
         }
         return Ok(0);

@@ -148,15 +148,7 @@ pub async fn run(
 
     let target: RestoreTarget = parse_response(client.request(InspectRestoreTarget {}).await)?;
     let point = choose_point(&store, at, &selection, overwrite, &target).await?;
-    let mut request = RestoreRequest {
-        plan: selection.plan(&point, at, target.open.as_ref()),
-        sequence: env!("CARGO_PKG_VERSION").to_owned(),
-        overwrite,
-        highest: point
-            .summary
-            .highest
-            .max(u64::try_from(point.summary.last_cut.as_micros()).unwrap_or_default()),
-    };
+    let mut request = build_request(&point, at, &selection, overwrite, &target);
     match &target.open {
         Some(open) => open.check_continues(&request.plan)?,
         None => request.check_data(target.data.as_deref())?,
@@ -177,19 +169,7 @@ pub async fn run(
         .await;
     let RestoreMark { run, open } = parse_response(response)?;
     let open = open.context("the node's answer names no restore")?;
-    if open.keeps_topics {
-        writeln!(
-            out,
-            "The topics of the cluster stay as they are: no events and no cursors are restored."
-        )?;
-    } else if contents.has_topics
-        && point.summary.origin.max_partitions != Some(target.max_partitions)
-    {
-        writeln!(out, "{ORDER_MAY_CHANGE}")?;
-    }
-    if target.open.is_some() {
-        writeln!(out, "Continuing the restore that was interrupted.")?;
-    }
+    describe_run(&open, &target, &point, &contents, out)?;
 
     let completed_steps = if open.phase == RestorePhase::Completing {
         u64::MAX
@@ -203,13 +183,71 @@ pub async fn run(
         .context(INCOMPLETE)?;
     let completed: RestoreMark =
         parse_response(client.request(CompleteRestore { run }).await).context(INCOMPLETE)?;
+
+    report_outcome(&selection, &totals, &completed, &unseen, out)?;
+    Ok(0)
+}
+
+/// Builds the request that begins or resumes the restore.
+fn build_request(
+    point: &RestorePoint,
+    at: Option<Timestamp>,
+    selection: &RestoredRows,
+    overwrite: bool,
+    target: &RestoreTarget,
+) -> RestoreRequest {
+    RestoreRequest {
+        plan: selection.plan(point, at, target.open.as_ref()),
+        sequence: env!("CARGO_PKG_VERSION").to_owned(),
+        overwrite,
+        highest: point
+            .summary
+            .highest
+            .max(u64::try_from(point.summary.last_cut.as_micros()).unwrap_or_default()),
+    }
+}
+
+/// Prints how the run affects topics, and whether it resumes an interrupted restore.
+fn describe_run(
+    open: &OpenRestore,
+    target: &RestoreTarget,
+    point: &RestorePoint,
+    contents: &BackupContents,
+    out: &mut impl Write,
+) -> std::io::Result<()> {
+    if open.keeps_topics {
+        writeln!(
+            out,
+            "The topics of the cluster stay as they are: no events and no cursors are restored."
+        )?;
+    } else if contents.has_topics
+        && point.summary.origin.max_partitions != Some(target.max_partitions)
+    {
+        writeln!(out, "{ORDER_MAY_CHANGE}")?;
+    }
+
+    if target.open.is_some() {
+        writeln!(out, "Continuing the restore that was interrupted.")?;
+    }
+    Ok(())
+}
+
+/// Prints what was restored. Fails if a `--type` or `--id` matched nothing in the backup.
+fn report_outcome(
+    selection: &RestoredRows,
+    totals: &LoadTotals,
+    completed: &RestoreMark,
+    unseen: &UnseenNames,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
     // The backup may only have the deletion of an actor.
     ensure!(
         selection.is_whole() || totals.actors + totals.actor_rows.reminders.written > 0,
         "{NO_SUCH_ACTOR}"
     );
-    writeln!(out, "Restored {}.", format_totals(&totals))?;
-    describe_successor(&completed, out)?;
+
+    writeln!(out, "Restored {}.", format_totals(totals))?;
+    describe_successor(completed, out)?;
     if !selection.is_whole() && selection.ids.is_empty() {
         writeln!(
             out,
@@ -217,12 +255,13 @@ pub async fn run(
              deleted."
         )?;
     }
+
     let missing = unseen.flags();
     ensure!(
         missing.is_empty(),
         "the backup has nothing of {missing} at that moment; only the others are restored"
     );
-    Ok(0)
+    Ok(())
 }
 
 fn parse_time(text: &str) -> Result<Timestamp, String> {
@@ -369,7 +408,8 @@ async fn read_backup(
     selection: &RestoredRows,
 ) -> anyhow::Result<(FoldedRows, BackupContents)> {
     let contents = Arc::new(Mutex::new(BackupContents::default()));
-    let (shared_contents, selection) = (contents.clone(), selection.clone());
+    let shared_contents = contents.clone();
+    let selection = selection.clone();
     let keep = move |name: &RecordName| {
         let is_kept = selection.contains(name);
         if is_kept {
@@ -377,7 +417,9 @@ async fn read_backup(
         }
         is_kept
     };
-    let (mut line, total_bytes) = (ProgressLine::new(), point.summary.bytes);
+
+    let mut line = ProgressLine::new();
+    let total_bytes = point.summary.bytes;
     let progress = move |done: u64| {
         line.show(
             "Reading",
@@ -443,7 +485,8 @@ async fn load(
         let Some(row) = rows.next() else { break };
         let row = row?;
         if open.keeps_topics
-            && matches!(&row, BackupRecord::State { actor, .. } if belongs_to_topics(&actor.namespace))
+            && let BackupRecord::State { actor, .. } = &row
+            && belongs_to_topics(&actor.namespace)
         {
             continue;
         }

@@ -6,6 +6,7 @@
 use std::io::Write;
 
 use callboard_admin::client::AdminClient;
+use callboard_admin::data::ScheduleChanges;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListJobs};
 use clap::builder::NonEmptyStringValueParser;
@@ -14,6 +15,7 @@ use serde_json::json;
 
 use crate::cluster::{self, RemindersArgs};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::operator_client::ClusterApiError;
 use crate::paging::{RowRange, fetch_pages};
 use crate::table;
 
@@ -201,18 +203,13 @@ pub async fn jobs(
             chosen: selection,
         }) => (ScheduleVerb::Delete, app, selection),
     };
-    fire_or_delete(
-        context,
-        verb,
-        &ScheduleOwnerFilter {
-            actor_type: None,
-            id: None,
-            app: Some(app),
-        },
-        selection,
-        out,
-    )
-    .await
+
+    let owner = ScheduleOwnerFilter {
+        actor_type: None,
+        id: None,
+        app: Some(app),
+    };
+    fire_or_delete(context, verb, &owner, selection, out).await
 }
 
 /// Prints the jobs and their most recent dropped firings.
@@ -316,54 +313,26 @@ async fn fire_or_delete(
         ScheduleVerb::Delete => "Deleted",
     };
 
-    let change_page = async |after: Option<String>| {
-        let ScheduleOwnerFilter {
-            actor_type,
-            id,
-            app,
-        } = owner.clone();
-        let namespace = namespace.clone();
-        let name = name.clone().filter(|_| !all);
-        match verb {
-            ScheduleVerb::Fire { dropped } => {
-                let request = FireReminders {
-                    namespace,
-                    actor_type,
-                    app,
-                    id,
-                    name,
-                    dropped,
-                    occurrence: None,
-                    after,
-                };
-                context.request(request).await
-            }
-            ScheduleVerb::Delete => {
-                context
-                    .request(DeleteReminders {
-                        namespace,
-                        actor_type,
-                        app,
-                        id,
-                        name,
-                        after,
-                    })
-                    .await
-            }
-        }
-    };
+    let name = name.filter(|_| !all);
 
     let mut done = 0;
     let mut failed = 0;
     let mut after: Option<String> = None;
     loop {
-        let page = change_page(after.clone())
-            .await
-            .map_err(anyhow::Error::new)
-            .map_err(|error| match done {
-                0 => error,
-                _ => error.context(format!("{past_tense} {done}, but not the rest")),
-            })?;
+        let page = change_page(
+            &context,
+            verb,
+            owner,
+            namespace.clone(),
+            name.clone(),
+            after.clone(),
+        )
+        .await
+        .map_err(anyhow::Error::new)
+        .map_err(|error| match done {
+            0 => error,
+            _ => error.context(format!("{past_tense} {done}, but not the rest")),
+        })?;
 
         for failure in &page.failed {
             // The line may be lost if stderr is closed.
@@ -383,4 +352,48 @@ async fn fire_or_delete(
         _ => writeln!(out, "{past_tense} {done}; {failed} failed.")?,
     }
     Ok(u8::from(failed > 0))
+}
+
+/// Fires or deletes the page of reminders or jobs that follows the cursor `after`.
+async fn change_page(
+    context: &ClientContext<'_>,
+    verb: ScheduleVerb,
+    owner: &ScheduleOwnerFilter,
+    namespace: Option<String>,
+    name: Option<String>,
+    after: Option<String>,
+) -> Result<ScheduleChanges, ClusterApiError> {
+    let ScheduleOwnerFilter {
+        actor_type,
+        id,
+        app,
+    } = owner.clone();
+
+    match verb {
+        ScheduleVerb::Fire { dropped } => {
+            let request = FireReminders {
+                namespace,
+                actor_type,
+                app,
+                id,
+                name,
+                dropped,
+                occurrence: None,
+                after,
+            };
+            context.request(request).await
+        }
+        ScheduleVerb::Delete => {
+            context
+                .request(DeleteReminders {
+                    namespace,
+                    actor_type,
+                    app,
+                    id,
+                    name,
+                    after,
+                })
+                .await
+        }
+    }
 }

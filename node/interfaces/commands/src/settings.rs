@@ -136,29 +136,21 @@ impl SettingPlace {
 
         match kie {
             true => {
-                context
-                    .send(
-                        SetKieValue {
-                            domain,
-                            project,
-                            key,
-                            labels,
-                        },
-                        value,
-                    )
-                    .await
+                let request = SetKieValue {
+                    domain,
+                    project,
+                    key,
+                    labels,
+                };
+                context.send(request, value).await
             }
             false => {
-                context
-                    .send(
-                        SetSetting {
-                            namespace,
-                            store,
-                            key,
-                        },
-                        value,
-                    )
-                    .await
+                let request = SetSetting {
+                    namespace,
+                    store,
+                    key,
+                };
+                context.send(request, value).await
             }
         }
     }
@@ -260,84 +252,116 @@ pub async fn run(
             history: true,
             json,
             place,
-        } => {
-            let history = place.fetch_history(context, key).await?;
-            if json {
-                return table::json(&history, out);
-            }
-            let rows = history.versions.into_iter().map(|row| {
-                [
-                    row.at.unwrap_or_default(),
-                    row.value.unwrap_or_else(|| "(deleted)".to_owned()),
-                ]
-            });
-            table::show(out, &["SET AT", "VALUE"], rows)?;
-        }
+        } => print_history(context, place, key, json, out).await,
         SettingCommand::Get {
             key, json, place, ..
-        } => {
-            let items = place.fetch_items(context, key.clone()).await?;
-            match key {
-                Some(key) if json => return table::json(single_item(&items, &key)?, out),
-                Some(key) => {
-                    let value = single_item(&items, &key)?.value.clone();
-                    writeln!(
-                        out,
-                        "{}",
-                        format_value(value, std::io::stdout().is_terminal())
-                    )?;
-                }
-                None if json => return table::json(&items, out),
-                None if place.kie => {
-                    let cells = |row: SettingLine| {
-                        [
-                            row.domain,
-                            row.project,
-                            row.key,
-                            row.labels,
-                            row.status,
-                            row.value,
-                        ]
-                    };
-                    let titles = ["DOMAIN", "PROJECT", "KEY", "LABELS", "STATUS", "VALUE"];
-                    table::show(out, &titles, items.into_iter().map(cells))?;
-                }
-                None => {
-                    let rows = items
-                        .into_iter()
-                        .map(|row| [row.namespace, row.store, row.key, row.value]);
-                    table::show(out, &["NAMESPACE", "STORE", "KEY", "VALUE"], rows)?;
-                }
-            }
-        }
-        SettingCommand::Set {
-            key,
-            mut value,
-            place,
-        } => {
-            if value == "-" {
-                value.clear();
-                std::io::stdin()
-                    .read_to_string(&mut value)
-                    .context("read standard input")?;
-            }
-            let store = place.store.clone();
-            let namespace = place.namespace.clone().unwrap_or_default();
-            place.set(context, key.clone(), value).await?;
-            writeln!(out, "Set {key}.")?;
-            // The item is set, so the command succeeds even if the node does not list the stores.
-            if let Some(store) = &store
-                && let Ok(stores) = context.request(ListSettingStores::default()).await
-                && let Some(warning) = stores.warning(&namespace, store)
-            {
-                // The line may be lost if stderr is closed.
-                let _ = writeln!(std::io::stderr(), "Warning: {}", table::printable(&warning));
-            }
+        } => print_items(context, place, key, json, out).await,
+        SettingCommand::Set { key, value, place } => {
+            set_item(context, place, key, value, out).await
         }
         SettingCommand::Delete { key, place } => {
             place.delete(context, key.clone()).await?;
             writeln!(out, "Deleted {key}.")?;
+            Ok(0)
         }
+    }
+}
+
+/// Prints the values that `key` has had.
+async fn print_history(
+    context: &ClientContext<'_>,
+    place: SettingPlace,
+    key: String,
+    json: bool,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let history = place.fetch_history(context, key).await?;
+    if json {
+        return table::json(&history, out);
+    }
+
+    let rows = history.versions.into_iter().map(|row| {
+        [
+            row.at.unwrap_or_default(),
+            row.value.unwrap_or_else(|| "(deleted)".to_owned()),
+        ]
+    });
+    table::show(out, &["SET AT", "VALUE"], rows)?;
+    Ok(0)
+}
+
+/// Prints the value of `key`, or all items if there is no key.
+async fn print_items(
+    context: &ClientContext<'_>,
+    place: SettingPlace,
+    key: Option<String>,
+    json: bool,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let items = place.fetch_items(context, key.clone()).await?;
+
+    match key {
+        Some(key) if json => return table::json(single_item(&items, &key)?, out),
+        Some(key) => {
+            let value = single_item(&items, &key)?.value.clone();
+            writeln!(
+                out,
+                "{}",
+                format_value(value, std::io::stdout().is_terminal())
+            )?;
+        }
+        None if json => return table::json(&items, out),
+        None if place.kie => {
+            let cells = |row: SettingLine| {
+                [
+                    row.domain,
+                    row.project,
+                    row.key,
+                    row.labels,
+                    row.status,
+                    row.value,
+                ]
+            };
+            let titles = ["DOMAIN", "PROJECT", "KEY", "LABELS", "STATUS", "VALUE"];
+            table::show(out, &titles, items.into_iter().map(cells))?;
+        }
+        None => {
+            let rows = items
+                .into_iter()
+                .map(|row| [row.namespace, row.store, row.key, row.value]);
+            table::show(out, &["NAMESPACE", "STORE", "KEY", "VALUE"], rows)?;
+        }
+    }
+    Ok(0)
+}
+
+/// Sets `key` to `value`, or to the standard input if `value` is `-`.
+async fn set_item(
+    context: &ClientContext<'_>,
+    place: SettingPlace,
+    key: String,
+    mut value: String,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    if value == "-" {
+        value.clear();
+        std::io::stdin()
+            .read_to_string(&mut value)
+            .context("read standard input")?;
+    }
+
+    let store = place.store.clone();
+    let namespace = place.namespace.clone().unwrap_or_default();
+    place.set(context, key.clone(), value).await?;
+    writeln!(out, "Set {key}.")?;
+
+    // The item is set, so the command succeeds even if the node does not list the stores.
+    if let Some(store) = &store
+        && let Ok(stores) = context.request(ListSettingStores::default()).await
+        && let Some(warning) = stores.warning(&namespace, store)
+    {
+        // The line may be lost if stderr is closed.
+        let _ = writeln!(std::io::stderr(), "Warning: {}", table::printable(&warning));
     }
     Ok(0)
 }

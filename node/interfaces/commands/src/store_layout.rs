@@ -43,11 +43,10 @@ impl SourceLayout {
             prefix,
             ..
         } = self.bucket.clone();
-        let (namespace, prefix) = (Some(namespace), Some(prefix));
         let request = ListStoreValues {
-            namespace,
+            namespace: Some(namespace),
             store,
-            prefix,
+            prefix: Some(prefix),
             limit: PageLimit(1),
             after: None,
         };

@@ -108,7 +108,10 @@ pub fn printable(text: &str) -> String {
 /// Returns whether `c` has the Unicode property `Bidi_Control`. These characters change the order
 /// in which a terminal shows the text.
 const fn is_bidi_control(c: char) -> bool {
-    matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    matches!(
+        c,
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+    )
 }
 
 fn fit(cell: &str, max_width: usize) -> String {

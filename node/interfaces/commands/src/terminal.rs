@@ -57,6 +57,7 @@ fn query_size() -> Option<(usize, usize)> {
         .ok()?
         .trim()
         .split_once(' ')?;
-    let (columns, rows): (usize, usize) = (columns.parse().ok()?, rows.parse().ok()?);
+    let columns: usize = columns.parse().ok()?;
+    let rows: usize = rows.parse().ok()?;
     (columns > 0 && rows > 0).then_some((columns, rows))
 }

@@ -118,10 +118,11 @@ fn advice(error: &io::Error) -> &'static str {
         BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer,
     };
     use rustls::Error::{InvalidCertificate, InvalidMessage};
-    match error
+
+    let cause = error
         .get_ref()
-        .and_then(|cause| cause.downcast_ref::<rustls::Error>())
-    {
+        .and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    match cause {
         Some(InvalidCertificate(UnknownIssuer | BadSignature)) => {
             "an unknown authority has signed the node's certificate; set CALLBOARD_CA_FILE to \
              its PEM file"

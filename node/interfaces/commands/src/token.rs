@@ -65,10 +65,14 @@ pub async fn run(
             endpoint.url()
         )
     })?;
-    let role = args
-        .operator
-        .then_some(OperatorRole::Operator)
-        .or(args.reader.then_some(OperatorRole::Reader));
+
+    let role = if args.operator {
+        Some(OperatorRole::Operator)
+    } else if args.reader {
+        Some(OperatorRole::Reader)
+    } else {
+        None
+    };
     if let Some(role) = role {
         if args.rotate {
             rotate(&context, node, role).await?;

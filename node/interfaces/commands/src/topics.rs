@@ -82,7 +82,12 @@ enum TopicAction {
         #[arg(long, conflicts_with = "parked")]
         delayed: bool,
         /// At most this many
-        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+        #[arg(
+            long,
+            value_name = "N",
+            default_value_t = 100,
+            value_parser = clap::value_parser!(u16).range(1..=1_000)
+        )]
         limit: u16,
         /// Continue after the end of an earlier answer
         #[arg(long, value_name = "CURSOR")]
@@ -150,7 +155,12 @@ struct TopicChoice {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     topic: String,
     /// The name of its component
-    #[arg(long, value_name = "NAME", default_value = "pubsub", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "pubsub",
+        value_parser = NonEmptyStringValueParser::new()
+    )]
     pubsub: String,
     /// Its namespace; needed if several have it
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
@@ -205,40 +215,18 @@ pub async fn run(
         pubsub,
         report,
     } = args;
+
     match action {
         None => {
-            let list = context
-                .with_node(report.node)
-                .request(ListTopics {
-                    namespace,
-                    pubsub,
-                    topic: None,
-                })
-                .await?;
-            match report.form {
-                OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&list)?)?,
-                OutputForm::Table => {
-                    table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?
-                }
-            }
-            if report.form == OutputForm::Table {
-                print_delayed(out, &list.topics)?;
-            }
-            if list.is_partial && matches!(report.form, OutputForm::Table) {
-                writeln!(
-                    out,
-                    "There are too many topics to list all. Choose some with --namespace or \
-                     --pubsub."
-                )?;
-            }
+            let request = ListTopics {
+                namespace,
+                pubsub,
+                topic: None,
+            };
+            list_topics(context, request, report, out).await?;
         }
         Some(TopicAction::Events {
-            topic:
-                TopicChoice {
-                    topic,
-                    pubsub,
-                    namespace,
-                },
+            topic,
             parked,
             delayed,
             limit,
@@ -247,208 +235,255 @@ pub async fn run(
         }) => {
             let context = context.with_node(report.node);
             let limit = PageLimit(limit.into());
-            let columns = if parked.is_some() {
-                &EVENT_COLUMNS[..PARKED_COLUMNS]
-            } else {
-                &EVENT_COLUMNS[..KEPT_COLUMNS]
-            };
-            let columns = if delayed {
-                &DELAYED_EVENT_COLUMNS[..]
-            } else {
-                columns
-            };
-            let page = match parked {
-                Some(group) => {
-                    context
-                        .request(ListParked {
-                            namespace,
-                            pubsub,
-                            topic,
-                            group,
-                            limit,
-                            after,
-                        })
-                        .await?
-                }
-                None => {
-                    context
-                        .request(ListEvents {
-                            namespace,
-                            pubsub,
-                            topic,
-                            delayed,
-                            limit,
-                            after,
-                        })
-                        .await?
-                }
-            };
+            let columns = event_columns(parked.is_some(), delayed);
+            let page = fetch_events(&context, topic, parked, delayed, limit, after).await?;
             print_events(out, &page, columns, report.form)?;
         }
         Some(TopicAction::Show {
-            topic:
-                TopicChoice {
-                    topic,
-                    pubsub,
-                    namespace,
-                },
+            topic,
             event,
-            parked: group,
+            parked,
             report,
-        }) => {
-            let event = context
-                .with_node(report.node)
-                .request(GetEvent {
-                    namespace,
-                    pubsub,
-                    topic,
-                    event,
-                    group,
-                })
-                .await?;
-            print_event(out, &event, report.form)?;
-        }
-        Some(TopicAction::Redeliver(ParkedChoice { of, events })) => {
-            let GroupChoice {
-                topic:
-                    TopicChoice {
-                        topic,
-                        pubsub,
-                        namespace,
-                    },
-                group,
-                node,
-            } = of;
-            let request = RedeliverParked {
-                namespace,
-                pubsub,
-                topic,
-                group,
-                event: events.into_event(),
-            };
-            writeln!(
-                out,
-                "Queued {} for delivery.",
-                format_event_count(context.with_node(node).request(request).await?)
-            )?;
-        }
+        }) => show_event(context, topic, event, parked, report, out).await?,
+        Some(TopicAction::Redeliver(parked)) => redeliver(context, parked, out).await?,
         Some(TopicAction::SendBack {
-            topic:
-                TopicChoice {
-                    topic,
-                    pubsub,
-                    namespace,
-                },
+            topic,
             group,
             events,
             node,
-        }) => {
-            let request = SendBackLetters {
-                namespace,
-                pubsub,
-                topic,
-                group,
-                event: events.into_event(),
-            };
-            writeln!(
-                out,
-                "Sent {} back.",
-                format_event_count(context.with_node(node).request(request).await?)
-            )?;
-        }
+        }) => send_back(context, topic, group, events, node, out).await?,
         Some(TopicAction::Seek {
             of,
             to,
             apply_again,
-        }) => {
-            let GroupChoice {
-                topic:
-                    TopicChoice {
-                        topic,
-                        pubsub,
-                        namespace,
-                    },
-                group,
-                node,
-            } = of;
-            let request = SeekConsumerGroup {
-                namespace,
-                pubsub,
-                topic,
-                group,
-                to,
-                apply_again,
-            };
-            print_seek(out, &context.with_node(node).request(request).await?)?;
+        }) => seek(context, of, to, apply_again, out).await?,
+        Some(TopicAction::Discard(parked)) => discard(context, parked, out).await?,
+        Some(TopicAction::Purge { topic, node }) => purge(context, topic, node, out).await?,
+        Some(TopicAction::RemoveGroup(group)) => remove_group(context, group, out).await?,
+    }
+    Ok(0)
+}
+
+/// Prints the topics with their consumer groups and delayed events.
+async fn list_topics(
+    context: ClientContext<'_>,
+    request: ListTopics,
+    report: ReportArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let list = context.with_node(report.node).request(request).await?;
+
+    match report.form {
+        OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&list)?)?,
+        OutputForm::Table => {
+            table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?;
+            print_delayed(out, &list.topics)?;
+            if list.is_partial {
+                writeln!(
+                    out,
+                    "There are too many topics to list all. Choose some with --namespace or \
+                     --pubsub."
+                )?;
+            }
         }
-        Some(TopicAction::Discard(ParkedChoice { of, events })) => {
-            let GroupChoice {
-                topic:
-                    TopicChoice {
-                        topic,
-                        pubsub,
-                        namespace,
-                    },
-                group,
-                node,
-            } = of;
-            let request = DiscardParked {
-                namespace,
-                pubsub,
-                topic,
-                group,
-                event: events.into_event(),
-            };
-            writeln!(
-                out,
-                "Deleted {}.",
-                format_event_count(context.with_node(node).request(request).await?)
-            )?;
-        }
-        Some(TopicAction::Purge {
-            topic:
-                TopicChoice {
-                    topic,
-                    pubsub,
-                    namespace,
-                },
-            node,
-        }) => {
-            let request = PurgeTopic {
-                namespace,
-                pubsub,
-                topic,
-            };
-            writeln!(
-                out,
-                "Deleted {}.",
-                format_event_count(context.with_node(node).request(request).await?)
-            )?;
-        }
-        Some(TopicAction::RemoveGroup(chosen)) => {
-            let GroupChoice {
-                topic:
-                    TopicChoice {
-                        topic,
-                        pubsub,
-                        namespace,
-                    },
-                group,
-                node,
-            } = chosen;
+    }
+    Ok(())
+}
+
+fn event_columns(is_parked: bool, is_delayed: bool) -> &'static [&'static str] {
+    if is_delayed {
+        &DELAYED_EVENT_COLUMNS[..]
+    } else if is_parked {
+        &EVENT_COLUMNS[..PARKED_COLUMNS]
+    } else {
+        &EVENT_COLUMNS[..KEPT_COLUMNS]
+    }
+}
+
+/// Fetches one page of a topic's events, or of the parked events of the group `parked`.
+async fn fetch_events(
+    context: &ClientContext<'_>,
+    choice: TopicChoice,
+    parked: Option<String>,
+    delayed: bool,
+    limit: PageLimit,
+    after: Option<String>,
+) -> anyhow::Result<EventPage> {
+    let TopicChoice {
+        topic,
+        pubsub,
+        namespace,
+    } = choice;
+
+    let page = match parked {
+        Some(group) => {
             context
-                .with_node(node)
-                .request(RemoveConsumerGroup {
+                .request(ListParked {
                     namespace,
                     pubsub,
                     topic,
                     group,
+                    limit,
+                    after,
                 })
-                .await?;
-            writeln!(out, "Removed the group.")?;
+                .await?
         }
-    }
-    Ok(0)
+        None => {
+            context
+                .request(ListEvents {
+                    namespace,
+                    pubsub,
+                    topic,
+                    delayed,
+                    limit,
+                    after,
+                })
+                .await?
+        }
+    };
+    Ok(page)
+}
+
+/// Prints one event of a topic, or one parked event of `group`.
+async fn show_event(
+    context: ClientContext<'_>,
+    choice: TopicChoice,
+    event: String,
+    group: Option<String>,
+    report: ReportArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let request = GetEvent {
+        namespace: choice.namespace,
+        pubsub: choice.pubsub,
+        topic: choice.topic,
+        event,
+        group,
+    };
+
+    let content = context.with_node(report.node).request(request).await?;
+    print_event(out, &content, report.form)
+}
+
+/// Queues parked events for another delivery to their group.
+async fn redeliver(
+    context: ClientContext<'_>,
+    parked: ParkedChoice,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let GroupChoice { topic, group, node } = parked.of;
+    let request = RedeliverParked {
+        namespace: topic.namespace,
+        pubsub: topic.pubsub,
+        topic: topic.topic,
+        group,
+        event: parked.events.into_event(),
+    };
+
+    let change = context.with_node(node).request(request).await?;
+    writeln!(out, "Queued {} for delivery.", format_event_count(change))?;
+    Ok(())
+}
+
+/// Sends dead letters back to the groups that gave up on them.
+async fn send_back(
+    context: ClientContext<'_>,
+    choice: TopicChoice,
+    group: Option<String>,
+    events: OneOrAllEvents,
+    node: NodeSelector,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let request = SendBackLetters {
+        namespace: choice.namespace,
+        pubsub: choice.pubsub,
+        topic: choice.topic,
+        group,
+        event: events.into_event(),
+    };
+
+    let change = context.with_node(node).request(request).await?;
+    writeln!(out, "Sent {} back.", format_event_count(change))?;
+    Ok(())
+}
+
+/// Moves a consumer group to the time `to`.
+async fn seek(
+    context: ClientContext<'_>,
+    choice: GroupChoice,
+    to: String,
+    apply_again: bool,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let GroupChoice { topic, group, node } = choice;
+    let request = SeekConsumerGroup {
+        namespace: topic.namespace,
+        pubsub: topic.pubsub,
+        topic: topic.topic,
+        group,
+        to,
+        apply_again,
+    };
+
+    print_seek(out, &context.with_node(node).request(request).await?)?;
+    Ok(())
+}
+
+/// Deletes parked events.
+async fn discard(
+    context: ClientContext<'_>,
+    parked: ParkedChoice,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let GroupChoice { topic, group, node } = parked.of;
+    let request = DiscardParked {
+        namespace: topic.namespace,
+        pubsub: topic.pubsub,
+        topic: topic.topic,
+        group,
+        event: parked.events.into_event(),
+    };
+
+    let change = context.with_node(node).request(request).await?;
+    writeln!(out, "Deleted {}.", format_event_count(change))?;
+    Ok(())
+}
+
+/// Deletes all events of a topic, except parked ones.
+async fn purge(
+    context: ClientContext<'_>,
+    choice: TopicChoice,
+    node: NodeSelector,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let request = PurgeTopic {
+        namespace: choice.namespace,
+        pubsub: choice.pubsub,
+        topic: choice.topic,
+    };
+
+    let change = context.with_node(node).request(request).await?;
+    writeln!(out, "Deleted {}.", format_event_count(change))?;
+    Ok(())
+}
+
+/// Removes a consumer group with its parked events.
+async fn remove_group(
+    context: ClientContext<'_>,
+    choice: GroupChoice,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
+    let GroupChoice { topic, group, node } = choice;
+    let request = RemoveConsumerGroup {
+        namespace: topic.namespace,
+        pubsub: topic.pubsub,
+        topic: topic.topic,
+        group,
+    };
+
+    context.with_node(node).request(request).await?;
+    writeln!(out, "Removed the group.")?;
+    Ok(())
 }
 
 /// Formats the number of changed events, such as `2 events`.

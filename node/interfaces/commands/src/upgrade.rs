@@ -37,10 +37,8 @@ pub async fn run(
     }
 
     let row = |node: &NodeVersion| {
-        let (version, protocol) = (
-            node.version.as_deref().unwrap_or("no answer"),
-            node.protocol.to_string(),
-        );
+        let version = node.version.as_deref().unwrap_or("no answer");
+        let protocol = node.protocol.to_string();
         let cells: [&str; 5] = [&node.name, &node.id, &node.address, version, &protocol];
         cells.map(table::printable).to_vec()
     };
@@ -68,12 +66,13 @@ fn next_step(progress: &UpgradeProgress) -> String {
         .map(|node| node.protocol)
         .max()
         .unwrap_or(progress.protocol);
-    match progress
+    let outdated_nodes = progress
         .nodes
         .iter()
         .filter(|node| node.protocol < latest)
-        .count()
-    {
+        .count();
+
+    match outdated_nodes {
         _ if latest <= progress.protocol => "No upgrade is left to finish.".to_owned(),
         0 => format!(
             "All nodes have {latest}: `callboard upgrade --finish` switches it on, with no way \

@@ -167,26 +167,15 @@ impl WorkflowScope<'_> {
                 input,
                 start_time: at,
             } => {
-                let started = node
-                    .send(
-                        RunWorkflow {
-                            namespace,
-                            app,
-                            name,
-                            id,
-                            at,
-                        },
-                        input.unwrap_or_default(),
-                    )
-                    .await?;
-                if let Ok(WorkflowDetails {
-                    is_blocked: true,
-                    waiting: Some(why),
-                    ..
-                }) = self.fetch_details(started.id.clone()).await
-                {
-                    warn(&why);
-                }
+                let request = RunWorkflow {
+                    namespace,
+                    app,
+                    name,
+                    id,
+                    at,
+                };
+                let started = node.send(request, input.unwrap_or_default()).await?;
+                self.warn_if_blocked(started.id.clone()).await;
                 format!("Workflow instance started successfully: {}", started.id)
             }
             WorkflowChangeArgs::RaiseEvent { target, input } => {
@@ -203,39 +192,30 @@ impl WorkflowScope<'_> {
                 format!("Workflow '{id}' raised event '{event}' successfully")
             }
             WorkflowChangeArgs::Suspend(WorkflowReasonArgs { id, reason }) => {
-                node.send(
-                    SuspendWorkflow {
-                        namespace,
-                        app,
-                        id: id.clone(),
-                    },
-                    reason.unwrap_or_default(),
-                )
-                .await?;
+                let request = SuspendWorkflow {
+                    namespace,
+                    app,
+                    id: id.clone(),
+                };
+                node.send(request, reason.unwrap_or_default()).await?;
                 format!("Workflow '{id}' suspended successfully")
             }
             WorkflowChangeArgs::Resume(WorkflowReasonArgs { id, reason }) => {
-                node.send(
-                    ResumeWorkflow {
-                        namespace,
-                        app,
-                        id: id.clone(),
-                    },
-                    reason.unwrap_or_default(),
-                )
-                .await?;
+                let request = ResumeWorkflow {
+                    namespace,
+                    app,
+                    id: id.clone(),
+                };
+                node.send(request, reason.unwrap_or_default()).await?;
                 format!("Workflow '{id}' resumed successfully")
             }
             WorkflowChangeArgs::Terminate { id, output } => {
-                node.send(
-                    TerminateWorkflow {
-                        namespace,
-                        app,
-                        id: id.clone(),
-                    },
-                    output.unwrap_or_default(),
-                )
-                .await?;
+                let request = TerminateWorkflow {
+                    namespace,
+                    app,
+                    id: id.clone(),
+                };
+                node.send(request, output.unwrap_or_default()).await?;
                 format!("Workflow '{id}' terminated successfully")
             }
             WorkflowChangeArgs::Rerun {
@@ -251,12 +231,22 @@ impl WorkflowScope<'_> {
                     step,
                     new_id,
                 };
-                format!(
-                    "Rerunning workflow instance: {}",
-                    node.send(request, input.unwrap_or_default()).await?.id
-                )
+                let started = node.send(request, input.unwrap_or_default()).await?;
+                format!("Rerunning workflow instance: {}", started.id)
             }
         })
+    }
+
+    /// Prints what the instance is waiting for if it is blocked. A failed lookup is ignored.
+    async fn warn_if_blocked(&self, id: String) {
+        if let Ok(WorkflowDetails {
+            is_blocked: true,
+            waiting: Some(reason),
+            ..
+        }) = self.fetch_details(id).await
+        {
+            warn(&reason);
+        }
     }
 
     /// Purges the instances with the given ids or, without ids, all that match the filters.

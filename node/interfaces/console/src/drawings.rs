@@ -169,10 +169,8 @@ pub fn ring(sectors: &[RingSector], caption: &str) -> Markup {
     let sector_angle = TAU / sectors.len().max(1) as f64;
     let gap = (sector_angle * 0.08).min(0.016);
     for (index, sector) in sectors.iter().enumerate() {
-        let (from, to) = (
-            index as f64 * sector_angle + gap,
-            (index + 1) as f64 * sector_angle - gap,
-        );
+        let from = index as f64 * sector_angle + gap;
+        let to = (index + 1) as f64 * sector_angle - gap;
         let large_arc = u8::from(to - from > TAU / 2.0);
         for (band, class) in sector.bands.iter().take(MAX_BANDS).enumerate() {
             let outer = if band == 0 {

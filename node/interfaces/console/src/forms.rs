@@ -12,13 +12,12 @@ pub struct FormValues(pub BTreeMap<String, String>);
 impl FormValues {
     /// Parses URL-encoded fields. Returns `None` if an escape is invalid.
     pub fn parse(text: &str) -> Option<Self> {
-        has_valid_escapes(text).then(|| {
-            Self(
-                form_urlencoded::parse(text.as_bytes())
-                    .into_owned()
-                    .collect(),
-            )
-        })
+        if !has_valid_escapes(text) {
+            return None;
+        }
+
+        let fields = form_urlencoded::parse(text.as_bytes()).into_owned();
+        Some(Self(fields.collect()))
     }
 
     /// Returns the value of a field, or an empty string if it is missing.

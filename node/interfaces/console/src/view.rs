@@ -438,13 +438,12 @@ impl ActionForm {
     /// Creates a form that navigates to `path`. `hidden` holds the page's parameters that have no
     /// visible field.
     pub fn filter(path: &str, hidden: Vec<(&'static str, String)>, button: &str) -> Self {
-        let (target, button) = (path.to_owned(), button.to_owned());
         Self {
             name: "filter",
             method: "get",
-            target,
-            hidden: hidden,
-            button,
+            target: path.to_owned(),
+            hidden,
+            button: button.to_owned(),
             ..Self::default()
         }
     }
@@ -478,11 +477,11 @@ impl ActionForm {
 
     /// Adds a multi-line field. It becomes the body of the request to the cluster API.
     pub fn text_area(mut self, label: &'static str, value: &str, example: &'static str) -> Self {
-        let (rows, value) = (value.lines().count().clamp(3, 16), value.to_owned());
+        let rows = value.lines().count().clamp(3, 16);
         self.fields.push(FormField {
             name: "body",
             label,
-            value,
+            value: value.to_owned(),
             example,
             rows,
             is_required: false,

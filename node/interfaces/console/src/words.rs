@@ -9,12 +9,8 @@ const MAX_INDENT: usize = 12;
 
 /// Returns the milliseconds from now to an RFC 3339 timestamp, negative if it has passed.
 pub fn millis_until(timestamp: &str, now_ms: i64) -> Option<i64> {
-    Some(
-        chrono::DateTime::parse_from_rfc3339(timestamp)
-            .ok()?
-            .timestamp_millis()
-            .saturating_sub(now_ms),
-    )
+    let time = chrono::DateTime::parse_from_rfc3339(timestamp).ok()?;
+    Some(time.timestamp_millis().saturating_sub(now_ms))
 }
 
 /// Formats an RFC 3339 timestamp as `in 5 s` or `3 min ago`. Other text is returned unchanged.
@@ -47,7 +43,10 @@ pub fn pretty_json(text: &str) -> String {
     if serde_json::from_str::<IgnoredAny>(text).is_err() {
         return text.to_owned();
     }
-    let (mut out, mut depth, mut has_opened) = (String::new(), 0_usize, false);
+
+    let mut out = String::new();
+    let mut depth = 0_usize;
+    let mut has_opened = false;
     let mut chars = text.chars();
     while let Some(character) = chars
         .by_ref()

@@ -183,7 +183,9 @@ impl AppState {
 
     /// Forgets all observations, since they do not apply to the app's next process.
     fn reset(&mut self, view: AppView) {
-        (self.types, self.failures, self.view) = (None, 0, view);
+        self.types = None;
+        self.failures = 0;
+        self.view = view;
     }
 
     fn on_healthy(&mut self) -> bool {

@@ -262,11 +262,13 @@ impl AppChannel {
             Some(AppTransport::Http1(_) | AppTransport::Http2(_)) => {
                 let transport = inner.transport_if_healthy()?;
                 let call = |request| self.call_on(transport, request, gate);
-                match if call::is_firing(&request) {
+
+                let pipeline = if call::is_firing(&request) {
                     None
                 } else {
                     self.pipeline(&mut request)
-                } {
+                };
+                match pipeline {
                     None => call(request).await,
                     run => Box::pin(run_pipeline(run, request, std::convert::identity, call)).await,
                 }
@@ -459,9 +461,12 @@ impl AppChannel {
         if let Ok(Ok(app_process)) = tokio::time::timeout(APP_START_TIMEOUT, started).await {
             self.callback_routes().wait_for_list(app_process).await;
         }
-        self.knows_routes()
-            .then_some(())
-            .ok_or(CallbackRefusal::Unlisted)
+
+        if self.knows_routes() {
+            Ok(())
+        } else {
+            Err(CallbackRefusal::Unlisted)
+        }
     }
 
     /// The routes at which the app receives events.
@@ -840,7 +845,8 @@ impl AppChannelInner {
         let (hosted, streams) = self.events.hosted();
         if self.transport.is_none() && hosted.is_some() {
             // An app without a port is healthy as long as it has a stream.
-            (view.healthy, view.config_read) = (true, true);
+            view.healthy = true;
+            view.config_read = true;
         }
         view.hosted = hosted.filter(|_| view.healthy).map(Arc::new);
         view.streams = streams;

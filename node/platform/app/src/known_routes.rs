@@ -67,7 +67,11 @@ async fn save_changes(
         let file = path.clone();
         let written = tokio::task::spawn_blocking(move || write_line(&file, &line?)).await;
         if let Err(error) = written.unwrap_or_else(|join_error| Err(join_error.into())) {
-            tracing::warn!(file = %path.display(), %error, "a restart would forget the app's routes");
+            tracing::warn!(
+                file = %path.display(),
+                %error,
+                "a restart would forget the app's routes"
+            );
         }
     }
 }

@@ -29,7 +29,8 @@ impl ChannelLimits {
         // Dapr does not limit the responses of apps. A turn's response is held in memory, so here
         // it has a generous limit.
         let body = config.http.max_body.saturating_mul(16).max(64 << 20);
-        let (head, metadata) = (config.http.read_buffer, config.http.max_metadata_bytes());
+        let head = config.http.read_buffer;
+        let metadata = config.http.max_metadata_bytes();
         // At least 4 MiB, the default limit of gRPC clients.
         let message = usize::try_from(config.http.max_body)
             .unwrap_or(usize::MAX)

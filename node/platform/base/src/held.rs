@@ -184,7 +184,8 @@ impl HeldMemory {
         if !self.leaves_headroom {
             return limit;
         }
-        limit - limit / if bytes > LARGE_BODY { 4 } else { 16 }
+        let headroom_divisor = if bytes > LARGE_BODY { 4 } else { 16 };
+        limit - limit / headroom_divisor
     }
 
     pub(crate) fn shrink_by(&self, bytes: u64) {

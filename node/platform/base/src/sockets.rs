@@ -291,10 +291,8 @@ impl BoundUdp {
                 .ok(),
             Either::Right(socket) => {
                 let mut read = ReadBuf::new(buffer);
-                match socket.poll_recv_from(
-                    &mut Context::from_waker(std::task::Waker::noop()),
-                    &mut read,
-                ) {
+                let mut cx = Context::from_waker(std::task::Waker::noop());
+                match socket.poll_recv_from(&mut cx, &mut read) {
                     Poll::Ready(from) => Some((read.filled().len(), from)),
                     Poll::Pending => None,
                 }

@@ -162,7 +162,8 @@ impl HostedTypes {
     /// cannot: its turns overlap, and a write does not name its turn. Such a type is not hosted,
     /// and the second value lists it.
     pub fn with_commit_at_turn_end(&self, names: &[String]) -> (Self, Vec<Arc<str>>) {
-        let (mut types, mut refused) = (BTreeMap::new(), Vec::new());
+        let mut types = BTreeMap::new();
+        let mut refused = Vec::new();
         for (name, config) in &self.types {
             let commit_at_turn_end = names.iter().any(|candidate| candidate.as_str() == &**name);
             if commit_at_turn_end && config.reentrancy.enabled {

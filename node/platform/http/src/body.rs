@@ -173,10 +173,8 @@ impl Body {
     /// counts until the second value is dropped, which should be when the request has its response.
     pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
         let memory = HeldMemory::unread();
-        (
-            Self::incoming(incoming, version, limit).counted(memory.clone()),
-            memory,
-        )
+        let body = Self::incoming(incoming, version, limit).counted(memory.clone());
+        (body, memory)
     }
 
     /// Creates a body fed by the returned sender, `capacity` chunks ahead of its reader.
@@ -437,14 +435,14 @@ impl CollectPace {
     fn deadline(&mut self) -> (Instant, Error) {
         let now = callboard_base::clock::runtime();
         let since = *self.since.get_or_insert(now);
-        let (silent, slow) = (
-            now + CHUNK_TIMEOUT,
-            since + COLLECT_TIMEOUT + Duration::from_secs(self.received / MIN_COLLECT_RATE),
-        );
-        if silent < slow {
-            (silent, Error::Stalled)
+        let chunk_deadline = now + CHUNK_TIMEOUT;
+        let rate_deadline =
+            since + COLLECT_TIMEOUT + Duration::from_secs(self.received / MIN_COLLECT_RATE);
+
+        if chunk_deadline < rate_deadline {
+            (chunk_deadline, Error::Stalled)
         } else {
-            (slow, Error::Slow)
+            (rate_deadline, Error::Slow)
         }
     }
 }

@@ -110,20 +110,22 @@ fn read_limited(
 ) -> Result<Vec<u8>, DecodeError> {
     let mut decoded = Vec::new();
     let mut chunk = Vec::new();
-    while decoder
-        .by_ref()
-        .take(CHUNK_BYTES)
-        .read_to_end(&mut chunk)
-        .map_err(|_| DecodeError::Corrupt)?
-        > 0
-    {
+    loop {
+        let read = decoder
+            .by_ref()
+            .take(CHUNK_BYTES)
+            .read_to_end(&mut chunk)
+            .map_err(|_| DecodeError::Corrupt)?;
+        if read == 0 {
+            return Ok(decoded);
+        }
         if (decoded.len() + chunk.len()) as u64 > limit {
             return Err(DecodeError::TooLarge);
         }
+
         hold(chunk.len() as u64)?;
         decoded.append(&mut chunk);
     }
-    Ok(decoded)
 }
 
 #[cfg(test)]

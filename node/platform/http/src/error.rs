@@ -47,7 +47,9 @@ macro_rules! codes {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ApiCode {
             $(
-                #[doc = concat!("`", $text, "`, usually with the gRPC status `", stringify!($grpc), "`.")]
+                #[doc = concat!(
+                    "`", $text, "`, usually with the gRPC status `", stringify!($grpc), "`."
+                )]
                 #[doc = ""]
                 $(#[$doc])*
                 $name,
@@ -68,7 +70,10 @@ macro_rules! codes {
             /// The part of the API that it belongs to, as Dapr's metrics name it.
             pub fn category(self) -> &'static str {
                 let code = self.as_str();
-                CATEGORIES.iter().find(|(part, _)| code.contains(part)).map_or("common", |(_, category)| category)
+                CATEGORIES
+                    .iter()
+                    .find(|(part, _)| code.contains(part))
+                    .map_or("common", |(_, category)| category)
             }
 
             /// The default HTTP status. An endpoint may use another one.
@@ -238,10 +243,9 @@ impl From<OverBudget> for ApiError {
 impl ApiError {
     /// Creates an error with the default statuses of `code` and no details.
     pub fn new(code: ApiCode, message: impl Into<Cow<'static, str>>) -> Self {
-        let (status, grpc) = (code.status(), code.grpc());
         Self {
-            status,
-            grpc,
+            status: code.status(),
+            grpc: code.grpc(),
             code,
             message: message.into(),
             details: Vec::new(),

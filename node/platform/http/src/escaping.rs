@@ -34,10 +34,10 @@ pub fn path_unescape(text: &str) -> Result<Cow<'_, str>, UnescapeError> {
 }
 
 fn unescape(text: &str, plus: PlusMeaning) -> Result<Cow<'_, str>, UnescapeError> {
-    if !text
+    let needs_decoding = text
         .bytes()
-        .any(|byte| byte == b'%' || (byte == b'+' && plus == PlusMeaning::Space))
-    {
+        .any(|byte| byte == b'%' || (byte == b'+' && plus == PlusMeaning::Space));
+    if !needs_decoding {
         return Ok(Cow::Borrowed(text));
     }
 
@@ -64,12 +64,12 @@ pub enum PlusMeaning {
 /// [`UnescapeError::Escape`] for the first malformed escape.
 pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, UnescapeError> {
     // The library lets malformed escapes pass. Go, and so Dapr, does not.
-    if let Some(at) =
-        (0..text.len()).find(|&at| text[at] == b'%' && !starts_with_escape(&text[at..]))
-    {
-        let wrong = &text[at..text.len().min(at + 3)];
+    let first_malformed =
+        (0..text.len()).find(|&index| text[index] == b'%' && !starts_with_escape(&text[index..]));
+    if let Some(start) = first_malformed {
+        let escape = &text[start..text.len().min(start + 3)];
         return Err(UnescapeError::Escape(
-            String::from_utf8_lossy(wrong).into_owned(),
+            String::from_utf8_lossy(escape).into_owned(),
         ));
     }
 

@@ -67,8 +67,12 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay after a failed accept. Its usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
-    connection: close\r\ncontent-length: 68\r\n\r\n{\"errorCode\":\"ERR_OVERLOADED\",\"message\":\"too many open connections\"}";
+const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
+    content-type: application/json\r\n\
+    retry-after: 1\r\n\
+    connection: close\r\n\
+    content-length: 68\r\n\r\n\
+    {\"errorCode\":\"ERR_OVERLOADED\",\"message\":\"too many open connections\"}";
 
 impl HttpServer {
     /// Creates a server without listeners. Its connections are spawned on `tasks`.
@@ -84,7 +88,8 @@ impl HttpServer {
         limits: ServerLimits,
         group: &PortGroup,
     ) -> Self {
-        let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
+        let closing = CancellationToken::new();
+        let cut = CancellationToken::new();
         let table = ConnectionTable::in_group(limits.connections, group);
         let connections = OpenCounter::new(usize::MAX);
         let refusals =

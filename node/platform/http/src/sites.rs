@@ -105,8 +105,8 @@ impl SiteRules {
             // If the user follows a link, the other site cannot read the response.
             let is_link = link == LinkUse::Allowed
                 && head.method == Method::GET
-                && (header("sec-fetch-dest"), header("sec-fetch-user"))
-                    == (Some("document"), Some("?1"));
+                && header("sec-fetch-dest") == Some("document")
+                && header("sec-fetch-user") == Some("?1");
             // Requests for images and scripts name their page only in `Referer`.
             if !is_link && !self.admits_origin(header("referer").unwrap_or_default(), host) {
                 return Some("a web page of another site may not use this node".to_owned());
@@ -182,10 +182,11 @@ fn host_and_port(head: &Parts) -> Option<(&str, u16)> {
         Some(authority) => authority.as_str(),
         None => head.headers.get(HOST)?.to_str().ok()?,
     };
-    let (name, port) = match host_port
+
+    let parsed = host_port
         .rsplit_once(':')
-        .map(|(name, port)| (name, port.parse()))
-    {
+        .map(|(name, port)| (name, port.parse()));
+    let (name, port) = match parsed {
         Some((name, Ok(port))) => (name, port),
         Some((_, Err(_))) | None => (host_port, 80),
     };

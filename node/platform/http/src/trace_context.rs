@@ -96,13 +96,16 @@ impl SpanContext {
     /// This runs for every call, so it avoids `std::fmt`.
     pub fn to_header(self) -> HeaderValue {
         let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
-        let (upper, lower) = ((self.trace >> 64) as u64, self.trace as u64);
-        for (digits, number) in [
+        let upper = (self.trace >> 64) as u64;
+        let lower = self.trace as u64;
+        let fields = [
             (3..19, upper),
             (19..35, lower),
             (36..52, self.span),
             (53..55, self.is_sampled.into()),
-        ] {
+        ];
+
+        for (digits, number) in fields {
             for (position, digit) in text[digits].iter_mut().rev().enumerate() {
                 *digit = DIGITS[(number >> (4 * position)) as usize & 15];
             }
@@ -263,7 +266,8 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     }
 
     let trace = u128::from(parse_hex(&text[3..19])?) << 64 | u128::from(parse_hex(&text[19..35])?);
-    let (span, is_sampled) = (parse_hex(&text[36..52])?, parse_hex(&text[53..])? & 1 == 1);
+    let span = parse_hex(&text[36..52])?;
+    let is_sampled = parse_hex(&text[53..])? & 1 == 1;
     (trace != 0 && span != 0).then_some(SpanContext {
         trace,
         span,

@@ -78,7 +78,8 @@ fn key_info_to_jwk(info: &[u8]) -> Option<Value> {
 
 fn rsa_to_jwk(der: &[u8]) -> Option<Value> {
     let mut numbers = der_values(first_content(der)?).map(|(_, number)| base64url(number));
-    let (modulus, exponent) = (numbers.next()?, numbers.next()?);
+    let modulus = numbers.next()?;
+    let exponent = numbers.next()?;
     Some(json!({"kty": "RSA", "n": modulus, "e": exponent}))
 }
 

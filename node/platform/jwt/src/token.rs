@@ -156,13 +156,11 @@ impl<'a, C: DeserializeOwned> SignedToken<'a, TokenHeader, C> {
         if token.signature.is_none() {
             return Err(TokenError::Encoding);
         }
-        if let Some(other) = token
-            .header
-            .cty
-            .as_ref()
-            .filter(|kind| !kind.eq_ignore_ascii_case("json"))
+
+        if let Some(content_type) = &token.header.cty
+            && !content_type.eq_ignore_ascii_case("json")
         {
-            return Err(TokenError::ContentType(other.clone()));
+            return Err(TokenError::ContentType(content_type.clone()));
         }
         Ok(token)
     }
@@ -342,13 +340,11 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
             }
             None => EcdsaKeyPair::from_pkcs8(kind, &der, &random),
         };
+        let pair = pair.map_err(|_| TokenError::UnreadableKey)?;
         let output = pair
-            .map_err(|_| TokenError::UnreadableKey)?
-            .sign(&random, message);
-        Ok(output
-            .map_err(|_| TokenError::SigningFailed)?
-            .as_ref()
-            .to_vec())
+            .sign(&random, message)
+            .map_err(|_| TokenError::SigningFailed)?;
+        Ok(output.as_ref().to_vec())
     };
 
     match algorithm {

@@ -132,12 +132,8 @@ impl AppCommand {
     pub fn is_missing(&self) -> bool {
         let program = Path::new(&self.program);
         if program.components().count() > 1 || program.is_absolute() {
-            return !self
-                .dir
-                .as_deref()
-                .unwrap_or(Path::new("."))
-                .join(program)
-                .exists();
+            let dir = self.dir.as_deref().unwrap_or(Path::new("."));
+            return !dir.join(program).exists();
         }
 
         let path = std::env::var_os("PATH");
@@ -175,22 +171,8 @@ impl AppCommand {
             .arg(std::process::id().to_string())
             .arg(&self.program)
             .args(&self.args);
-        for variable in self.hidden_variables {
-            command.env_remove(variable);
-        }
-        command
-            .envs(env.iter().map(|(name, value)| (name, value)))
-            .process_group(0);
-        command.envs(
-            descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())),
-        );
-        // These variables are only for nodes. If `env` has `APP_VARIABLES`, the child is a node
-        // that `run -f` starts.
-        if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
-            for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
-                command.env_remove(variable);
-            }
-        }
+        self.set_environment(&mut command, env);
+        command.process_group(0);
 
         command.stdin(if io::stdin().is_terminal() {
             Stdio::null()
@@ -233,6 +215,26 @@ impl AppCommand {
             group,
             pumps,
         })
+    }
+
+    /// Adds `env` to the inherited environment, and removes the variables that the app must not
+    /// see.
+    fn set_environment(&self, command: &mut tokio::process::Command, env: &[(String, String)]) {
+        for variable in self.hidden_variables {
+            command.env_remove(variable);
+        }
+        command.envs(env.iter().map(|(name, value)| (name, value)));
+        command.envs(
+            descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())),
+        );
+
+        // These variables are only for nodes. If `env` has `APP_VARIABLES`, the child is a node
+        // that `run -f` starts.
+        if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
+            for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
+                command.env_remove(variable);
+            }
+        }
     }
 }
 

@@ -92,7 +92,11 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
         .open(dir.join(FILE))?;
 
     if bytes <= allocated_bytes(dir) {
-        tracing::warn!(dir = %dir.display(), kept_bytes = bytes, "the disk is full: the node uses the room of its ballast");
+        tracing::warn!(
+            dir = %dir.display(),
+            kept_bytes = bytes,
+            "the disk is full: the node uses the room of its ballast"
+        );
         return file.set_len(bytes);
     }
 

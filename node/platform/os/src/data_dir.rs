@@ -229,7 +229,10 @@ pub fn list_with_data(base: &Path) -> Vec<PathBuf> {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Another process has its lock.
-    #[error("--data-dir {path}: in use by {by}; stop it or give another folder", path = .path.display())]
+    #[error(
+        "--data-dir {path}: in use by {by}; stop it or give another folder",
+        path = .path.display()
+    )]
     InUse {
         /// The directory.
         path: PathBuf,
@@ -273,7 +276,10 @@ pub enum Error {
     /// A file system operation failed.
     ///
     /// The message contains `why`, so that field must not be a `source`: it would be printed twice.
-    #[error("data folder {path}: cannot {tried}: {why}; give another with --data-dir", path = .path.display())]
+    #[error(
+        "data folder {path}: cannot {tried}: {why}; give another with --data-dir",
+        path = .path.display()
+    )]
     Unusable {
         /// The directory.
         path: PathBuf,
@@ -323,11 +329,12 @@ pub fn hold(
             hold_default(directory, name, cluster)
         }
         DataDirChoice::Standalone { directory, name } => {
-            match has_shared_store(&directory.join(SHARED)) {
-                true => take_shared(directory, cluster)?
-                    .map_or_else(|| hold_default(directory, name, cluster), Ok),
-                false => hold_default(directory, name, cluster),
+            if has_shared_store(&directory.join(SHARED))
+                && let Some(held) = take_shared(directory, cluster)?
+            {
+                return Ok(held);
             }
+            hold_default(directory, name, cluster)
         }
         DataDirChoice::Advertised { directory, name } => take_shared(directory, cluster)?
             .map_or_else(|| hold_beside_shared(directory, name, cluster), Ok),
@@ -403,11 +410,11 @@ pub fn shared_data_dir(path: &Path) -> Option<PathBuf> {
 
 /// Whether this is the data directory of the shared store.
 pub fn is_shared_store(path: &Path) -> bool {
-    let name = |path: &Path, name: &str| path.file_name().is_some_and(|found| found == name);
-    name(path, DATA)
+    let has_name = |path: &Path, name: &str| path.file_name().is_some_and(|found| found == name);
+    has_name(path, DATA)
         && path
             .parent()
-            .is_some_and(|directory| name(directory, SHARED))
+            .is_some_and(|directory| has_name(directory, SHARED))
 }
 
 /// The shared store beside the data directory `path` of a node, if there is one.
@@ -468,7 +475,9 @@ fn hold_path(path: &Path, cluster: &str, name: Option<String>) -> Result<HeldDat
 
 /// Retries `hold` while the directory is in use: briefly, or for longer if its holder is draining.
 fn wait_for_lock(hold: impl Fn() -> Result<HeldDataDir, Error>) -> Result<HeldDataDir, Error> {
-    let (mut timeout, mut drain_timeout) = (LOCK_TIMEOUT, DRAIN_TIMEOUT);
+    let mut timeout = LOCK_TIMEOUT;
+    let mut drain_timeout = DRAIN_TIMEOUT;
+
     loop {
         match hold() {
             // Without this wait, a node that is restarted right after a kill or during a drain
@@ -654,7 +663,11 @@ fn verify_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         // The store knows its cluster, too. This file is only for a better error message.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            tracing::warn!(file = %file.display(), %error, "the name of the cluster is written again");
+            tracing::warn!(
+                file = %file.display(),
+                %error,
+                "the name of the cluster is written again"
+            );
             Ok(None)
         }
         Err(error) => Err(Error::unusable(

@@ -137,7 +137,9 @@ impl LocalNodes {
     /// Watches the running nodes, polling every second until `tasks` stop.
     pub fn watch(&self, tasks: &Tasks) -> watch::Receiver<Arc<Vec<LocalEntry>>> {
         let (sender, receiver) = watch::channel(Arc::new(self.peers()));
-        let (local, stop) = (self.clone(), tasks.clone());
+        let local = self.clone();
+        let stop = tasks.clone();
+
         tasks.spawn(TaskKind::Service, "local-nodes", async move {
             loop {
                 tokio::select! {

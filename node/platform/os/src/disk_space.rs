@@ -138,7 +138,9 @@ impl DiskMonitor {
                 tokio::select! {
                     biased;
                     () = stopping.stopping() => return,
-                    () = clock::next_beat(watched.check_interval()) => watched.record(&dir, usable(&dir)),
+                    () = clock::next_beat(watched.check_interval()) => {
+                        watched.record(&dir, usable(&dir));
+                    }
                 }
             }
         });
@@ -310,7 +312,11 @@ impl DiskMonitor {
         }
 
         if update_flag(&self.0.is_full, reserve / 2, reserve) == Some(true) {
-            tracing::error!(%dir, free_mib, "the disk is full: the copies here take no more data from other nodes");
+            tracing::error!(
+                %dir,
+                free_mib,
+                "the disk is full: the copies here take no more data from other nodes"
+            );
         }
     }
 }

@@ -330,7 +330,9 @@ impl ListenSpec {
         address: SocketAddr,
         source: io::Error,
     ) -> Error {
-        let (flag, port) = (self.flag, address.port());
+        let flag = self.flag;
+        let port = address.port();
+
         if source.kind() == io::ErrorKind::AddrInUse {
             let by = port_holder::find(transport, address.ip(), port);
             let by = by.map_or("another user's process".into(), |by| by.to_string());
@@ -363,62 +365,7 @@ impl ListenSpec {
 ///
 /// If an explicit port is taken, or an address does not belong to this machine.
 pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
-    let spec = |flag, port: Option<PortChoice>, purpose| {
-        let (addresses, gossips) = (
-            config.listen_addresses(purpose),
-            purpose == PortPurpose::Peer,
-        );
-        port.filter(|_| !addresses.is_empty())
-            .map(|port| ListenSpec {
-                flag,
-                port,
-                addresses,
-                gossips,
-            })
-    };
-    let app_port = config.registry.app_port.unwrap_or(PortChoice::preferred(0));
-    let specs = [
-        spec("dapr-http-port", Some(config.ports.http), PortPurpose::Api),
-        spec("dapr-grpc-port", Some(config.ports.grpc), PortPurpose::Api),
-        spec(
-            "dapr-internal-grpc-port",
-            Some(config.ports.peer),
-            PortPurpose::Peer,
-        ),
-        spec("metrics-port", config.ports.metrics, PortPurpose::Metrics),
-        spec(
-            "registry-port",
-            config.registry.ports.first().copied(),
-            PortPurpose::Registry,
-        ),
-        spec(
-            "registry-port",
-            config.registry.ports.get(1).copied(),
-            PortPurpose::Registry,
-        ),
-        spec(
-            "registry-app-port",
-            Some(app_port),
-            PortPurpose::AppEndpoint,
-        ),
-        spec("ingress-port", config.ingress.port, PortPurpose::Ingress),
-        spec(
-            "ingress-port",
-            config.ingress.tls_port,
-            PortPurpose::Ingress,
-        ),
-        spec("console-port", config.ports.console, PortPurpose::Console),
-        spec(
-            "nacos-port",
-            config.registry.nacos_ports.map(|[http, _]| http),
-            PortPurpose::Registry,
-        ),
-        spec(
-            "nacos-port",
-            config.registry.nacos_ports.map(|[_, grpc]| grpc),
-            PortPurpose::Registry,
-        ),
-    ];
+    let specs = listen_specs(config);
     let mut avoid: Vec<u16> = config.app.iter().map(|app| app.port).collect();
     let mut bound: [BoundSockets; 12] = Default::default();
     let public = bind_public(&config.http.public)?;
@@ -491,6 +438,65 @@ pub fn bind(config: &Config) -> Result<BoundListeners, Error> {
         grpc_unix,
         ports,
     })
+}
+
+/// Returns the spec of each port, or `None` if it is disabled, in the order that [`bind`] expects.
+fn listen_specs(config: &Config) -> [Option<ListenSpec>; 12] {
+    let spec = |flag, port: Option<PortChoice>, purpose| {
+        let addresses = config.listen_addresses(purpose);
+        let gossips = purpose == PortPurpose::Peer;
+        port.filter(|_| !addresses.is_empty())
+            .map(|port| ListenSpec {
+                flag,
+                port,
+                addresses,
+                gossips,
+            })
+    };
+    let app_port = config.registry.app_port.unwrap_or(PortChoice::preferred(0));
+
+    [
+        spec("dapr-http-port", Some(config.ports.http), PortPurpose::Api),
+        spec("dapr-grpc-port", Some(config.ports.grpc), PortPurpose::Api),
+        spec(
+            "dapr-internal-grpc-port",
+            Some(config.ports.peer),
+            PortPurpose::Peer,
+        ),
+        spec("metrics-port", config.ports.metrics, PortPurpose::Metrics),
+        spec(
+            "registry-port",
+            config.registry.ports.first().copied(),
+            PortPurpose::Registry,
+        ),
+        spec(
+            "registry-port",
+            config.registry.ports.get(1).copied(),
+            PortPurpose::Registry,
+        ),
+        spec(
+            "registry-app-port",
+            Some(app_port),
+            PortPurpose::AppEndpoint,
+        ),
+        spec("ingress-port", config.ingress.port, PortPurpose::Ingress),
+        spec(
+            "ingress-port",
+            config.ingress.tls_port,
+            PortPurpose::Ingress,
+        ),
+        spec("console-port", config.ports.console, PortPurpose::Console),
+        spec(
+            "nacos-port",
+            config.registry.nacos_ports.map(|[http, _]| http),
+            PortPurpose::Registry,
+        ),
+        spec(
+            "nacos-port",
+            config.registry.nacos_ports.map(|[_, grpc]| grpc),
+            PortPurpose::Registry,
+        ),
+    ]
 }
 
 /// Binds the listeners of a node without APIs for clients: only the port for other nodes.

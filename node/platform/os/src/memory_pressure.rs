@@ -20,7 +20,9 @@ impl MemoryMonitor {
     /// Checks the memory periodically until the tasks stop.
     pub fn watch(tasks: &Tasks) -> Self {
         let monitor = Self::default();
-        let (watched, stopping) = (monitor.clone(), tasks.clone());
+        let watched = monitor.clone();
+        let stopping = tasks.clone();
+
         tasks.spawn(TaskKind::Service, "memory-room", async move {
             loop {
                 watched.record(is_short(Path::new("/")));
@@ -75,10 +77,8 @@ fn is_short(root: &Path) -> bool {
     let machine = parse_field(&machine, "MemAvailable:").zip(parse_field(&machine, "MemTotal:"));
 
     let groups = control_groups(root).into_iter().filter_map(|group| {
-        let (limit, used) = (
-            read_number(&group, "memory.max")?,
-            read_number(&group, "memory.current")?,
-        );
+        let limit = read_number(&group, "memory.max")?;
+        let used = read_number(&group, "memory.current")?;
         // The kernel can free its file cache.
         let cached = parse_field(&read(&group, "memory.stat"), "inactive_file").unwrap_or_default();
         Some((limit.saturating_sub(used.saturating_sub(cached)), limit))

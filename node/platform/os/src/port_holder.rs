@@ -211,7 +211,8 @@ pub fn is_stopped(pid: u32) -> bool {
 
 /// The other running processes of this process's group.
 pub(crate) fn others_in_group() -> Vec<Pid> {
-    let (own_pid, group) = (getpid(), getpgrp().as_raw_nonzero().to_string());
+    let own_pid = getpid();
+    let group = getpgrp().as_raw_nonzero().to_string();
     let is_in_group = |pid: &u32| {
         stat(*pid).is_some_and(|fields| !has_ended(&fields) && fields.get(2) == Some(&group))
     };
@@ -280,7 +281,9 @@ impl<'a> SocketRow<'a> {
                 u16::from_str_radix(port, 16).ok()?,
             ))
         };
-        let (user, inode) = (columns.get(7)?.parse().ok()?, columns.get(9)?.parse().ok()?);
+
+        let user = columns.get(7)?.parse().ok()?;
+        let inode = columns.get(9)?.parse().ok()?;
         Some(Self {
             local: address(1)?,
             remote: address(2)?,

@@ -106,7 +106,12 @@ impl SignalWatch {
             tokio::select! {
                 _ = self.interrupt.recv() => return "SIGINT",
                 _ = self.terminate.recv() => return "SIGTERM",
-                _ = self.hangup.recv() => if self.has_window { return "SIGHUP" } else { self.reload.notify_one() },
+                _ = self.hangup.recv() => {
+                    if self.has_window {
+                        return "SIGHUP";
+                    }
+                    self.reload.notify_one();
+                }
             }
         }
     }

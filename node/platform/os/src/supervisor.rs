@@ -91,12 +91,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     {
         descriptors::set_soft_limit(files);
     }
-    match Command::new(&program)
+
+    let spawned = Command::new(&program)
         .args(args)
         .env_remove(GRACE_MS)
         .env_remove(OPEN_FILES)
-        .spawn()
-    {
+        .spawn();
+    match spawned {
         Ok(child) => ExitCode::from(supervise(
             child,
             &parent,

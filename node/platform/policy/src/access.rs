@@ -44,10 +44,8 @@ impl AccessSpec {
         let mut seen = BTreeMap::new();
         self.policies.iter().flatten().find_map(|policy| {
             let app = &policy.app_id;
-            if seen
-                .insert((app, &policy.namespace), policy)
-                .is_some_and(|other| other != policy)
-            {
+            let previous = seen.insert((app, &policy.namespace), policy);
+            if previous.is_some_and(|other| other != policy) {
                 return Some(format!("the app {app:?} has two policies"));
             }
 
@@ -420,10 +418,8 @@ fn find_rule<'a>(
         .filter(|node| node.matches(name, is_last, case))
         .find_map(|node| {
             // A single `*` covers one more segment, not several.
-            if let Some(rule) = node
-                .rule
-                .as_ref()
-                .filter(|_| is_last || node.name != OperationSegment::One)
+            if let Some(rule) = &node.rule
+                && (is_last || node.name != OperationSegment::One)
             {
                 return Some(rule);
             }
@@ -444,14 +440,14 @@ impl OperationNode {
         match &self.name {
             OperationSegment::One => is_last || !self.children.is_empty(),
             OperationSegment::Any => true,
-            OperationSegment::Pattern { exact, folded } => matches_pattern(
-                name,
-                if case == LetterCase::Exact {
+            OperationSegment::Pattern { exact, folded } => {
+                let pattern = if case == LetterCase::Exact {
                     exact
                 } else {
                     folded
-                },
-            ),
+                };
+                matches_pattern(name, pattern)
+            }
         }
     }
 }

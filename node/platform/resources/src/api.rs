@@ -147,16 +147,12 @@ impl ApiRules {
 
     /// Whether clients may use the group over this protocol.
     pub fn offers(&self, protocol: ApiProtocol, group: EndpointGroup) -> bool {
-        let of = |rules: &Option<Vec<ApiRule>>| {
-            let rules = rules
-                .iter()
-                .flatten()
-                .filter(|rule| rule.matches_protocol(protocol));
-            rules.fold((false, false), |(_, found), rule| {
-                (true, found || rule.matches_group(group))
-            })
-        };
-        let ((is_limited, is_allowed), (_, is_denied)) = (of(&self.allowed), of(&self.denied));
+        let applies = |rule: &ApiRule| rule.matches_protocol(protocol);
+        let covers_group = |rule: &ApiRule| applies(rule) && rule.matches_group(group);
+
+        let is_limited = self.allowed.iter().flatten().any(applies);
+        let is_allowed = self.allowed.iter().flatten().any(covers_group);
+        let is_denied = self.denied.iter().flatten().any(covers_group);
         !is_denied && (is_allowed || !is_limited)
     }
 }

@@ -333,50 +333,11 @@ fn parse_http(
     let (login, host) = authority
         .rsplit_once('@')
         .map_or((None, authority), |(login, host)| (Some(login), host));
-    let mut headers = Vec::new();
-    if let Some(login) = login {
-        let mut login: Vec<u8> = percent_decode_str(login).collect();
-        login.extend((!login.contains(&b':')).then_some(b':'));
-        headers.push((
-            AUTHORIZATION,
-            secret_header(&format!("Basic {}", STANDARD.encode(login)))?,
-        ));
-    }
-    match (
-        settings.take("securityTokenHeader"),
-        settings.take("securityToken"),
-    ) {
-        (Some(header), Some(token)) => {
-            let header = HeaderName::try_from(header.trim())
-                .map_err(|error| format!("securityTokenHeader: {error}"))?;
-            headers.push((header, secret_header(token.trim())?));
-        }
-        (None, Some(_)) => return Err("securityToken needs securityTokenHeader".to_owned()),
-        (Some(_) | None, None) => {}
-    }
-    let [root_ca, certificate, private_key] = TLS_SETTINGS.map(|name| {
-        settings
-            .take(name)
-            .map(|text| load_pem(name, text, own_files))
-    });
-    let (root_ca, certificate) = (root_ca.transpose()?, certificate.transpose()?);
-    let tls = ClientTls {
-        root_ca,
-        certificate,
-        private_key: private_key.transpose()?,
-    };
-    if tls != ClientTls::default() {
-        if scheme != "https" {
-            return Err(format!(
-                "{} need a url with https://",
-                TLS_SETTINGS.join(", ")
-            ));
-        }
-        tls::endpoint(&tls).map_err(|error| format!("{}: {error}", TLS_SETTINGS.join(", ")))?;
-    }
+
+    let headers = auth_headers(login, settings)?;
+    let tls = client_tls(scheme, settings, own_files)?;
     let mut hasher = DefaultHasher::new();
     tls.hash(&mut hasher);
-    let (name, base_url) = (name.to_owned(), format!("{scheme}://{host}"));
 
     let timeout = settings
         .take("responseTimeout")
@@ -397,8 +358,8 @@ fn parse_http(
 
     Ok(HttpBinding {
         endpoint: HttpEndpoint {
-            name,
-            base_url,
+            name: name.to_owned(),
+            base_url: format!("{scheme}://{host}"),
             headers,
             tls,
             tls_digest: hasher.finish(),
@@ -418,6 +379,67 @@ fn parse_http(
             response_bytes
         },
     })
+}
+
+/// Builds the headers for the credentials in the URL (`login`) and for `securityToken`.
+fn auth_headers(
+    login: Option<&str>,
+    settings: &mut UnusedSettings,
+) -> Result<Vec<(HeaderName, HeaderValue)>, String> {
+    let mut headers = Vec::new();
+    if let Some(login) = login {
+        let mut login: Vec<u8> = percent_decode_str(login).collect();
+        if !login.contains(&b':') {
+            login.push(b':');
+        }
+        headers.push((
+            AUTHORIZATION,
+            secret_header(&format!("Basic {}", STANDARD.encode(login)))?,
+        ));
+    }
+
+    match (
+        settings.take("securityTokenHeader"),
+        settings.take("securityToken"),
+    ) {
+        (Some(header), Some(token)) => {
+            let header = HeaderName::try_from(header.trim())
+                .map_err(|error| format!("securityTokenHeader: {error}"))?;
+            headers.push((header, secret_header(token.trim())?));
+        }
+        (None, Some(_)) => return Err("securityToken needs securityTokenHeader".to_owned()),
+        (Some(_) | None, None) => {}
+    }
+    Ok(headers)
+}
+
+/// Reads and validates the TLS settings of an HTTP binding.
+fn client_tls(
+    scheme: &str,
+    settings: &mut UnusedSettings,
+    own_files: &OwnFiles,
+) -> Result<ClientTls, String> {
+    let [root_ca, certificate, private_key] = TLS_SETTINGS.map(|name| {
+        settings
+            .take(name)
+            .map(|text| load_pem(name, text, own_files))
+    });
+    let tls = ClientTls {
+        root_ca: root_ca.transpose()?,
+        certificate: certificate.transpose()?,
+        private_key: private_key.transpose()?,
+    };
+
+    if tls != ClientTls::default() {
+        if scheme != "https" {
+            return Err(format!(
+                "{} need a url with https://",
+                TLS_SETTINGS.join(", ")
+            ));
+        }
+        tls::endpoint(&tls).map_err(|error| format!("{}: {error}", TLS_SETTINGS.join(", ")))?;
+    }
+    Ok(tls)
 }
 
 /// Creates a sensitive header value, which does not follow a redirect to another host.

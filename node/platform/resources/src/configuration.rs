@@ -146,9 +146,9 @@ impl Configuration {
         &mut self,
         document: ResourceDocument,
     ) -> Result<Vec<IgnoreReason>, String> {
-        if let Some(reason) = find_misplaced_rule(&document.whole)
-            .or_else(|| find_misplaced_workflow_setting(&document.whole))
-        {
+        let misplaced = find_misplaced_rule(&document.whole)
+            .or_else(|| find_misplaced_workflow_setting(&document.whole));
+        if let Some(reason) = misplaced {
             return Err(reason);
         }
         let spec: ConfigurationSpec = document.spec()?;
@@ -182,40 +182,13 @@ impl Configuration {
             .flat_map(|(key, value)| ignored_parts(key, value))
             .collect();
         self.telemetry.merge(&spec.other);
-        let features = spec
-            .features
-            .map(serde_yaml_ng::from_value::<Vec<FeatureFlag>>)
-            .transpose();
-        let features = features.unwrap_or_else(|error| {
-            reasons.push(IgnoreReason::BrokenPart(format!(
-                "configuration spec.features: {error}"
-            )));
-            None
-        });
-        if let Some(part) = features {
-            self.hot_reload = part
-                .iter()
-                .all(|feature| feature.name != HOT_RELOAD || feature.enabled);
-            let on = part
-                .into_iter()
-                .filter(|feature| feature.enabled && feature.name != HOT_RELOAD);
-            self.features = on.map(|feature| feature.name).collect();
+        if let Some(part) = spec.features {
+            self.merge_features(part, &mut reasons);
         }
 
         // An error in one of these parts denies everything that the part guards.
         if let Some(part) = spec.access_control {
-            self.trust_domain =
-                parse_trust_domain(&part).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
-            let list =
-                deserialize_checked(part, AccessSpec::find_ineffective_rule).and_then(|spec| {
-                    AccessList::from_spec(&spec).map_err(|incomplete| incomplete.to_string())
-                });
-            self.access = or_deny_all(
-                "accessControl",
-                list,
-                Some(AccessList::deny_all()),
-                &mut reasons,
-            );
+            self.merge_access_control(part, &mut reasons);
         }
         if let Some(part) = spec.api {
             let rules = or_deny_all(
@@ -232,6 +205,40 @@ impl Configuration {
         }
 
         Ok(reasons)
+    }
+
+    /// Applies `spec.features`. If it is malformed, adds the error to `reasons` instead.
+    fn merge_features(&mut self, part: Value, reasons: &mut Vec<IgnoreReason>) {
+        let features: Vec<FeatureFlag> = match serde_yaml_ng::from_value(part) {
+            Ok(features) => features,
+            Err(error) => {
+                reasons.push(IgnoreReason::BrokenPart(format!(
+                    "configuration spec.features: {error}"
+                )));
+                return;
+            }
+        };
+
+        self.hot_reload = features
+            .iter()
+            .all(|feature| feature.name != HOT_RELOAD || feature.enabled);
+        self.features = features
+            .into_iter()
+            .filter(|feature| feature.enabled && feature.name != HOT_RELOAD)
+            .map(|feature| feature.name)
+            .collect();
+    }
+
+    /// Applies `spec.accessControl`. If it is malformed, denies all calls and adds the error to
+    /// `reasons`.
+    fn merge_access_control(&mut self, part: Value, reasons: &mut Vec<IgnoreReason>) {
+        self.trust_domain =
+            parse_trust_domain(&part).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
+
+        let list = deserialize_checked(part, AccessSpec::find_ineffective_rule).and_then(|spec| {
+            AccessList::from_spec(&spec).map_err(|incomplete| incomplete.to_string())
+        });
+        self.access = or_deny_all("accessControl", list, Some(AccessList::deny_all()), reasons);
     }
 }
 

@@ -523,10 +523,10 @@ pub(super) fn expand(text: &str, env: EnvVars) -> String {
     while let Some(dollar) = rest.find('$') {
         expanded.push_str(&rest[..dollar]);
         let after = &rest[dollar + 1..];
-        let (name, tail) = match after
+        let braced = after
             .strip_prefix('{')
-            .and_then(|inner| inner.split_once('}'))
-        {
+            .and_then(|inner| inner.split_once('}'));
+        let (name, tail) = match braced {
             Some((name, tail)) => (name, tail),
             None => {
                 let end = after

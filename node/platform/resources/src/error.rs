@@ -118,10 +118,18 @@ impl IgnoredResource {
                 tracing::warn!(%path, kind, name, "a part of the resource is ignored: {reason}");
             }
             IgnoreReason::Closed(reason) => {
-                tracing::error!(%path, name, "rules that cannot be read deny everything that they guard: {reason}");
+                tracing::error!(
+                    %path,
+                    name,
+                    "rules that cannot be read deny everything that they guard: {reason}"
+                );
             }
             IgnoreReason::OtherKind(other) => {
-                tracing::warn!(%path, name, "the file is of kind {other}; it is read as a Configuration");
+                tracing::warn!(
+                    %path,
+                    name,
+                    "the file is of kind {other}; it is read as a Configuration"
+                );
             }
             IgnoreReason::UnsupportedPart(part) => {
                 tracing::info!(%path, kind, name, "{part} is not supported and is ignored")

@@ -131,10 +131,8 @@ pub struct PolicyExecutor {
 impl PolicyExecutors {
     /// Creates executors with closed breakers and zeroed counters.
     pub fn new(policies: ResiliencyPolicies) -> Self {
-        let (apps, actors) = (
-            policies.apps.clone().map(PolicyExecutor::new),
-            policies.actors.clone().map(PolicyExecutor::new),
-        );
+        let apps = policies.apps.clone().map(PolicyExecutor::new);
+        let actors = policies.actors.clone().map(PolicyExecutor::new);
         let inbound = policies.inbound.clone().map(PolicyExecutor::new);
         let outbound = policies.outbound.clone().map(PolicyExecutor::new);
         Self {
@@ -149,28 +147,11 @@ impl PolicyExecutors {
     /// Collects samples for the metrics page, under Dapr's names. `namespace` returns the namespace
     /// of a resource.
     pub fn metrics(&self, namespace: impl Fn(&str) -> String) -> [MetricFamily; 3] {
-        let (mut calls, mut activations, mut states) = (Vec::new(), Vec::new(), Vec::new());
-        // Default policies apply to components, too. An app that uses none has no samples of them.
-        let is_used = |executor: &&PolicyExecutor| {
-            executor
-                .calls
-                .iter()
-                .any(|count| count.load(Ordering::Relaxed) > 0)
-        };
-        let outbound = self
-            .apps
-            .all()
-            .chain(self.actors.all())
-            .chain(self.outbound.all().filter(is_used));
-        let inbound = self
-            .inbound
-            .all()
-            .filter(is_used)
-            .map(|executor| (executor, "inbound"));
-        for (executor, direction) in outbound
-            .map(|executor| (executor, "outbound"))
-            .chain(inbound)
-        {
+        let mut calls = Vec::new();
+        let mut activations = Vec::new();
+        let mut states = Vec::new();
+
+        for (executor, direction) in self.reported_executors() {
             let PolicyExecutor {
                 rule,
                 calls: call_counts,
@@ -220,9 +201,11 @@ impl PolicyExecutors {
                 }
             }
         }
-        let activated = "Retries, timeouts, and circuit breakers that have got another state.";
-        let state = "1 for the state of the target's circuit breakers. If they differ, an open \
-                     one counts first.";
+
+        let activations_help =
+            "Retries, timeouts, and circuit breakers that have got another state.";
+        let state_help = "1 for the state of the target's circuit breakers. If they differ, an \
+                          open one counts first.";
         [
             computed_by(
                 COUNTER,
@@ -233,11 +216,36 @@ impl PolicyExecutors {
             computed_by(
                 COUNTER,
                 "dapr_resiliency_activations_total",
-                activated,
+                activations_help,
                 activations,
             ),
-            computed_by(GAUGE, "dapr_resiliency_cb_state", state, states),
+            computed_by(GAUGE, "dapr_resiliency_cb_state", state_help, states),
         ]
+    }
+
+    /// Returns the executors that appear in the metrics, each with its flow direction.
+    fn reported_executors(&self) -> impl Iterator<Item = (&PolicyExecutor, &'static str)> {
+        // Default policies apply to components, too. An app that uses none has no samples of them.
+        let is_used = |executor: &&PolicyExecutor| {
+            executor
+                .calls
+                .iter()
+                .any(|count| count.load(Ordering::Relaxed) > 0)
+        };
+
+        let outbound = self
+            .apps
+            .all()
+            .chain(self.actors.all())
+            .chain(self.outbound.all().filter(is_used));
+        let inbound = self
+            .inbound
+            .all()
+            .filter(is_used)
+            .map(|executor| (executor, "inbound"));
+        outbound
+            .map(|executor| (executor, "outbound"))
+            .chain(inbound)
     }
 }
 
@@ -247,15 +255,14 @@ impl PolicyExecutor {
         // `LruCache::new` would allocate capacity for all breakers at once.
         let mut breakers = LruCache::unbounded();
         breakers.resize(capacity);
-        let (retries, timeouts) = (AtomicU64::default(), AtomicU64::default());
-        let (calls, transitions) = Default::default();
+
         Self {
             rule,
             breakers: Mutex::new(breakers),
-            calls,
-            retries,
-            timeouts,
-            transitions,
+            calls: Default::default(),
+            retries: AtomicU64::default(),
+            timeouts: AtomicU64::default(),
+            transitions: Default::default(),
         }
     }
 
@@ -381,16 +388,18 @@ impl PolicyExecutor {
 
     /// The worst state of the target's breakers.
     fn state(&self) -> BreakerState {
-        let (now, closed) = (clock::monotonic(), BreakerState::Closed);
+        let now = clock::monotonic();
         let Some(settings) = &self.rule.breaker else {
-            return closed;
+            return BreakerState::Closed;
         };
 
         let mut breakers = self.breakers.lock();
         let states = breakers
             .iter_mut()
             .map(|(_, breaker)| breaker.state(settings, now));
-        states.max_by_key(|state| *state as usize).unwrap_or(closed)
+        states
+            .max_by_key(|state| *state as usize)
+            .unwrap_or(BreakerState::Closed)
     }
 }
 

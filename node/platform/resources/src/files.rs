@@ -65,7 +65,9 @@ impl ResourceFiles {
         fallback: impl Fn(&Path) -> Option<String>,
     ) -> Result<Self, Error> {
         let read = |path: &Path| read_text(path).or_else(|error| fallback(path).ok_or(error));
-        let (mut resources, mut unreadable) = (Vec::new(), Vec::new());
+
+        let mut resources = Vec::new();
+        let mut unreadable = Vec::new();
         for directory in directories {
             for path in yaml_files(directory)? {
                 match read(&path) {

@@ -176,7 +176,8 @@ async fn check_and_call<B, A, E, F>(
 where
     F: Future<Output = Result<Response<A>, E>>,
 {
-    let ((head, content), mut added) = (request.into_parts(), HeaderMap::new());
+    let (head, content) = request.into_parts();
+    let mut added = HeaderMap::new();
     let refusal = run.run_checks(&head.headers, &mut added).await;
 
     let mut response = match refusal {

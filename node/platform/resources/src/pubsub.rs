@@ -60,10 +60,8 @@ pub(super) fn parse_component(
     secrets: &SecretStores,
     uuid: &str,
 ) -> Result<PubsubComponent, IgnoreReason> {
-    let (name, secret_store) = (
-        document.metadata.name.clone(),
-        document.secret_store().map(str::to_owned),
-    );
+    let name = document.metadata.name.clone();
+    let secret_store = document.secret_store().map(str::to_owned);
     let mentioned: Vec<_> = SCOPE_SETTINGS
         .into_iter()
         .filter(|scope| mentions(&document.whole, scope))
@@ -143,11 +141,13 @@ pub(super) fn log_component(component: &PubsubComponent) {
             some.join(", ")
         ),
     };
-    if ignored.iter().all(|name| {
+
+    let only_connection_ignored = ignored.iter().all(|name| {
         CONNECTION_SETTINGS
             .iter()
             .any(|known| known.eq_ignore_ascii_case(name))
-    }) {
+    });
+    if only_connection_ignored {
         tracing::info!("{text}");
     } else {
         tracing::warn!("{text}");

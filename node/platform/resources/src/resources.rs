@@ -226,12 +226,13 @@ impl Resources {
         {
             pubsub::log_component(component);
         }
-        for store in self
+
+        let stores = self
             .stores
             .iter()
             .chain(&self.locks)
-            .chain(&self.configurations)
-        {
+            .chain(&self.configurations);
+        for store in stores {
             let key = ("Component".to_owned(), store.name.clone());
             let text = self.texts.get(&key);
             if text.is_some() && text != previous.and_then(|previous| previous.texts.get(&key)) {
@@ -329,19 +330,7 @@ impl Resources {
             names_pubsubs,
             secret_stores,
         } = found;
-        let (denied, documents): (Vec<_>, Vec<_>) = documents
-            .into_iter()
-            .partition(|(_, document)| resources.configuration.denies(document));
-        for (path, document) in denied {
-            let reason =
-                IgnoreReason::Unsupported("spec.components.deny names its type".to_owned());
-            complaints.push(IgnoredResource {
-                path,
-                kind: document.kind,
-                name: document.metadata.name,
-                reason,
-            });
-        }
+        let documents = resources.remove_denied(documents, &mut complaints);
 
         if !names_stores {
             resources
@@ -366,42 +355,10 @@ impl Resources {
         };
         let components: BTreeMap<ResourceKey, String> =
             documents.iter().filter_map(component).collect();
-        let (stores, others): (Vec<_>, Vec<_>) = documents
-            .into_iter()
-            .partition(|(_, candidate)| secrets::is_store(candidate));
-        let mut complain = |result: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
-            complaints.extend(result.err().map(|reason| IgnoredResource {
-                path,
-                kind,
-                name,
-                reason,
-            }));
-        };
-        let mut secrets = SecretStores::default();
-        let former_secrets = previous.map(|previous| &previous.secrets);
-        for (path, document) in stores {
-            let key = document.key();
-            complain(
-                secrets.add(document, reader, read, former_secrets),
-                path,
-                key,
-            );
-        }
-        let denies_builtin = secret_stores.contains(secrets::BUILTIN)
-            || resources
-                .configuration
-                .denies_type(secrets::KUBERNETES, "v1");
-        let broken_builtin = secrets.add_builtin(denies_builtin, reader, read, former_secrets);
-        let mut policies = Vec::new();
-        for (path, document) in others {
-            let key = document.key();
-            complain(
-                resources.add_document(document, reader, &secrets, &mut policies, previous),
-                path,
-                key,
-            );
-        }
-        complaints.extend(broken_builtin);
+        let (secrets, failures) =
+            resources.add_documents(documents, &secret_stores, reader, read, previous);
+        complaints.extend(failures);
+
         resources.warnings = resources
             .configuration
             .secrets
@@ -420,10 +377,102 @@ impl Resources {
 
         resources.secrets = secrets;
         resources.build_pipelines(reader, &complaints)?;
+        resources.record_complaints(&complaints, &components);
+        Ok((resources, complaints))
+    }
+
+    /// Returns the documents that `spec.components.deny` allows, and adds the others to
+    /// `complaints`.
+    fn remove_denied(
+        &self,
+        documents: Vec<(PathBuf, ResourceDocument)>,
+        complaints: &mut Vec<IgnoredResource>,
+    ) -> Vec<(PathBuf, ResourceDocument)> {
+        let (denied, documents): (Vec<_>, Vec<_>) = documents
+            .into_iter()
+            .partition(|(_, document)| self.configuration.denies(document));
+
+        for (path, document) in denied {
+            let reason =
+                IgnoreReason::Unsupported("spec.components.deny names its type".to_owned());
+            complaints.push(IgnoredResource {
+                path,
+                kind: document.kind,
+                name: document.metadata.name,
+                reason,
+            });
+        }
+        documents
+    }
+
+    /// Adds the resources in `documents`. Returns the secret stores, and the resources that failed.
+    fn add_documents(
+        &mut self,
+        documents: Vec<(PathBuf, ResourceDocument)>,
+        secret_stores: &BTreeSet<String>,
+        reader: ResourceReader<'_>,
+        read: secrets::ReadFile<'_>,
+        previous: Option<&Self>,
+    ) -> (SecretStores, Vec<IgnoredResource>) {
+        let (stores, others): (Vec<_>, Vec<_>) = documents
+            .into_iter()
+            .partition(|(_, candidate)| secrets::is_store(candidate));
+        let mut complaints: Vec<IgnoredResource> = Vec::new();
+        let mut complain = |result: Result<(), IgnoreReason>, path, (kind, name): ResourceKey| {
+            complaints.extend(result.err().map(|reason| IgnoredResource {
+                path,
+                kind,
+                name,
+                reason,
+            }));
+        };
+
+        // Secret stores come first, because the other resources may refer to their secrets.
+        let mut secrets = SecretStores::default();
+        let former_secrets = previous.map(|previous| &previous.secrets);
+        for (path, document) in stores {
+            let key = document.key();
+            complain(
+                secrets.add(document, reader, read, former_secrets),
+                path,
+                key,
+            );
+        }
+        let denies_builtin = secret_stores.contains(secrets::BUILTIN)
+            || self.configuration.denies_type(secrets::KUBERNETES, "v1");
+        let broken_builtin = secrets.add_builtin(denies_builtin, reader, read, former_secrets);
+
+        let mut policies = Vec::new();
+        for (path, document) in others {
+            let key = document.key();
+            complain(
+                self.add_document(document, reader, &secrets, &mut policies, previous),
+                path,
+                key,
+            );
+        }
+        complaints.extend(broken_builtin);
+
+        if !policies.is_empty() {
+            self.executors = Some(Arc::new(PolicyExecutors::new(
+                ResiliencyPolicies::from_resources(&policies),
+            )));
+        }
+        (secrets, complaints)
+    }
+
+    /// Records which resources have errors or are unused. `components` has the type of each
+    /// Component.
+    fn record_complaints(
+        &mut self,
+        complaints: &[IgnoredResource],
+        components: &BTreeMap<ResourceKey, String>,
+    ) {
         let faults = complaints
             .iter()
             .filter_map(|complaint| Some((complaint.path.clone(), complaint.fault()?.clone())));
-        resources.faults = faults.collect();
+        self.faults = faults.collect();
+
         for IgnoredResource { kind, name, .. } in complaints
             .iter()
             .filter(|complaint| complaint.fault().is_some())
@@ -431,23 +480,17 @@ impl Resources {
             let component = components
                 .get(&(kind.clone(), name.clone()))
                 .unwrap_or(kind);
-            *resources
+            *self
                 .faulty
                 .entry((component.clone(), name.clone()))
                 .or_default() += 1;
         }
-        for complaint in &complaints {
+
+        for complaint in complaints {
             let spec_type = components.get(&(complaint.kind.clone(), complaint.name.clone()));
-            resources
-                .unused
+            self.unused
                 .extend(UnusedResource::from_ignored(complaint, spec_type));
         }
-        if !policies.is_empty() {
-            resources.executors = Some(Arc::new(PolicyExecutors::new(
-                ResiliencyPolicies::from_resources(&policies),
-            )));
-        }
-        Ok((resources, complaints))
     }
 
     fn add_document(
@@ -569,6 +612,17 @@ impl Resources {
                 "components of type {kind} are not supported"
             )));
         }
+        self.add_state_store(document, reader, secrets, previous)
+    }
+
+    /// Adds a state store. If it cannot be read, keeps its previous version and returns the error.
+    fn add_state_store(
+        &mut self,
+        document: ResourceDocument,
+        reader: ResourceReader<'_>,
+        secrets: &SecretStores,
+        previous: Option<&Self>,
+    ) -> Result<(), IgnoreReason> {
         let key = document.key();
         let store = match StateComponent::from_document(document, reader, secrets) {
             Ok(store) => Arc::new(store),
@@ -588,7 +642,8 @@ impl Resources {
             .iter()
             .find(|other| other.is_actor_store && store.is_actor_store);
         if let Some(first) = actor_store {
-            let (first, second) = (&first.name, &store.name);
+            let first = &first.name;
+            let second = &store.name;
             let reason = format!(
                 "{first} is already the actor state store, {second} cannot be a second one"
             );
@@ -638,11 +693,10 @@ impl Resources {
             }
 
             for reason in reasons {
-                let (path, kind, name) = (path.to_owned(), kind.clone(), name.clone());
                 found.complaints.push(IgnoredResource {
-                    path,
-                    kind,
-                    name,
+                    path: path.to_owned(),
+                    kind: kind.clone(),
+                    name: name.clone(),
                     reason,
                 });
             }
@@ -693,11 +747,10 @@ impl FoundDocuments {
                     self.names_stores |= store::is_mentioned_in(text);
                     self.names_pubsubs |= pubsub::is_mentioned_in(text);
                     let reason = IgnoreReason::Broken(format!("it is not valid: {reason}"));
-                    let (path, kind, name) = (path.to_owned(), String::new(), String::new());
                     self.complaints.push(IgnoredResource {
-                        path,
-                        kind,
-                        name,
+                        path: path.to_owned(),
+                        kind: String::new(),
+                        name: String::new(),
                         reason,
                     });
                 }

@@ -142,25 +142,29 @@ impl SecretRules {
     /// denied.
     pub(super) fn find_ineffective_rule(&self) -> Option<String> {
         let mut stores = BTreeSet::new();
-        self.scopes.iter().find_map(
-            |SecretScope {
-                 store_name,
-                 default_access,
-                 ..
-             }| {
-                if store_name.trim().is_empty() {
-                    return Some("a scope has no storeName".to_owned());
-                }
-                if !stores.insert(store_name) {
-                    return Some(format!("the store {store_name:?} has two scopes"));
-                }
-                let is_known = ["", "allow", "deny"]
-                    .iter()
-                    .any(|known| default_access.eq_ignore_ascii_case(known));
-                (!is_known)
-                    .then(|| format!("defaultAccess {default_access:?} is neither allow nor deny"))
-            },
-        )
+        for scope in &self.scopes {
+            let SecretScope {
+                store_name,
+                default_access,
+                ..
+            } = scope;
+            if store_name.trim().is_empty() {
+                return Some("a scope has no storeName".to_owned());
+            }
+            if !stores.insert(store_name) {
+                return Some(format!("the store {store_name:?} has two scopes"));
+            }
+
+            let is_known = ["", "allow", "deny"]
+                .iter()
+                .any(|known| default_access.eq_ignore_ascii_case(known));
+            if !is_known {
+                return Some(format!(
+                    "defaultAccess {default_access:?} is neither allow nor deny"
+                ));
+            }
+        }
+        None
     }
 
     /// Returns warnings about scopes of stores that are not `defined`. Several apps may share one
@@ -182,10 +186,10 @@ impl SecretRules {
             let text = format!(
                 "spec.secrets: a scope names the store {name:?}, which no resource defines"
             );
-            match usable
+            let similar = usable
                 .names()
-                .find(|(store, _)| !self.has_scope(store) && resembles(name, store))
-            {
+                .find(|(store, _)| !self.has_scope(store) && resembles(name, store));
+            match similar {
                 Some((store, _)) => Err(format!("{text}; the store {store:?} would have no scope")),
                 None => Ok(text),
             }
@@ -209,12 +213,11 @@ impl SecretRules {
         };
 
         let is_listed_in = |names: &[String]| names.iter().any(|listed| listed == name);
-        match scope.allowed_secrets.is_empty() {
-            false => is_listed_in(&scope.allowed_secrets),
-            true => {
-                !is_listed_in(&scope.denied_secrets)
-                    && !scope.default_access.eq_ignore_ascii_case("deny")
-            }
+        if scope.allowed_secrets.is_empty() {
+            !is_listed_in(&scope.denied_secrets)
+                && !scope.default_access.eq_ignore_ascii_case("deny")
+        } else {
+            is_listed_in(&scope.allowed_secrets)
         }
     }
 }
@@ -286,11 +289,12 @@ impl SecretStores {
 
         let config = reader.secrets;
         self.hides_builtin = is_denied || config.hides_builtin_store;
-        let store = match config
+
+        let pod_access = config
             .kubernetes
             .clone()
-            .filter(|_| config.is_kubernetes_mode)
-        {
+            .filter(|_| config.is_kubernetes_mode);
+        let store = match pod_access {
             Some(access) => {
                 let previous = previous.and_then(|previous| previous.kubernetes_store(BUILTIN));
                 let namespace = reader.namespace.map(str::to_owned);
@@ -565,7 +569,8 @@ impl SecretStores {
         reference: &SecretKeyRef,
         env: EnvVars,
     ) -> Result<String, String> {
-        let (name, key) = (&reference.name, reference.key());
+        let name = &reference.name;
+        let key = reference.key();
         let store = store.or(self.stores.contains_key(BUILTIN).then_some(BUILTIN));
         let store = store.ok_or_else(|| {
             self.with_hint(

@@ -182,61 +182,15 @@ impl StateComponent {
             .into());
         }
 
-        let names_broker = |value: &ResourceValue| match value.text(reader.env) {
-            Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),
-            // A secret has the name.
-            Err(_) => true,
-        };
-        let has_outbox = spec
-            .settings()
-            .any(|item| resembles(&item.name, OUTBOX) && names_broker(&item.value));
-        let plain = |name: &str| {
-            let text = spec.setting(name, reader.env).ok().flatten()?;
-            Some(text.trim().to_owned()).filter(|text| !text.is_empty())
-        };
-        let outbox = match (plain(OUTBOX), plain(OUTBOX_TOPIC)) {
-            (Some(pubsub), Some(topic)) => Some(StateOutbox::Topic { pubsub, topic }),
-            (Some(_) | None, _) => has_outbox.then_some(StateOutbox::Incomplete),
-        };
-        let time_to_live = spec
-            .setting(TIME_TO_LIVE, reader.env)?
-            .filter(|ttl| !ttl.trim().is_empty());
-        let time_to_live = time_to_live
-            .map(|ttl| ttl.trim().parse::<i64>())
-            .transpose();
-        let time_to_live =
-            time_to_live.map_err(|_| format!("{TIME_TO_LIVE} is no whole number"))?;
-        let time_to_live = time_to_live
-            .and_then(|ttl| u32::try_from(ttl).ok())
-            .filter(|ttl| *ttl > 0);
-        let mut known = vec![
-            KEY_PREFIX,
-            PARTITION_BY,
-            ACTOR_STATE_STORE,
-            TIME_TO_LIVE,
-            encryption::PRIMARY,
-            encryption::SECONDARY,
-        ];
-        if outbox.is_some() {
-            known.extend(
-                [OUTBOX, OUTBOX_TOPIC]
-                    .into_iter()
-                    .chain(OUTBOX_CARRIER_SETTINGS),
-            );
-        }
-        let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
-        let ignored = spec
-            .settings()
-            .map(|item| item.name.clone())
-            .filter(|name| !is_known(name))
-            .collect();
+        let outbox = parse_outbox(&spec, reader);
+        let time_to_live = parse_time_to_live(&spec, reader)?;
+        let ignored = ignored_settings(&spec, outbox.is_some());
         let server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
-        let (kind, version) = (spec.kind, spec.version);
 
         Ok(Self {
             name,
-            kind,
-            version,
+            kind: spec.kind,
+            version: spec.version,
             server,
             prefix,
             partition_by,
@@ -305,6 +259,69 @@ impl StateComponent {
     }
 }
 
+/// Reads the outbox settings. Returns `None` if the store is not meant to have an outbox.
+fn parse_outbox(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Option<StateOutbox> {
+    let names_broker = |value: &ResourceValue| match value.text(reader.env) {
+        Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),
+        // A secret has the name.
+        Err(_) => true,
+    };
+    let has_outbox = spec
+        .settings()
+        .any(|item| resembles(&item.name, OUTBOX) && names_broker(&item.value));
+
+    let plain = |name: &str| {
+        let text = spec.setting(name, reader.env).ok().flatten()?;
+        Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+    };
+    match (plain(OUTBOX), plain(OUTBOX_TOPIC)) {
+        (Some(pubsub), Some(topic)) => Some(StateOutbox::Topic { pubsub, topic }),
+        (Some(_) | None, _) => has_outbox.then_some(StateOutbox::Incomplete),
+    }
+}
+
+/// Reads `ttlInSeconds`. A number that is not positive, or is too large, means no expiry.
+fn parse_time_to_live(
+    spec: &ComponentSpec,
+    reader: ResourceReader<'_>,
+) -> Result<Option<u32>, String> {
+    let setting = spec.setting(TIME_TO_LIVE, reader.env)?;
+    let Some(text) = setting.filter(|text| !text.trim().is_empty()) else {
+        return Ok(None);
+    };
+
+    let seconds: i64 = text
+        .trim()
+        .parse()
+        .map_err(|_| format!("{TIME_TO_LIVE} is no whole number"))?;
+    Ok(u32::try_from(seconds).ok().filter(|seconds| *seconds > 0))
+}
+
+/// Returns the names of the settings that have no effect.
+fn ignored_settings(spec: &ComponentSpec, has_outbox: bool) -> Vec<String> {
+    let mut known = vec![
+        KEY_PREFIX,
+        PARTITION_BY,
+        ACTOR_STATE_STORE,
+        TIME_TO_LIVE,
+        encryption::PRIMARY,
+        encryption::SECONDARY,
+    ];
+    if has_outbox {
+        known.extend(
+            [OUTBOX, OUTBOX_TOPIC]
+                .into_iter()
+                .chain(OUTBOX_CARRIER_SETTINGS),
+        );
+    }
+
+    let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
+    spec.settings()
+        .map(|item| item.name.clone())
+        .filter(|name| !is_known(name))
+        .collect()
+}
+
 /// Reads `partitionBy`. A misspelling is an error, because the setting cannot be changed once the
 /// store has values.
 fn parse_partition_by(
@@ -327,13 +344,9 @@ fn parse_partition_by(
     {
         return Err(format!("{name} is no setting: write {PARTITION_BY}").into());
     }
-    match spec
-        .setting(PARTITION_BY, reader.env)?
-        .unwrap_or_default()
-        .trim()
-        .to_ascii_lowercase()
-        .as_str()
-    {
+
+    let value = spec.setting(PARTITION_BY, reader.env)?.unwrap_or_default();
+    match value.trim().to_ascii_lowercase().as_str() {
         "" | "prefix" => Ok(PartitionBy::Prefix),
         "key" if spec.kind.starts_with(TYPE_PREFIX) => Ok(PartitionBy::Key),
         "key" => Err(format!("{PARTITION_BY}: key is only for state stores").into()),

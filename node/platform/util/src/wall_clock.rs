@@ -49,7 +49,8 @@ impl ClockJumpDetector {
             && now.saturating_since(*self.jumped_at.get_or_insert(now)) < JUMP_QUARANTINE;
 
         if !is_doubtful {
-            (self.offset, self.jumped_at) = (Some(offset), None);
+            self.offset = Some(offset);
+            self.jumped_at = None;
         }
         !is_doubtful
     }

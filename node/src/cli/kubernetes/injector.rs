@@ -119,11 +119,8 @@ impl RequestHandler for InjectorWebhook {
             ("GET", "/healthz") => error::no_content(),
             ("POST", "/inject") => {
                 let (body, _until_response) = Body::received(body, head.version, MAX_REVIEW_BYTES);
-                match body
-                    .collect(MAX_REVIEW_BYTES)
-                    .await
-                    .map(|bytes| parse_json::<AdmissionReview>(&bytes))
-                {
+                let bytes = body.collect(MAX_REVIEW_BYTES).await;
+                match bytes.map(|bytes| parse_json::<AdmissionReview>(&bytes)) {
                     Ok(Ok(review)) => error::json(review_pod(review.request, &self.0).to_string()),
                     Ok(Err(reason)) => error::text(
                         StatusCode::BAD_REQUEST,
@@ -167,7 +164,12 @@ fn review_pod(request: PodCreation, settings: &SidecarSettings) -> Value {
         }
         Ok(PodChange { patch, warnings }) => {
             let patch = BASE64_STANDARD.encode(Value::Array(patch).to_string());
-            json!({ "allowed": true, "warnings": warnings, "patchType": "JSONPatch", "patch": patch })
+            json!({
+                "allowed": true,
+                "warnings": warnings,
+                "patchType": "JSONPatch",
+                "patch": patch
+            })
         }
         Err(reason) => json!({ "allowed": false, "status": { "code": 400, "message": reason } }),
     };

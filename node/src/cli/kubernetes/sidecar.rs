@@ -138,14 +138,7 @@ pub fn inject(
     if annotations.switch("dapr.io/enabled") != Some(true) {
         return annotations.finish().map(|_| PodChange::default());
     }
-    let PodSpec {
-        containers,
-        init_containers,
-        ..
-    } = &pod.spec;
-    if containers.iter().any(|app| app.name == CONTAINER)
-        || has_named(init_containers, &json!(CONTAINER))
-    {
+    if has_sidecar(&pod.spec) {
         let warning =
             format!("the pod already has a container {CONTAINER}, so Callboard adds none");
         return Ok(PodChange {
@@ -195,21 +188,9 @@ pub fn inject(
         .metrics
         .is_some()
         .then(|| port_for("metrics-port"));
-    let peer = port_for("dapr-internal-grpc-port");
-    let mut ports = vec![
-        json!({ "name": "dapr-internal", "containerPort": peer }),
-        json!({ "name": "dapr-gossip", "containerPort": peer, "protocol": "UDP" }),
-    ];
-    ports.extend(metrics_port.map(|port| json!({ "name": "dapr-metrics", "containerPort": port })));
+    let ports = container_ports(port_for("dapr-internal-grpc-port"), metrics_port);
     let health_port = port_for("dapr-public-port");
-    let mut security = settings.security_context.clone();
-    if let Some(kind) = annotations.text("dapr.io/sidecar-seccomp-profile-type") {
-        security.insert("seccompProfile".to_owned(), json!({ "type": kind }));
-    }
-    // Only the owner of a socket may connect to it.
-    if let Some(user) = app_user(&pod.spec).filter(|_| flags.contains_key("unix-domain-socket")) {
-        security.insert("runAsUser".to_owned(), json!(user));
-    }
+    let security = security_context(&pod.spec, &mut annotations, &flags, settings);
     let lifecycle = annotations
         .number("callboard/drain-seconds")
         .map(|seconds| add_drain_hooks(&mut pod.spec.containers, seconds, &launch.config.app_id));
@@ -253,6 +234,41 @@ pub fn inject(
         warnings,
         patch: patch(&pod),
     })
+}
+
+/// Whether the pod already has a container with the sidecar's name.
+fn has_sidecar(pod: &PodSpec) -> bool {
+    pod.containers.iter().any(|app| app.name == CONTAINER)
+        || has_named(&pod.init_containers, &json!(CONTAINER))
+}
+
+/// Builds the `ports` of the sidecar container.
+fn container_ports(peer: u16, metrics_port: Option<u16>) -> Vec<Value> {
+    let mut ports = vec![
+        json!({ "name": "dapr-internal", "containerPort": peer }),
+        json!({ "name": "dapr-gossip", "containerPort": peer, "protocol": "UDP" }),
+    ];
+    ports.extend(metrics_port.map(|port| json!({ "name": "dapr-metrics", "containerPort": port })));
+    ports
+}
+
+/// Builds the `securityContext` of the sidecar container.
+fn security_context(
+    pod: &PodSpec,
+    annotations: &mut PodAnnotations,
+    flags: &BTreeMap<&str, String>,
+    settings: &SidecarSettings,
+) -> Map<String, Value> {
+    let mut security = settings.security_context.clone();
+    if let Some(kind) = annotations.text("dapr.io/sidecar-seccomp-profile-type") {
+        security.insert("seccompProfile".to_owned(), json!({ "type": kind }));
+    }
+
+    // Only the owner of a socket may connect to it.
+    if let Some(user) = app_user(pod).filter(|_| flags.contains_key("unix-domain-socket")) {
+        security.insert("runAsUser".to_owned(), json!(user));
+    }
+    security
 }
 
 /// Returns the user of the first container, or `None` if only its image defines it. Also returns
@@ -467,23 +483,7 @@ fn add_variables(
     settings: &SidecarSettings,
     nonce: &str,
 ) -> Vec<Value> {
-    let field = |name: &str, path: &str| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
-    let mut env = vec![
-        field("POD_NAME", "metadata.name"),
-        field("POD_IP", "status.podIP"),
-        field("NAMESPACE", "metadata.namespace"),
-        json!({ "name": "TMPDIR", "value": DATA_PATH }),
-        secret_variable("CALLBOARD_JOIN_TOKEN", &settings.secret, "join-token"),
-    ];
-    for variable in annotations.variables() {
-        match has_named(&env, &variable["name"]) {
-            true => annotations.errors.add(
-                variable["name"].to_string(),
-                "the node already has this variable",
-            ),
-            false => env.push(variable),
-        }
-    }
+    let mut env = node_variables(annotations, settings);
 
     let flag_variables = [
         ("APP_ID", "app-id"),
@@ -540,6 +540,34 @@ fn add_variables(
             .into_iter()
             .chain(std::mem::take(&mut app.env))
             .collect();
+    }
+    env
+}
+
+/// Returns the node's fixed variables, followed by those from the annotations.
+fn node_variables(annotations: &mut PodAnnotations, settings: &SidecarSettings) -> Vec<Value> {
+    let field = |name: &str, path: &str| {
+        json!({
+            "name": name,
+            "valueFrom": { "fieldRef": { "fieldPath": path } }
+        })
+    };
+    let mut env = vec![
+        field("POD_NAME", "metadata.name"),
+        field("POD_IP", "status.podIP"),
+        field("NAMESPACE", "metadata.namespace"),
+        json!({ "name": "TMPDIR", "value": DATA_PATH }),
+        secret_variable("CALLBOARD_JOIN_TOKEN", &settings.secret, "join-token"),
+    ];
+
+    for variable in annotations.variables() {
+        match has_named(&env, &variable["name"]) {
+            true => annotations.errors.add(
+                variable["name"].to_string(),
+                "the node already has this variable",
+            ),
+            false => env.push(variable),
+        }
     }
     env
 }

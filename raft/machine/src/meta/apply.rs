@@ -168,9 +168,9 @@ impl MetaState {
         }
 
         let mut changed = vec![MetaKey::Node(node)];
-        if record.operator_secret.map(|new| new.version)
-            > self.operator_secret.map(|stored| stored.version)
-        {
+        let proposed_version = record.operator_secret.map(|secret| secret.version);
+        let stored_version = self.operator_secret.map(|secret| secret.version);
+        if proposed_version > stored_version {
             self.operator_secret = record.operator_secret;
             changed.push(MetaKey::Cluster);
         }
@@ -491,11 +491,8 @@ impl MetaState {
         let mut next = self.next_replica;
         let mut seen = BTreeSet::new();
         for placed in new_replicas {
-            if self
-                .nodes
-                .get(&placed.node)
-                .is_none_or(|record| record.role != StoredRole::Storage)
-            {
+            let record = self.nodes.get(&placed.node);
+            if record.is_none_or(|record| record.role != StoredRole::Storage) {
                 return Err(MetaRejection::NotStorage(placed.node));
             }
 

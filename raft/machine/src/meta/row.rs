@@ -144,12 +144,11 @@ impl MetaState {
         match key {
             MetaKey::Cluster => {
                 let (cluster, settings) = self.cluster.zip(self.settings.clone())?;
-                let (next_replica, generation) = (self.next_replica, self.recovery_generation);
                 Some(MetaRow::Cluster {
                     cluster,
                     settings,
-                    next_replica,
-                    generation,
+                    next_replica: self.next_replica,
+                    generation: self.recovery_generation,
                     operator_secret: self.operator_secret,
                 })
             }

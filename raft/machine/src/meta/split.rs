@@ -22,12 +22,12 @@ impl MetaState {
     /// The partitions that have a row. The child of a running split may serve before it has one.
     pub fn partition_map(&self) -> PartitionMap {
         let last = self.partitions.range(..PartitionId::REGISTRY).next_back();
-        let first = PartitionMap::new(
-            self.settings
-                .as_ref()
-                .map_or(1, |settings| settings.partitions),
-        );
-        first.with_count(last.map_or(0, |(partition, _)| partition.0 + 1))
+        let initial_count = self
+            .settings
+            .as_ref()
+            .map_or(1, |settings| settings.partitions);
+        let count = last.map_or(0, |(partition, _)| partition.0 + 1);
+        PartitionMap::new(initial_count).with_count(count)
     }
 
     /// How many partitions the cluster has when all wanted splits are done.
@@ -73,14 +73,16 @@ impl MetaState {
     }
 
     pub(super) fn set_partitions(&mut self, partitions: u32) -> AppliedRows {
-        let (map, target) = (self.partition_map(), self.target_partitions());
+        let map = self.partition_map();
+        let target = self.target_partitions();
         let settings = self
             .settings
             .as_mut()
             .ok_or(MetaRejection::NotBootstrapped)?;
 
         if map.doubled_to(partitions) != partitions {
-            let (first, most) = (settings.partitions, map.max_count());
+            let first = settings.partitions;
+            let most = map.max_count();
             let reason = format!(
                 "partitions only double, from {first} up to {most}, so there cannot be {partitions}"
             );
@@ -106,7 +108,9 @@ impl MetaState {
             });
         }
 
-        (row.version, row.settled, row.is_splitting) = (version, version, true);
+        row.version = version;
+        row.settled = version;
+        row.is_splitting = true;
         Ok(vec![MetaKey::Partition(partition)])
     }
 

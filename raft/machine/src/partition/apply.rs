@@ -96,9 +96,10 @@ fn apply_command<T: PartitionRows>(
             }
             Ok(ApplyOutcome::without_effects(PartitionResponse::Done))
         }
-        PartitionCommand::Noop { epoch } => Ok(ApplyOutcome::without_effects(
-            fenced(tables, *epoch)?.unwrap_or(PartitionResponse::Done),
-        )),
+        PartitionCommand::Noop { epoch } => {
+            let response = fenced(tables, *epoch)?.unwrap_or(PartitionResponse::Done);
+            Ok(ApplyOutcome::without_effects(response))
+        }
     }
 }
 
@@ -111,11 +112,12 @@ fn apply_batch<T: PartitionRows>(
     if let Some(refusal) = fenced(tables, batch.epoch)? {
         return Ok(ApplyOutcome::without_effects(refusal));
     }
-    if !batch
+
+    let is_admitted = batch
         .commands
         .iter()
-        .all(|command| tables.hold().admits(batch.run, &command.actor))
-    {
+        .all(|command| tables.hold().admits(batch.run, &command.actor));
+    if !is_admitted {
         return Ok(rejected_by_restore());
     }
 
@@ -294,7 +296,8 @@ fn deduplicate_write<T: PartitionRows>(
         return Ok(None);
     };
 
-    if (last.epoch, last.activation) != (command.epoch, activation) || number > last.number {
+    let is_same_session = last.epoch == command.epoch && last.activation == activation;
+    if !is_same_session || number > last.number {
         return Ok(None);
     }
     if number == last.number {

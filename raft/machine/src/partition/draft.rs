@@ -113,15 +113,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 key,
                 value,
                 expires_at,
-            } => {
-                let revision = self.index.saturating_add(self.tables.revision_offset());
-                let value = StateValue {
-                    value: value.clone(),
-                    expires_at: *expires_at,
-                    revision,
-                };
-                self.changes.state.insert(key.clone(), Some(value));
-            }
+            } => self.upsert(key, value, *expires_at),
             ActorOp::Delete { key } => {
                 self.changes.state.insert(key.clone(), None);
             }
@@ -153,11 +145,10 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 next,
                 skipped,
             } => {
-                let (reminder_version, number) = (*reminder_version, *occurrence);
                 let reported = ReportedOccurrence {
                     name,
-                    reminder_version,
-                    number,
+                    reminder_version: *reminder_version,
+                    number: *occurrence,
                     next: *next,
                     skipped: *skipped,
                 };
@@ -171,30 +162,17 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 skipped,
                 reason,
             } => {
-                let (reminder_version, number) = (*reminder_version, *occurrence);
                 let reported = ReportedOccurrence {
                     name,
-                    reminder_version,
-                    number,
+                    reminder_version: *reminder_version,
+                    number: *occurrence,
                     next: *next,
                     skipped: *skipped,
                 };
                 self.record_dropped(position, &reported, reason)?;
             }
             ActorOp::ReminderDiscarded { name, due, data } => {
-                let firing = DroppedFiring {
-                    actor: self.command.actor.clone(),
-                    name: name.clone(),
-                    reminder_version: self.index,
-                    occurrence: 1,
-                    due: *due,
-                    dropped_at: self.command.now,
-                    reason: "it was registered during a turn that has failed, or whose outcome \
-                             is not known"
-                        .to_owned(),
-                    data: data.clone(),
-                };
-                self.changes.dropped.push((position, firing));
+                self.record_discarded(position, name, *due, data.clone());
             }
             ActorOp::Intent { id, record } => self.changes.intents.push((*id, record.clone())),
             ActorOp::Key(op) => {
@@ -217,6 +195,33 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         }
 
         Ok(Ok(()))
+    }
+
+    fn upsert(&mut self, key: &str, value: &Bytes, expires_at: Option<Timestamp>) {
+        let revision = self.index.saturating_add(self.tables.revision_offset());
+        let value = StateValue {
+            value: value.clone(),
+            expires_at,
+            revision,
+        };
+        self.changes.state.insert(key.to_owned(), Some(value));
+    }
+
+    /// Records a discarded registration as a dropped first firing.
+    fn record_discarded(&mut self, position: u32, name: &str, due: Timestamp, data: Option<Bytes>) {
+        let firing = DroppedFiring {
+            actor: self.command.actor.clone(),
+            name: name.to_owned(),
+            reminder_version: self.index,
+            occurrence: 1,
+            due,
+            dropped_at: self.command.now,
+            reason: "it was registered during a turn that has failed, or whose outcome \
+                             is not known"
+                .to_owned(),
+            data,
+        };
+        self.changes.dropped.push((position, firing));
     }
 
     /// Returns the revision of the key's visible value. The clock is never below the stored one, so
@@ -242,7 +247,9 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         due: Timestamp,
         overwrite: bool,
     ) -> Result<Result<(), CommandRejection>, T::Error> {
-        let (reminder_version, registered) = (self.index, self.command.now);
+        let reminder_version = self.index;
+        let registered = self.command.now;
+
         let change = self.touch(position, name)?;
         if change.after.is_some() && !overwrite {
             return Ok(Err(CommandRejection::ReminderExists {
@@ -294,11 +301,10 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         else {
             return Ok(());
         };
-        let (due, occurrence, data) = (
-            reminder.due,
-            reminder.number(),
-            reminder.spec.data.clone().unwrap_or_default(),
-        );
+
+        let due = reminder.due;
+        let occurrence = reminder.number();
+        let data = reminder.spec.data.clone().unwrap_or_default();
         reminder.dropped = reminder.dropped.saturating_add(1);
         change.after = reported.advance(reminder);
 

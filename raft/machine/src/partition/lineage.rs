@@ -63,11 +63,11 @@ impl PartitionLineage {
         command: &SplitCommand,
         index: u64,
     ) -> (PartitionId, Self) {
-        let [_, child] = HashRange {
+        let parent_range = HashRange {
             partition: parent,
             modulus: command.modulus / 2,
-        }
-        .halves();
+        };
+        let [_, child] = parent_range.halves();
 
         let recovery_generation = command.recovery_generation;
         let mut lineage = Self {

@@ -204,7 +204,8 @@ pub(super) fn dropped(
     occurrence: u64,
     next: Option<i64>,
 ) -> ActorOp {
-    let (reason, next) = ("the app answered 500".to_owned(), next.map(Timestamp));
+    let reason = "the app answered 500".to_owned();
+    let next = next.map(Timestamp);
     ActorOp::ReminderDropped {
         name: name.to_owned(),
         reminder_version,

@@ -251,68 +251,83 @@ impl TopicDraft {
         }
 
         for (shard, writes) in self.shards {
-            let ShardWrites {
-                storage_key,
-                stored_head,
-                head,
-                cleared,
-                mut rows,
-                groups,
-                groups_changed,
-            } = writes;
-            let before = stored_head.unwrap_or_default();
-            debug_assert!(head.next >= before.next, "no position is given out twice");
-            debug_assert!(
-                head.first >= before.first,
-                "a deleted event does not come back"
-            );
-            debug_assert!(
-                head.first == before.first || head.first <= head.next,
-                "a deletion ends at the last event"
-            );
-            debug_assert!(
-                groups
-                    .values()
-                    .all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
-                "no group needs a retained event"
-            );
+            writes.write(tables, shard, revision, effects)?;
+        }
+        Ok(())
+    }
+}
 
-            let head_changed = head != before;
-            if head_changed || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
-                rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
-            }
-            if stored_head.is_none() && rows.contains_key(HEAD_KEY) {
-                // An interrupted restore may have left cursors without their head. They must not
-                // count.
-                rows.entry(JOINED_KEY.to_owned()).or_insert(None);
-            }
-            rows.extend(
-                groups
-                    .iter()
-                    .map(|(group, progress)| (progress_key(group), Some(progress.to_row()))),
-            );
+impl ShardWrites {
+    /// Writes the shard's staged rows, and adds an effect if its head or its groups have changed.
+    fn write<T: PartitionRows>(
+        self,
+        tables: &mut T,
+        shard: ShardKey,
+        revision: u64,
+        effects: &mut Vec<PartitionEffect>,
+    ) -> Result<(), T::Error> {
+        let ShardWrites {
+            storage_key,
+            stored_head,
+            head,
+            cleared,
+            mut rows,
+            groups,
+            groups_changed,
+        } = self;
 
-            for keys in cleared {
-                tables.delete_state_range(&storage_key, keys)?;
-            }
-            for (key, row) in rows {
-                match row {
-                    Some(value) => tables.put_state(
-                        &storage_key,
-                        &key,
-                        StateValue {
-                            value,
-                            expires_at: None,
-                            revision,
-                        },
-                    )?,
-                    None => tables.delete_state(&storage_key, &key)?,
-                }
-            }
+        let before = stored_head.unwrap_or_default();
+        debug_assert!(head.next >= before.next, "no position is given out twice");
+        debug_assert!(
+            head.first >= before.first,
+            "a deleted event does not come back"
+        );
+        debug_assert!(
+            head.first == before.first || head.first <= head.next,
+            "a deletion ends at the last event"
+        );
+        debug_assert!(
+            groups
+                .values()
+                .all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
+            "no group needs a retained event"
+        );
 
-            if head_changed || groups_changed {
-                effects.push(PartitionEffect::ShardChanged { shard, head });
+        let head_changed = head != before;
+        if head_changed || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
+            rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
+        }
+        if stored_head.is_none() && rows.contains_key(HEAD_KEY) {
+            // An interrupted restore may have left cursors without their head. They must not
+            // count.
+            rows.entry(JOINED_KEY.to_owned()).or_insert(None);
+        }
+        rows.extend(
+            groups
+                .iter()
+                .map(|(group, progress)| (progress_key(group), Some(progress.to_row()))),
+        );
+
+        for keys in cleared {
+            tables.delete_state_range(&storage_key, keys)?;
+        }
+        for (key, row) in rows {
+            match row {
+                Some(value) => tables.put_state(
+                    &storage_key,
+                    &key,
+                    StateValue {
+                        value,
+                        expires_at: None,
+                        revision,
+                    },
+                )?,
+                None => tables.delete_state(&storage_key, &key)?,
             }
+        }
+
+        if head_changed || groups_changed {
+            effects.push(PartitionEffect::ShardChanged { shard, head });
         }
         Ok(())
     }
@@ -453,7 +468,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     /// Gives the events their positions, and stores them in as few rows as [`EventBatch`] allows.
     fn append(&mut self, events: &[EventRecord], only_group: Option<&str>) {
-        let (first, mut batch) = (self.writes.head.next, Vec::new());
+        let first = self.writes.head.next;
+        let mut batch = Vec::new();
         let end = first.saturating_add(events.len() as u64);
         if events.len() > 1 && batch_end(first) < end {
             // An interrupted restore may have left rows at these positions, which a batch would not
@@ -463,10 +479,13 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
         for event in events {
             let head = &mut self.writes.head;
-            let (position, offset) = (head.next, head.next_offset);
+            let position = head.next;
+            let offset = head.next_offset;
             head.next = position.saturating_add(1);
             head.next_offset = offset.saturating_add(event_size(event));
-            let (event, only_group) = (event.clone(), only_group.map(str::to_owned));
+
+            let event = event.clone();
+            let only_group = only_group.map(str::to_owned);
             batch.push(StoredEvent {
                 position,
                 revision: self.revision,
@@ -522,7 +541,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     /// Searching", 1976).
     fn first_at_offset(&self, mut low: u64, offset: u64) -> Result<u64, T::Error> {
         let next = self.writes.head.next;
-        let (mut high, mut step) = (low, 1_u64);
+        let mut high = low;
+        let mut step = 1_u64;
         while high < next && self.offset_at(high)? < offset {
             low = high + 1;
             high = high.saturating_add(step).min(next);
@@ -601,7 +621,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     /// Deletes the events before `before` and updates the head. Rewrites a batch that spans the
     /// boundary.
     fn delete_events(&mut self, before: u64) -> Result<(), T::Error> {
-        let (first, before) = (self.writes.head.first, before.min(self.writes.head.next));
+        let first = self.writes.head.first;
+        let before = before.min(self.writes.head.next);
         if before <= first {
             return Ok(());
         }
@@ -854,9 +875,11 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let mut records = self
             .get::<Vec<GroupRecord>>(GROUPS_KEY)?
             .unwrap_or_default();
-        match records.binary_search_by(|record| {
+        let slot = records.binary_search_by(|record| {
             (record.topic.as_str(), record.group.as_str()).cmp(&(topic, group))
-        }) {
+        });
+
+        match slot {
             Ok(index) => {
                 let existing = &mut records[index];
                 existing.seen_at = existing.seen_at.max(self.now);
@@ -867,7 +890,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             }
             Err(_) if records.len() >= MAX_GROUPS => return Ok(Err(TopicRejection::TooManyGroups)),
             Err(index) => {
-                let (topic, group) = (topic.to_owned(), group.to_owned());
+                let topic = topic.to_owned();
+                let group = group.to_owned();
                 let order = records
                     .iter()
                     .map(|record| record.order)

@@ -73,10 +73,8 @@ pub struct ActorSeek<'a> {
 
 impl<'a> ActorSeek<'a> {
     pub fn new(view: Box<dyn StateView>, row_prefix: u64, query: &ActorQuery<'a>) -> Self {
-        let (state, reminders) = (
-            TableWalk::new(&STATE, row_prefix, query),
-            TableWalk::new(&REMINDERS, row_prefix, query),
-        );
+        let state = TableWalk::new(&STATE, row_prefix, query);
+        let reminders = TableWalk::new(&REMINDERS, row_prefix, query);
         let mut seek = Self {
             view,
             row_prefix,

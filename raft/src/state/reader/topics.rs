@@ -76,11 +76,9 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a row is corrupt.
     pub fn shard(&self, shard: &ShardKey) -> Result<ShardProgress, Error> {
-        let (row_prefix, view, storage_key) = (
-            self.state.row_prefix(),
-            self.checked_db()?.view()?,
-            shard.storage_key(),
-        );
+        let row_prefix = self.state.row_prefix();
+        let view = self.checked_db()?.view()?;
+        let storage_key = shard.storage_key();
         let key = |key: &str| keyspace::actor_state(row_prefix, &storage_key, key);
         let Some(head) = read::<ShardHead>(&*view, &key(HEAD_KEY))? else {
             return Ok(ShardProgress::default());
@@ -125,7 +123,9 @@ impl PartitionReader {
         let key = |position| {
             keyspace::actor_state(self.state.row_prefix(), &storage_key, &event_key(position))
         };
-        let (last, mut rows, mut bytes) = (key(end - 1), Vec::new(), 0);
+        let last = key(end - 1);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         self.checked_db()?.visit(
             StateTable::State,
             key(from)..keyspace::after(&key(batch_end(end - 1))),
@@ -141,9 +141,8 @@ impl PartitionReader {
         for stored in batches.into_iter().flat_map(|batch| batch.0) {
             // After a publish during a restore, two rows may have the same position. The first one
             // counts.
-            if (events.last().map_or(from, |last| last.position + 1)..end)
-                .contains(&stored.position)
-            {
+            let next_position = events.last().map_or(from, |last| last.position + 1);
+            if (next_position..end).contains(&stored.position) {
                 events.push(stored);
             }
         }
@@ -350,7 +349,8 @@ impl PartitionReader {
         key: &str,
         limit: usize,
     ) -> Result<Vec<(ShardKey, R)>, Error> {
-        let (row_prefix, view) = (self.state.row_prefix(), self.view()?);
+        let row_prefix = self.state.row_prefix();
+        let view = self.view()?;
         let mut range = keyspace::namespace_range(row_prefix, SHARDS_NAMESPACE);
         if let Some(after) = after {
             range.start = keyspace::actor_range(row_prefix, &after.storage_key()).end;

@@ -229,7 +229,9 @@ impl Network {
         if pipe.is_shut {
             return;
         }
-        (pipe.is_shut, pipe.unread) = (bytes.is_empty(), pipe.unread + bytes.len());
+
+        pipe.is_shut = bytes.is_empty();
+        pipe.unread += bytes.len();
         pipe.in_flight.push_back((due, bytes));
         if from == to {
             pipe.deliver();
@@ -273,7 +275,9 @@ impl Network {
             32_768 + (id % 28_000) as u16,
         );
         port.push((id, local));
-        let (hosts, owners) = ([from, to], [current(), port.owner]);
+
+        let hosts = [from, to];
+        let owners = [current(), port.owner];
         self.connections.insert(
             id,
             Connection {
@@ -293,17 +297,12 @@ impl Network {
         }
 
         let id = self.next_id();
-        Ok((
-            (
-                host,
-                if address.port() == 0 {
-                    61_000 + (id % 4_000) as u16
-                } else {
-                    address.port()
-                },
-            ),
-            id,
-        ))
+        let port = if address.port() == 0 {
+            61_000 + (id % 4_000) as u16
+        } else {
+            address.port()
+        };
+        Ok(((host, port), id))
     }
 }
 
@@ -415,14 +414,12 @@ impl SimulatedListener for SimListener {
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<(Box<dyn SimulatedStream>, SocketAddr)> {
         let next = Port::poll(state().ports.get_mut(&self.key), cx);
         next.map(|(id, client)| {
-            (
-                Box::new(SimStream {
-                    id,
-                    side: 1,
-                    local: self.local_addr(),
-                }) as Box<_>,
-                client,
-            )
+            let stream = SimStream {
+                id,
+                side: 1,
+                local: self.local_addr(),
+            };
+            (Box::new(stream) as Box<_>, client)
         })
     }
 }
@@ -458,7 +455,8 @@ impl SimulatedDatagrams for SimDatagrams {
     }
 
     fn send_to(&self, datagram: &[u8], to: SocketAddr) {
-        let (mut network, from) = (state(), self.key);
+        let mut network = state();
+        let from = self.key;
         let Some(host) = host_at(from.0, to) else {
             return;
         };
@@ -560,7 +558,8 @@ impl AsyncWrite for SimStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let (mut network, side) = (state(), self.side);
+        let mut network = state();
+        let side = self.side;
         let is_reset =
             |conn: &Connection| conn.is_closed[1 - side] && conn.pipes[1 - side].has_ended;
         let connection = network

@@ -23,13 +23,13 @@ pub struct Process<T> {
 
 impl<T> Process<T> {
     pub fn start(main: impl Future<Output = T> + 'static) -> Self {
-        let (idle, blocking) = (Arc::new(Notify::new()), Arc::new(BlockingGate::default()));
-        let (on_park, on_spawn, on_start, on_stop) = (
-            idle.clone(),
-            blocking.clone(),
-            blocking.clone(),
-            blocking.clone(),
-        );
+        let idle = Arc::new(Notify::new());
+        let blocking = Arc::new(BlockingGate::default());
+
+        let on_park = idle.clone();
+        let on_spawn = blocking.clone();
+        let on_start = blocking.clone();
+        let on_stop = blocking.clone();
         let runtime = Builder::new_current_thread()
             .enable_time()
             .on_thread_park(move || on_park.notify_waiters())

@@ -41,7 +41,8 @@ struct TransferRecords {
 
 impl TransferLoad {
     pub fn start(endpoints: &[SocketAddr]) -> Self {
-        let (records, mut workers) = (Arc::<Mutex<TransferRecords>>::default(), JoinSet::new());
+        let records = Arc::<Mutex<TransferRecords>>::default();
+        let mut workers = JoinSet::new();
         for worker in 0..WORKERS {
             workers.spawn(run_worker(
                 endpoints[worker % endpoints.len()],
@@ -83,13 +84,12 @@ impl TransferLoad {
         let mut records = self.records.lock();
         let mut latencies = std::mem::take(&mut records.latencies);
         latencies.sort();
-        (
-            latencies
-                .get(latencies.len() * 99 / 100)
-                .copied()
-                .unwrap_or_default(),
-            std::mem::take(&mut records.failed),
-        )
+
+        let p99 = latencies
+            .get(latencies.len() * 99 / 100)
+            .copied()
+            .unwrap_or_default();
+        (p99, std::mem::take(&mut records.failed))
     }
 
     /// Returns when the oldest lost round was acknowledged, given each worker's restored round

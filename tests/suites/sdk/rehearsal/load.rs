@@ -174,7 +174,11 @@ impl Customers {
         busy(initial_delay).await;
         while self.is_running() {
             let number = self.orders.fetch_add(1, Ordering::Relaxed);
-            let order = json!({ "account": (number % ACCOUNTS).to_string(), "amount": number + 1, "seconds": duration.as_secs() });
+            let order = json!({
+                "account": (number % ACCOUNTS).to_string(),
+                "amount": number + 1,
+                "seconds": duration.as_secs()
+            });
             let path = format!("/v1.0/actors/Order/{number}/method/place");
             self.send(&path, self.request(number, "POST", &path).json(&order))
                 .await;

@@ -60,7 +60,13 @@ pub async fn subscribing_app() -> App {
         .map(|(topic, rule, _)| (topic, rule))
         .into_iter()
         .chain(expensive_rules.map(|rule| ("refused", rule)));
-    let entry = |(topic, rule)| json!({"pubsubname": "pubsub", "topic": topic, "routes": {"rules": [{"match": rule, "path": "/"}]}});
+    let entry = |(topic, rule)| {
+        json!({
+            "pubsubname": "pubsub",
+            "topic": topic,
+            "routes": {"rules": [{"match": rule, "path": "/"}]}
+        })
+    };
 
     let app = App::hosting(&["Cart"]).await;
     app.respond_with(
@@ -177,8 +183,14 @@ fn shared_references(title: &str) -> String {
     let paths: Value = (0..60)
         .map(|index| (format!("/{index}"), json!({"$ref": "#/shared"})))
         .collect();
-    json!({"swagger": "2.0", "title": title, "circle": {"$ref": "#/circle"}, "shared": shared, "paths": paths})
-        .to_string()
+    json!({
+        "swagger": "2.0",
+        "title": title,
+        "circle": {"$ref": "#/circle"},
+        "shared": shared,
+        "paths": paths
+    })
+    .to_string()
 }
 
 /// Sends all rows to the node of [`subscribing_app`].

@@ -321,7 +321,8 @@ impl<'a> WaitGraph<'a> {
         waiting.sort_by_key(|index| calls[*index].id);
 
         let mut is_added: Vec<bool> = calls.iter().map(|call| !call.waits).collect();
-        let (mut cycles, mut steps) = (Vec::new(), MAX_SEARCH_STEPS);
+        let mut cycles = Vec::new();
+        let mut steps = MAX_SEARCH_STEPS;
 
         for victim in waiting {
             match self.shortest_cycle(victim, &is_added, &mut steps) {

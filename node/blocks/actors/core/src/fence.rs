@@ -846,9 +846,10 @@ impl ActivationFence {
     fn remove_turn(&mut self, actor: &ActorKey, pass: TurnPass) -> Option<usize> {
         let slot = self.instances.find(actor)?;
         let turns = &mut self.instances[slot].in_flight;
-        let turn = turns.iter().position(|turn| turn.serial == pass.serial)?;
+        let index = turns.iter().position(|turn| turn.serial == pass.serial)?;
 
-        self.running -= usize::from(!turns.remove(turn).is_cut_off);
+        let was_cut_off = turns.remove(index).is_cut_off;
+        self.running -= usize::from(!was_cut_off);
         if turns.is_empty() {
             // An idle instance needs no memory for turns.
             *turns = Vec::new();

@@ -283,13 +283,8 @@ impl HandlerTable {
         // still publish.
         let is_void =
             handler.is_gated || matches!(state, HandlerState::Orphan(_) | HandlerState::CutOff);
-        self.by_mark.extend(
-            handler
-                .context
-                .turn
-                .filter(|_| is_void)
-                .map(|mark| (mark, None)),
-        );
+        let void_mark = handler.context.turn.filter(|_| is_void);
+        self.by_mark.extend(void_mark.map(|mark| (mark, None)));
 
         self.changed.push(slot);
         if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
@@ -311,15 +306,12 @@ impl HandlerTable {
             .filter(|slot| !may_run(&self.handlers[*slot]))
             .collect();
         for slot in expired {
-            let is_of_app = matches!(self.handlers[slot].state, HandlerState::Disconnected(_));
-            self.set_state(
-                slot,
-                if is_of_app {
-                    HandlerState::Failed
-                } else {
-                    HandlerState::CutOff
-                },
-            );
+            let state = if matches!(self.handlers[slot].state, HandlerState::Disconnected(_)) {
+                HandlerState::Failed
+            } else {
+                HandlerState::CutOff
+            };
+            self.set_state(slot, state);
         }
 
         let handlers = self.orphans.iter().map(|slot| &self.handlers[*slot]);

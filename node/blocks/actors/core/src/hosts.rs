@@ -72,10 +72,10 @@ impl HostArrivals {
         let has_stable_host = before
             .iter()
             .any(|(node, from)| stays(node) && *from <= now);
-        if before
+        let has_lost_host = before
             .iter()
-            .any(|(node, from)| !stays(node) && *from <= now)
-        {
+            .any(|(node, from)| !stays(node) && *from <= now);
+        if has_lost_host {
             self.changed_at = now;
         }
 
@@ -130,7 +130,8 @@ impl LeadershipTimes {
     pub fn observe(&mut self, now: Instant, leads: impl IntoIterator<Item = (NodeId, u32)>) {
         let leads = leads.into_iter().filter(|(_, count)| *count > 0).collect();
         if self.leader_counts != leads {
-            (self.leader_counts, self.changed_at) = (leads, now);
+            self.leader_counts = leads;
+            self.changed_at = now;
         }
     }
 

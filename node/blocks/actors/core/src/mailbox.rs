@@ -207,7 +207,8 @@ impl Mailboxes {
         self.leave(turn.slot, entry);
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
-        let (kind, is_turn_over) = (holder.kind, holder.entries.is_empty());
+        let kind = holder.kind;
+        let is_turn_over = holder.entries.is_empty();
         if let Some(life) = &mut slot.life {
             apply_entry_end(life, kind, end);
         }
@@ -291,8 +292,9 @@ impl Mailboxes {
 
         let slot = &mut self.slots[turn.slot];
         let holder = slot.work.holder.as_ref().expect("an entry has a turn");
-        let (kind, chain, is_only_entry) =
-            (holder.kind, holder.chain.clone(), holder.entries.len() == 1);
+        let kind = holder.kind;
+        let chain = holder.chain.clone();
+        let is_only_entry = holder.entries.len() == 1;
         let Some(call) = entry.call else {
             // The host does not have the activation, so its deactivation is done.
             return (

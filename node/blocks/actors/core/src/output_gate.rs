@@ -168,7 +168,9 @@ impl<K: Ord, V> OutputGate<K, V> {
     /// activation must end. That includes a second turn beside the running one: the gate could not
     /// tell their writes apart.
     pub fn begin_turn(&mut self) -> Result<(), GateRefusal> {
-        self.refusal.map_or(Ok(()), Err)?;
+        if let Some(refusal) = self.refusal {
+            return Err(refusal);
+        }
         if self.turn.is_some() {
             return Err(GateRefusal::Closed);
         }
@@ -212,12 +214,13 @@ impl<K: Ord, V> OutputGate<K, V> {
         if let Some(result) = self.known_result(number) {
             return result;
         }
-        if !self
+
+        let fits = self
             .turn
             .as_ref()
             .unwrap_or(&GateBatch::default())
-            .can_merge(&write, self.limits)
-        {
+            .can_merge(&write, self.limits);
+        if !fits {
             return Err(GateRefusal::TooLarge);
         }
 
@@ -315,7 +318,8 @@ impl<K: Ord, V> OutputGate<K, V> {
     pub fn fail(&mut self) {
         self.discard_turn();
         self.ended.clear();
-        (self.in_flight, self.has_failed) = (false, true);
+        self.in_flight = false;
+        self.has_failed = true;
     }
 
     /// Returns the outcome of a commit, or `None` while it waits or is in flight.

@@ -53,12 +53,8 @@ impl<T: HasActorKey> ActorTable<T> {
 
     pub fn remove(&mut self, slot: usize) -> T {
         let removed = self.slots.remove(slot);
-        if let Ok(entry) = self
-            .index
-            .find_entry(self.hasher.hash_one(removed.actor()), |&other| {
-                other == slot
-            })
-        {
+        let hash = self.hasher.hash_one(removed.actor());
+        if let Ok(entry) = self.index.find_entry(hash, |&other| other == slot) {
             entry.remove();
         }
         removed

@@ -180,7 +180,8 @@ impl TimerTable {
         self.remove(actor, name);
         self.last_instance =
             (self.last_instance + 1).max(u64::try_from(wall.as_micros()).unwrap_or_default());
-        let (instance, due) = (self.last_instance, schedule.first_due());
+        let instance = self.last_instance;
+        let due = schedule.first_due();
         let name: Arc<str> = name.into();
         self.queue
             .insert((due, instance, actor.clone(), Arc::clone(&name)));
@@ -246,7 +247,9 @@ impl TimerTable {
             let entry = entry.filter(|entry| entry.instance == instance && !entry.is_in_flight);
             let entry = entry.expect("the queue holds exactly the entries that are not out");
             entry.is_in_flight = true;
-            let (occurrence, request) = (entry.occurrence, Arc::clone(&entry.request));
+
+            let occurrence = entry.occurrence;
+            let request = Arc::clone(&entry.request);
             ticks.push(TimerTick {
                 actor,
                 name,

@@ -224,12 +224,11 @@ impl KnownHosts {
         self.hosted.update(digests, |node| {
             let links = gossip.links.clone();
             Box::pin(async move {
-                let hosted = convert::decode_hosted(
-                    links
-                        .request(node, &wire::HostedQuery {}, HOSTED_QUERY_TIMEOUT)
-                        .await
-                        .ok()?,
-                );
+                let response = links
+                    .request(node, &wire::HostedQuery {}, HOSTED_QUERY_TIMEOUT)
+                    .await
+                    .ok()?;
+                let hosted = convert::decode_hosted(response);
                 Some((hosted.digest, hosted))
             })
         });
@@ -281,19 +280,7 @@ impl KnownHosts {
             cut_off,
         } = cluster;
         let now = clock::monotonic();
-        let mut offers: HashMap<TypeKey, Vec<NodeId>> = HashMap::new();
-        // A node that leaves is up, but hosts no new actors.
-        for report in view
-            .running_except(gossip.node)
-            .filter(|report| report.presence == NodePresence::Up)
-        {
-            for name in report.types.keys() {
-                offers
-                    .entry((report.namespace.clone(), name.clone()))
-                    .or_default()
-                    .push(report.node);
-            }
-        }
+        let offers = remote_offers(view, gossip.node);
         let local = gossip.hosts.local().hosted();
         let hosted_here = |key: &TypeKey| {
             *key.0 == *gossip.actors.namespace()
@@ -350,6 +337,24 @@ impl KnownHosts {
         });
         types.collect()
     }
+}
+
+/// Returns the nodes other than `local_node` that offer each actor type.
+fn remote_offers(view: &ClusterView, local_node: NodeId) -> HashMap<TypeKey, Vec<NodeId>> {
+    let mut offers: HashMap<TypeKey, Vec<NodeId>> = HashMap::new();
+    // A node that leaves is up, but hosts no new actors.
+    for report in view
+        .running_except(local_node)
+        .filter(|report| report.presence == NodePresence::Up)
+    {
+        for name in report.types.keys() {
+            offers
+                .entry((report.namespace.clone(), name.clone()))
+                .or_default()
+                .push(report.node);
+        }
+    }
+    offers
 }
 
 /// Nodes that this one needs and has no link to, and since when. Gossip may still say that they are

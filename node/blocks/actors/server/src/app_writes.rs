@@ -179,12 +179,12 @@ impl AppWrites {
         if may_be_stale || self.host.is_in_turn(actor) {
             return Err(unknown_outcome.unwrap_or(Error::NotActive));
         }
-        match (
-            self.router
-                .call_owner(actor, ActorRequest::LastSave { ops, now })
-                .await,
-            unknown_outcome,
-        ) {
+
+        let result = self
+            .router
+            .call_owner(actor, ActorRequest::LastSave { ops, now })
+            .await;
+        match (result, unknown_outcome) {
             (Ok(()), _) => Ok(()),
             (Err(_), Some(unknown_outcome)) => Err(unknown_outcome),
             (Err(Error::Owner(OwnerError::Fenced)), None) => Err(Error::NotActive),
@@ -210,7 +210,8 @@ impl AppWrites {
                 ..
             }
         );
-        let (mut ended_token, mut unknown_outcome) = (None, None);
+        let mut ended_token = None;
+        let mut unknown_outcome = None;
 
         while let Some(ticket) = self
             .acquire_reminder_ticket(actor, source)

@@ -47,7 +47,8 @@ impl DeadlockWatch {
         loop {
             let check = async {
                 self.report_stuck_turns();
-                let (cycle_in, slow_in) = (self.break_cycles().await, self.log_slow_calls());
+                let cycle_in = self.break_cycles().await;
+                let slow_in = self.log_slow_calls();
 
                 // A call that begins now must be seen before its time is up.
                 let limits = [self.limits.slow_call, self.limits.deadlock]
@@ -122,25 +123,22 @@ impl DeadlockWatch {
         } else {
             STUCK_AFTER.min(after)
         };
-        if !self
-            .owners
-            .serving()
-            .iter()
-            .any(|state| state.scheduler.calls.has_stuck_call(min_age))
-        {
+        if !self.has_stuck_call(min_age) {
             self.report_cycles(&[]);
             return None;
         }
 
         let survey = CallSurvey::take(&self.queries, min_age).await;
-        let (mut next_in, mut lines) = (None::<Duration>, 0);
+        let mut next_in: Option<Duration> = None;
+        let mut lines = 0;
         let mut problems = Vec::new();
         for cycle in survey
             .cycles
             .iter()
             .filter(|cycle| survey.calls[cycle.victim].id.owner == self.node.0)
         {
-            let (victim, text) = (&survey.calls[cycle.victim], cycle.describe(&survey.calls));
+            let victim = &survey.calls[cycle.victim];
+            let text = cycle.describe(&survey.calls);
             let owner = self.owners.get(PartitionId(victim.id.partition));
             let Some(state) = owner.and_then(|owner| owner.serving_state().ok()) else {
                 continue;
@@ -182,6 +180,13 @@ impl DeadlockWatch {
         let cooldown = COOLDOWN_PER_CALL.saturating_mul(surveyed).min(MAX_COOLDOWN);
         tokio::time::sleep(cooldown).await;
         next_in.map(|remaining| remaining.saturating_sub(cooldown))
+    }
+
+    fn has_stuck_call(&self, min_age: Duration) -> bool {
+        self.owners
+            .serving()
+            .iter()
+            .any(|state| state.scheduler.calls.has_stuck_call(min_age))
     }
 
     fn report_cycles(&self, cycles: &[Problem]) {

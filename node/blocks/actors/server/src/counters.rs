@@ -239,14 +239,10 @@ impl HostCounters {
             Callback::Reminder => &self.reminders,
             Callback::Timer => &self.timers,
         };
-        let success = if response
+        let is_success = response
             .as_ref()
-            .is_ok_and(|response| response.status().is_success())
-        {
-            "true"
-        } else {
-            "false"
-        };
+            .is_ok_and(|response| response.status().is_success());
+        let success = if is_success { "true" } else { "false" };
         counter.with_label_values(&[actor_type, success]).inc();
     }
 }

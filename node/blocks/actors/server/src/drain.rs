@@ -65,10 +65,9 @@ impl ActorDrain<'_> {
         let has_cut_none = self.finish_handed_turns(turn_deadline).await;
 
         let now = clock::monotonic();
-        self.wait_for_successors(
-            now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2)),
-        )
-        .await;
+        let successor_wait = SUCCESSOR_WAIT.min(end.saturating_since(now) / 2);
+        self.wait_for_successors(now.saturating_add(successor_wait))
+            .await;
         OwnerState::quiesce(
             &self.owners.serving(),
             NextOwner::AfterRestart,

@@ -58,10 +58,8 @@ impl ExtraFiring {
             .catalog()
             .choose_instance(&actor.namespace, app_id)
             .ok_or(OwnerError::NoHost)?;
-        let (data, headers) = (
-            jobs::decode_data(data.as_deref()),
-            step.map(job_headers).unwrap_or_default(),
-        );
+        let data = jobs::decode_data(data.as_deref());
+        let headers = step.map(job_headers).unwrap_or_default();
         Ok(hosts
             .run_job(host, app_id, &name, data, headers)
             .await

@@ -91,10 +91,8 @@ impl RowGatherer {
             },
             limit: STATE_PAGE_ROWS,
         };
-        let (scan, deadline) = (
-            &scan,
-            clock::monotonic().saturating_add(self.router.limits.retry_for),
-        );
+        let scan = &scan;
+        let deadline = clock::monotonic().saturating_add(self.router.limits.retry_for);
 
         let fetch = |range| async move {
             // Boxed, because the compiler cannot handle a future that is nested so deeply.

@@ -192,7 +192,8 @@ pub(crate) struct LiveCallReporter {
 
 impl LiveCallReporter {
     pub fn serve(self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
-        let (for_calls, for_activations) = (self.clone(), self.clone());
+        let for_calls = self.clone();
+        let for_activations = self.clone();
         handlers
             .on(move |query: LiveCallsQuery| for_calls.calls(query.least))
             .on(move |query: LiveActivationsQuery| for_activations.activations(&query))
@@ -209,28 +210,14 @@ impl LiveCallReporter {
     }
 
     fn calls(&self, min_age: Duration) -> CallsResponse {
-        let (owned, before) = (self.owned(), clock::monotonic().saturating_sub(min_age));
+        let owned = self.owned();
+        let before = clock::monotonic().saturating_sub(min_age);
         let ages: Vec<(bool, Instant)> = owned
             .iter()
             .flat_map(|state| state.scheduler.calls.ages())
             .collect();
-        // How many calls wait or run, and the latest start that is reported.
-        let [(running, turns_until), (waiting, waits_until)] = [false, true].map(|waits| {
-            let mut starts: Vec<Instant> = ages
-                .iter()
-                .filter(|age| age.0 == waits)
-                .map(|age| age.1)
-                .collect();
-            let count = starts.len();
-            (
-                count,
-                if count > MAX_REPORTED_CALLS {
-                    before.min(*starts.select_nth_unstable(MAX_REPORTED_CALLS).1)
-                } else {
-                    before
-                },
-            )
-        });
+        let (running, turns_until) = count_and_cutoff(&ages, false, before);
+        let (waiting, waits_until) = count_and_cutoff(&ages, true, before);
 
         let mut calls = Vec::new();
         for state in &owned {
@@ -264,7 +251,8 @@ impl LiveCallReporter {
             active,
             ..ActivationsResponse::default()
         };
-        let (mut visited, mut bytes) = (0, 0);
+        let mut visited = 0;
+        let mut bytes = 0;
         for state in owned.iter().filter(|state| state.id().0 >= query.from.0) {
             let partition = state.id().0;
             let mut next_slot = Some(if partition == query.from.0 {
@@ -304,10 +292,8 @@ impl LiveCallReporter {
     fn actor(&self, query: &LiveActorQuery) -> LiveActorResponse {
         let [namespace, actor_type, id] = query.0.each_ref().map(String::as_str);
         let actor = ActorKey::new(namespace, actor_type, id);
-        let (partition, timers) = (
-            self.partitions.map().partition_for(&actor),
-            self.host.timers().for_actor(&actor, MAX_LISTED),
-        );
+        let partition = self.partitions.map().partition_for(&actor);
+        let timers = self.host.timers().for_actor(&actor, MAX_LISTED);
         let response = LiveActorResponse {
             partition: partition.0,
             timers,
@@ -333,6 +319,24 @@ impl LiveCallReporter {
             ..response
         }
     }
+}
+
+/// Counts the waiting or the running calls, as `waits` selects, and returns the latest start time
+/// that is reported for them: `before`, or an earlier one if there are too many.
+fn count_and_cutoff(ages: &[(bool, Instant)], waits: bool, before: Instant) -> (usize, Instant) {
+    let mut starts: Vec<Instant> = ages
+        .iter()
+        .filter(|age| age.0 == waits)
+        .map(|age| age.1)
+        .collect();
+    let count = starts.len();
+
+    let cutoff = if count > MAX_REPORTED_CALLS {
+        before.min(*starts.select_nth_unstable(MAX_REPORTED_CALLS).1)
+    } else {
+        before
+    };
+    (count, cutoff)
 }
 
 /// Keeps the first calls, as far as their names fit into one response.

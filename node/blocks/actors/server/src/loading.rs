@@ -92,7 +92,9 @@ impl BatchLoader {
         batches: Vec<PlannedBatch>,
         terms: LoadTerms,
     ) -> BatchOutcome {
-        let (mut total, mut has_failed) = (BatchOutcome::default(), false);
+        let mut total = BatchOutcome::default();
+        let mut has_failed = false;
+
         for PlannedBatch {
             actors, positions, ..
         } in batches
@@ -116,7 +118,11 @@ impl BatchLoader {
                         continue;
                     }
                     Err(error) => {
-                        tracing::debug!(partition = %range.partition, %error, "a batch of imported rows has failed")
+                        tracing::debug!(
+                            partition = %range.partition,
+                            %error,
+                            "a batch of imported rows has failed"
+                        );
                     }
                 }
                 has_failed = true;

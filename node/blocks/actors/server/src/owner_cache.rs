@@ -38,12 +38,12 @@ impl OwnerCache {
 
     /// Removes an owner that has turned out to be wrong.
     pub(crate) fn invalidate(&self, partition: PartitionId, owner: NodeId) {
-        let mut known = self.owners.lock();
-        if known
+        let mut owners = self.owners.lock();
+        if owners
             .get(&partition)
-            .is_some_and(|(_, known)| *known == owner)
+            .is_some_and(|(_, cached)| *cached == owner)
         {
-            known.remove(&partition);
+            owners.remove(&partition);
         }
     }
 

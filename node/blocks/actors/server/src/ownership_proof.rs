@@ -42,10 +42,8 @@ impl OwnershipProver {
     pub async fn prove(&self, timeout: Duration) -> Result<OwnershipProof, OwnerError> {
         let deadline = clock::monotonic().saturating_add(timeout);
         loop {
-            let error = match self
-                .prove_once(deadline.min(clock::monotonic().saturating_add(ATTEMPT_TIMEOUT)))
-                .await
-            {
+            let attempt_deadline = deadline.min(clock::monotonic().saturating_add(ATTEMPT_TIMEOUT));
+            let error = match self.prove_once(attempt_deadline).await {
                 Ok(proof) => return Ok(proof),
                 Err(error) => error,
             };
@@ -104,17 +102,15 @@ impl OwnershipProver {
                         RouteTarget::Local(owner) => {
                             owner.serving_state()?.reads.prove_ownership().await
                         }
-                        RouteTarget::Remote(node) => self
-                            .router
-                            .send_to_owner(
-                                node,
-                                partition,
-                                &wire::Prove {
-                                    partition: partition.0,
-                                },
-                            )
-                            .await
-                            .map(drop),
+                        RouteTarget::Remote(node) => {
+                            let request = wire::Prove {
+                                partition: partition.0,
+                            };
+                            self.router
+                                .send_to_owner(node, partition, &request)
+                                .await
+                                .map(drop)
+                        }
                         RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
                     }
                 },

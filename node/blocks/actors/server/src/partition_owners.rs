@@ -79,17 +79,14 @@ impl PartitionOwners {
         };
 
         let _no_jobs = owner.finish_jobs(cause).await;
-        if let Err(error) = links
-            .request(
-                to,
-                &wire::HandoverOffer {
-                    partition: partition.0,
-                },
-                OFFER_TIMEOUT,
-            )
-            .await
-        {
-            tracing::debug!(%partition, %to, %error, "the next owner has not accepted the hand-over");
+        let offer = wire::HandoverOffer {
+            partition: partition.0,
+        };
+        if let Err(error) = links.request(to, &offer, OFFER_TIMEOUT).await {
+            tracing::debug!(
+                %partition, %to, %error,
+                "the next owner has not accepted the hand-over"
+            );
             return None;
         }
 
@@ -97,7 +94,10 @@ impl PartitionOwners {
         if let Some(notice) = &ended.notice {
             let message = convert_handover::encode_notice(partition, notice);
             if let Err(error) = links.request(to, &message, NOTICE_TIMEOUT).await {
-                tracing::info!(%partition, %to, %error, "the next owner has not confirmed the hand-over: the partition stays");
+                tracing::info!(
+                    %partition, %to, %error,
+                    "the next owner has not confirmed the hand-over: the partition stays"
+                );
                 return None;
             }
         }

@@ -241,13 +241,15 @@ pub enum ActorResponse {
 /// Implements the conversion of each response variant into its payload type. The error is a
 /// response of another kind: only a node with a bug sends one.
 macro_rules! typed_responses {
-    ($($answer:ty: $pattern:pat => $value:expr,)*) => {$(
-        impl TryFrom<ActorResponse> for $answer {
+    ($($payload:ty: $pattern:pat => $value:expr,)*) => {$(
+        impl TryFrom<ActorResponse> for $payload {
             type Error = owner_error::Error;
 
             fn try_from(response: ActorResponse) -> Result<Self, Self::Error> {
                 let $pattern = response else {
-                    return Err(owner_error::Error::Unknown("the owner has answered another request".into()));
+                    return Err(owner_error::Error::Unknown(
+                        "the owner has answered another request".into(),
+                    ));
                 };
                 Ok($value)
             }

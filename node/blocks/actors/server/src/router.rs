@@ -139,10 +139,9 @@ impl ActorRouter {
     /// for a turn that needs this call.
     fn host_wait(&self, actor: &ActorKey) -> Duration {
         let wait = self.limits.host_wait;
-        match (
-            self.catalog.may_restart(actor),
-            self.catalog.local().is_draining(),
-        ) {
+        let may_restart = self.catalog.may_restart(actor);
+        let is_draining = self.catalog.local().is_draining();
+        match (may_restart, is_draining) {
             (true, false) => MAX_WAIT,
             (true, true) => wait * 2,
             (false, _) => wait,
@@ -162,11 +161,9 @@ impl ActorRouter {
     /// Waits until an app hosts the actor's type: it may still start, or restart.
     async fn wait_for_host(&self, actor: &ActorKey, deadline: Instant) -> Result<(), Error> {
         let hosts = &self.catalog;
-        let (mut app, mut directory, began) = (
-            self.catalog.local().app(),
-            hosts.directory(),
-            clock::monotonic(),
-        );
+        let mut app = self.catalog.local().app();
+        let mut directory = hosts.directory();
+        let began = clock::monotonic();
 
         while hosts.type_config(actor).is_none() {
             self.catalog.local().report_missing_type();
@@ -193,38 +190,39 @@ impl ActorRouter {
     /// cannot be reached, the error says why. Otherwise it names types that apps host: the name may
     /// be misspelt.
     fn no_host_error(&self, actor: &ActorKey) -> Error {
-        let why = self
+        let detail = match self.catalog.local().unavailable_reason() {
+            Some(why) => format!(": {why}"),
+            None => self.describe_hosted_types(actor),
+        };
+        Error::NoHost(actor.clone(), detail)
+    }
+
+    /// Lists some hosted types of the actor's namespace, as the end of an error message.
+    fn describe_hosted_types(&self, actor: &ActorKey) -> String {
+        let directory = self.catalog.directory().borrow().clone();
+        let local_types = self
             .catalog
             .local()
-            .unavailable_reason()
-            .map(|why| format!(": {why}"))
-            .unwrap_or_else(|| {
-                let directory = self.catalog.directory().borrow().clone();
-                let local_types = self
-                    .catalog
-                    .local()
-                    .hosted()
-                    .filter(|_| actor.namespace == self.namespace);
-                let others = directory
-                    .types
-                    .keys()
-                    .filter(|(namespace, _)| *namespace == actor.namespace);
-                let types = local_types
-                    .iter()
-                    .flat_map(|hosted| hosted.types.keys())
-                    .chain(others.map(|(_, name)| name));
-                let types: BTreeSet<_> =
-                    types.map(|name| &**name).take(MAX_TYPES_IN_ERROR).collect();
-                if types.is_empty() {
-                    "; no running app hosts actors".into()
-                } else {
-                    format!(
-                        "; apps host {}",
-                        types.into_iter().collect::<Vec<_>>().join(", ")
-                    )
-                }
-            });
-        Error::NoHost(actor.clone(), why)
+            .hosted()
+            .filter(|_| actor.namespace == self.namespace);
+        let others = directory
+            .types
+            .keys()
+            .filter(|(namespace, _)| *namespace == actor.namespace);
+        let types = local_types
+            .iter()
+            .flat_map(|hosted| hosted.types.keys())
+            .chain(others.map(|(_, name)| name));
+        let types: BTreeSet<_> = types.map(|name| &**name).take(MAX_TYPES_IN_ERROR).collect();
+
+        if types.is_empty() {
+            "; no running app hosts actors".into()
+        } else {
+            format!(
+                "; apps host {}",
+                types.into_iter().collect::<Vec<_>>().join(", ")
+            )
+        }
     }
 
     /// Sends the request to the actor's owner, and retries it as the module's documentation says.
@@ -249,22 +247,8 @@ impl ActorRouter {
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
-        if actor.is_service_key()
-            && !matches!(
-                request,
-                ActorRequest::Service(_) | ActorRequest::Import { .. }
-            )
-        {
-            return Err(Error::Invalid(format!(
-                "the actor type {:?} is reserved for workflows",
-                actor.actor_type
-            )));
-        }
-        if has_foreign_shard(actor, request, self.partitions.map()) {
-            return Err(Error::Invalid(
-                "a write names a shard of another partition".to_owned(),
-            ));
-        }
+        self.validate(actor, request)?;
+
         let limits = RouteLimits {
             retry_for: self.limits.retry_for,
             host_wait: self.limits.host_wait,
@@ -276,17 +260,16 @@ impl ActorRouter {
             request.turn().and_then(|turn| turn.caller_deadline),
             began,
         );
-        let (mut attempts, mut may_be_written, mut was_cut) = (0, false, false);
+        let mut attempts = 0;
+        let mut may_be_written = false;
+        let mut was_cut = false;
+
         loop {
             self.check_not_closed(actor, request)?;
-            if let ActorRequest::Turn(turn) = &mut *request {
-                let last_host = self.is_last_host(turn).then_some(self.node);
-                if turn.last_host != last_host {
-                    Arc::make_mut(turn).last_host = last_host;
-                }
-            }
+            self.update_last_host(request);
             let partition = self.partition_for_request(actor, request);
-            if matches!(request, ActorRequest::Service(request) if self.partitions.has_split(request.range))
+            if let ActorRequest::Service(service) = &*request
+                && self.partitions.has_split(service.range)
             {
                 return Err(OwnerError::NotServing(partition).into());
             }
@@ -340,6 +323,37 @@ impl ActorRouter {
             }
             self.wait_before_retry(&target).await;
             began = clock::monotonic();
+        }
+    }
+
+    /// Refuses a request for a reserved actor type, or for a shard of another partition.
+    fn validate(&self, actor: &ActorKey, request: &ActorRequest) -> Result<(), Error> {
+        if actor.is_service_key()
+            && !matches!(
+                request,
+                ActorRequest::Service(_) | ActorRequest::Import { .. }
+            )
+        {
+            return Err(Error::Invalid(format!(
+                "the actor type {:?} is reserved for workflows",
+                actor.actor_type
+            )));
+        }
+        if has_foreign_shard(actor, request, self.partitions.map()) {
+            return Err(Error::Invalid(
+                "a write names a shard of another partition".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Records in a turn whether this node is the last host of its actor type.
+    fn update_last_host(&self, request: &mut ActorRequest) {
+        if let ActorRequest::Turn(turn) = request {
+            let last_host = self.is_last_host(turn).then_some(self.node);
+            if turn.last_host != last_host {
+                Arc::make_mut(turn).last_host = last_host;
+            }
         }
     }
 
@@ -535,8 +549,9 @@ impl ActorRouter {
     where
         F: Future<Output = Result<R, Error>>,
     {
-        let (mut pending, mut responses) =
-            (Vec::from_iter(self.partitions.map().ranges()), Vec::new());
+        let mut pending = Vec::from_iter(self.partitions.map().ranges());
+        let mut responses = Vec::new();
+
         while !pending.is_empty() {
             pending.retain(|range| is_wanted(*range));
             let results = join_all(Vec::from_iter(pending.iter().copied().map(&query))).await;
@@ -568,7 +583,9 @@ impl ActorRouter {
     where
         F: Future<Output = Result<R, OwnerError>>,
     {
-        let (partition, mut attempts) = (range.partition, 0);
+        let partition = range.partition;
+        let mut attempts = 0;
+
         loop {
             let target = self.next_target(partition, attempts);
             attempts += 1;
@@ -758,8 +775,10 @@ fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap
     let (ActorRequest::Commit { ops, .. } | ActorRequest::LastSave { ops, .. }) = request else {
         return false;
     };
-    ops.iter()
-        .any(|op| matches!(op, ActorOp::Topic { shard, .. } if shard.number % map.max_count() != map.colocated_shard(actor)))
+    ops.iter().any(|op| {
+        matches!(op, ActorOp::Topic { shard, .. }
+            if shard.number % map.max_count() != map.colocated_shard(actor))
+    })
 }
 
 #[cfg(test)]

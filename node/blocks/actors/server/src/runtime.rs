@@ -96,7 +96,10 @@ impl Actors {
         node_client: Arc<dyn NodeClient>,
         local: Option<LocalNodes>,
     ) -> Self {
-        let (node, cluster, tasks) = (context.node, context.cluster, context.tasks.clone());
+        let node = context.node;
+        let cluster = context.cluster;
+        let tasks = context.tasks.clone();
+
         owners.reconcile(groups.partitions(), &context, &tasks);
         let held = owners.clone().follow_held_partitions(
             groups.watch_partitions(),
@@ -105,11 +108,10 @@ impl Actors {
         );
         tasks.spawn(TaskKind::Service, "partitions", held);
 
-        let (host, stop) = (
-            context.hosts.local().clone(),
-            Arc::new(StopFlags::default()),
-        );
-        let (hosts, missed_firings) = (context.hosts.clone(), context.missed_firings.clone());
+        let host = context.hosts.local().clone();
+        let stop = Arc::new(StopFlags::default());
+        let hosts = context.hosts.clone();
+        let missed_firings = context.missed_firings.clone();
         let services = owners.services.clone();
         let router = Arc::new(ActorRouter {
             node,
@@ -126,6 +128,54 @@ impl Actors {
             stop: stop.clone(),
             tasks: tasks.clone(),
         });
+
+        Self::spawn_app_tasks(config, &router, &host, meta, local);
+        let timers = TimerRunner {
+            node,
+            router: router.clone(),
+            host: host.clone(),
+            stop: stop.clone(),
+            tasks: tasks.clone(),
+        };
+        tasks.spawn(TaskKind::Service, "timers", Arc::new(timers).run());
+        let unhosted = Self::spawn_problem_reporter(config, &router);
+
+        let writes = AppWrites::new(router.clone(), host.clone(), stop, tasks);
+        let gatherer = RowGatherer {
+            router: router.clone(),
+        };
+        let prover = OwnershipProver {
+            router: router.clone(),
+        };
+        let inner = ActorsInner {
+            router,
+            host,
+            writes,
+            gatherer,
+            prover,
+            hosts,
+            services,
+            missed_firings,
+            unhosted,
+        };
+        Self {
+            inner: Arc::new(inner),
+        }
+    }
+
+    /// Starts the tasks that watch this node's app and its actor types, and register the types.
+    fn spawn_app_tasks(
+        config: &Config,
+        router: &ActorRouter,
+        host: &ActorHost,
+        meta: MetaClient,
+        local: Option<LocalNodes>,
+    ) {
+        let node = router.node;
+        let cluster = router.cluster;
+        let owners = &router.owners;
+        let tasks = &router.tasks;
+
         let watcher = AppWatcher {
             node,
             host: host.clone(),
@@ -155,14 +205,11 @@ impl Actors {
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "register-types", registrar.run());
-        let timers = TimerRunner {
-            node,
-            router: router.clone(),
-            host: host.clone(),
-            stop: stop.clone(),
-            tasks: tasks.clone(),
-        };
-        tasks.spawn(TaskKind::Service, "timers", Arc::new(timers).run());
+    }
+
+    /// Starts the task that reports problems with hosts. Returns its record of unhosted types.
+    fn spawn_problem_reporter(config: &Config, router: &ActorRouter) -> Arc<Mutex<UnhostedTypes>> {
+        let tasks = &router.tasks;
         let unhosted = Arc::<Mutex<UnhostedTypes>>::default();
         let problems = HostProblems {
             owners: router.owners.clone(),
@@ -172,31 +219,9 @@ impl Actors {
             committing: config.commit_at_turn_end.clone(),
             tasks: tasks.clone(),
         };
-        tasks.spawn(TaskKind::Service, "host-problems", problems.run());
 
-        let writes = AppWrites::new(router.clone(), host.clone(), stop, tasks);
-        let (gatherer, prover) = (
-            RowGatherer {
-                router: router.clone(),
-            },
-            OwnershipProver {
-                router: router.clone(),
-            },
-        );
-        let inner = ActorsInner {
-            router,
-            host,
-            writes,
-            gatherer,
-            prover,
-            hosts,
-            services,
-            missed_firings,
-            unhosted,
-        };
-        Self {
-            inner: Arc::new(inner),
-        }
+        tasks.spawn(TaskKind::Service, "host-problems", problems.run());
+        unhosted
     }
 
     /// Waits until this node knows an owner for every partition. After `timeout`, one partition
@@ -207,7 +232,8 @@ impl Actors {
 
     /// Registers this node's handlers for the queries of [`live_calls`](crate::live_calls).
     pub fn register_live_call_handlers(&self, handlers: NodeQueryHandlers) -> NodeQueryHandlers {
-        let (router, host) = (&self.inner.router, self.inner.host.clone());
+        let router = &self.inner.router;
+        let host = self.inner.host.clone();
         LiveCallReporter {
             owners: router.owners.clone(),
             host,
@@ -225,12 +251,12 @@ impl Actors {
             tasks,
             ..
         } = &*self.inner.router;
-        let (owners, limits) = (owners.clone(), limits.clone());
+
         let watch = DeadlockWatch {
             node: *node,
-            owners,
+            owners: owners.clone(),
             queries,
-            limits,
+            limits: limits.clone(),
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "call-watch", watch.run());
@@ -336,13 +362,9 @@ impl Actors {
         if let Some(hosted) = self.inner.host.hosted() {
             counts.extend(hosted.types.keys().map(|name| (name.to_string(), 0)));
         }
-        counts.extend(
-            self.inner
-                .host
-                .active_counts()
-                .into_iter()
-                .map(|(name, count)| (name.to_string(), count)),
-        );
+
+        let active = self.inner.host.active_counts().into_iter();
+        counts.extend(active.map(|(name, count)| (name.to_string(), count)));
         counts.into_iter().collect()
     }
 }
@@ -515,13 +537,11 @@ impl Actors {
         actor: &ActorKey,
         key: &str,
     ) -> impl Future<Output = Result<Option<StateValue>, Error>> {
-        self.inner.router.call_owner(
-            actor,
-            ActorRequest::State {
-                key: key.to_owned(),
-                app: None,
-            },
-        )
+        let request = ActorRequest::State {
+            key: key.to_owned(),
+            app: None,
+        };
+        self.inner.router.call_owner(actor, request)
     }
 
     /// Reads a value like [`state`](Self::state), for this node's app: a turn in it also sees the
@@ -536,28 +556,19 @@ impl Actors {
         key: &str,
     ) -> Result<Option<StateValue>, Error> {
         if let CarriedRead::Known(row) = self.inner.host.read_carried(actor, key) {
-            return Ok(row.map(
-                |CarriedValue {
-                     value,
-                     expires_at,
-                     revision,
-                 }| StateValue {
-                    value,
-                    expires_at,
-                    revision,
-                },
-            ));
+            return Ok(row.map(|carried: CarriedValue| StateValue {
+                value: carried.value,
+                expires_at: carried.expires_at,
+                revision: carried.revision,
+            }));
         }
+
         let router = &self.inner.router;
-        router
-            .call_owner(
-                actor,
-                ActorRequest::State {
-                    key: key.to_owned(),
-                    app: Some(router.node),
-                },
-            )
-            .await
+        let request = ActorRequest::State {
+            key: key.to_owned(),
+            app: Some(router.node),
+        };
+        router.call_owner(actor, request).await
     }
 
     /// Ends the actor's activation, then deletes its state and reminders in one commit.
@@ -604,17 +615,12 @@ impl Actors {
         terms: LoadTerms,
     ) -> Result<ImportedRows, Error> {
         let begins_by = clock::monotonic().saturating_add(TURN_WAIT);
-        self.inner
-            .router
-            .call_owner(
-                actor,
-                ActorRequest::Import {
-                    ops,
-                    terms,
-                    begins_by,
-                },
-            )
-            .await
+        let request = ActorRequest::Import {
+            ops,
+            terms,
+            begins_by,
+        };
+        self.inner.router.call_owner(actor, request).await
     }
 
     /// Imports the rows of many actors at once. Those that are active, or that fail, are left for
@@ -788,17 +794,11 @@ impl Actors {
         name: &str,
         app: Option<NodeId>,
     ) -> Result<StoredReminder, Error> {
-        let found: Option<_> = self
-            .inner
-            .router
-            .call_owner(
-                actor,
-                ActorRequest::Reminder {
-                    name: name.into(),
-                    app,
-                },
-            )
-            .await?;
+        let request = ActorRequest::Reminder {
+            name: name.into(),
+            app,
+        };
+        let found: Option<_> = self.inner.router.call_owner(actor, request).await?;
         found.ok_or_else(|| Error::ReminderNotFound(name.to_owned()))
     }
 
@@ -813,16 +813,8 @@ impl Actors {
         actor: &ActorKey,
         limit: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
-        self.inner
-            .router
-            .call_owner(
-                actor,
-                ActorRequest::Reminders {
-                    limit: limit,
-                    app: None,
-                },
-            )
-            .await
+        let request = ActorRequest::Reminders { limit, app: None };
+        self.inner.router.call_owner(actor, request).await
     }
 
     /// Reads reminders like [`reminders`](Self::reminders), for this node's app: see
@@ -837,15 +829,11 @@ impl Actors {
         limit: usize,
     ) -> Result<Vec<(String, StoredReminder)>, Error> {
         let router = &self.inner.router;
-        router
-            .call_owner(
-                actor,
-                ActorRequest::Reminders {
-                    limit: limit,
-                    app: Some(router.node),
-                },
-            )
-            .await
+        let request = ActorRequest::Reminders {
+            limit,
+            app: Some(router.node),
+        };
+        router.call_owner(actor, request).await
     }
 
     /// Reads the first `limit` reminders that `source` can delete. Another trace cannot delete what
@@ -866,9 +854,9 @@ impl Actors {
             .writes
             .origin(actor, source, WriteTarget::Reminder)?;
         let app = (origin != WriteOrigin::OtherTrace).then_some(router.node);
-        router
-            .call_owner(actor, ActorRequest::Reminders { limit: limit, app })
-            .await
+
+        let request = ActorRequest::Reminders { limit, app };
+        router.call_owner(actor, request).await
     }
 
     /// Fires a reminder or job once, without a change of its schedule. Returns the app's response,
@@ -950,20 +938,16 @@ impl Actors {
         limit: usize,
     ) -> Result<GatheredRows<StateRow>, Error> {
         let by_key = |a: &StateRow, b: &StateRow| (&a.actor, &a.key).cmp(&(&b.actor, &b.key));
+        let scan = PartitionScan {
+            list: RowList::State {
+                only_actor: None,
+                after,
+            },
+            limit,
+        };
         self.inner
             .gatherer
-            .gather(
-                PartitionScan {
-                    list: RowList::State {
-                        only_actor: None,
-                        after,
-                    },
-                    limit,
-                },
-                limit,
-                by_key,
-                |_| true,
-            )
+            .gather(scan, limit, by_key, |_| true)
             .await
     }
 
@@ -981,17 +965,13 @@ impl Actors {
         limit: usize,
     ) -> Result<GatheredRows<ActorRow>, Error> {
         let by_actor = |a: &ActorRow, b: &ActorRow| a.actor.cmp(&b.actor);
+        let scan = PartitionScan {
+            list: RowList::Actors { filter, after },
+            limit,
+        };
         self.inner
             .gatherer
-            .gather(
-                PartitionScan {
-                    list: RowList::Actors { filter, after },
-                    limit,
-                },
-                limit,
-                by_actor,
-                |_| true,
-            )
+            .gather(scan, limit, by_actor, |_| true)
             .await
     }
 
@@ -1008,17 +988,13 @@ impl Actors {
         limit: usize,
     ) -> Result<GatheredRows<ReminderRow>, Error> {
         let by_name = |a: &ReminderRow, b: &ReminderRow| (&a.0, &a.1).cmp(&(&b.0, &b.1));
+        let scan = PartitionScan {
+            list: RowList::Reminders { after },
+            limit,
+        };
         self.inner
             .gatherer
-            .gather(
-                PartitionScan {
-                    list: RowList::Reminders { after },
-                    limit,
-                },
-                limit,
-                by_name,
-                |_| true,
-            )
+            .gather(scan, limit, by_name, |_| true)
             .await
     }
 
@@ -1036,17 +1012,13 @@ impl Actors {
     ) -> Result<GatheredRows<ReminderRow>, Error> {
         let by_due =
             |a: &ReminderRow, b: &ReminderRow| (a.2.due, &a.0, &a.1).cmp(&(b.2.due, &b.0, &b.1));
+        let scan = PartitionScan {
+            list: RowList::Due { after },
+            limit,
+        };
         self.inner
             .gatherer
-            .gather(
-                PartitionScan {
-                    list: RowList::Due { after },
-                    limit,
-                },
-                limit,
-                by_due,
-                |_| true,
-            )
+            .gather(scan, limit, by_due, |_| true)
             .await
     }
 

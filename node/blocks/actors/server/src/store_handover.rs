@@ -61,7 +61,10 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, timeout: Durati
         types: actors.configured_types(),
     };
     if let Err(error) = write_handover(dir, &handover) {
-        tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
+        tracing::warn!(
+            %error,
+            "the state of the partitions cannot be written down: active actors end"
+        );
     }
 
     tokio::time::sleep(PING_INTERVAL + MAX_PING_DELAY).await;
@@ -92,10 +95,8 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
 }
 
 fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
-    fs::write(
-        path.join(HANDOVER_FILE),
-        checksum::seal_bytes(convert_handover::encode_store_handover(handover).encode_to_vec()),
-    )
+    let encoded = convert_handover::encode_store_handover(handover).encode_to_vec();
+    fs::write(path.join(HANDOVER_FILE), checksum::seal_bytes(encoded))
 }
 
 #[cfg(test)]

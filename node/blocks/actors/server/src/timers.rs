@@ -76,76 +76,83 @@ impl TimerRunner {
             .timers()
             .is_current(&tick.actor, &tick.name, tick.instance, tick.occurrence)
         {
-            let mut call = AppCall::callback(
-                path::timer(&tick.actor, &tick.name),
-                tick.request.callback_body(),
-            );
-            let mut span = Span::root(&mut call.headers, || {
-                format!("Timer/{}", tick.actor.actor_type)
-            });
-            let watch =
-                self.host
-                    .stats()
-                    .actor_call("", &tick.actor, "timer", None, &mut call.headers);
-            let (instance, occurrence) = (tick.instance, tick.occurrence);
-            let tick_ref = TickRef {
-                node: self.node,
-                name: tick.name.to_string(),
-                instance,
-                occurrence,
-            };
-            let call = ActorTurn::call(tick.actor.clone(), call, None);
-            let mut turn = Arc::new(ActorTurn {
-                kind: RequestKind::Timer,
-                tick: Some(tick_ref),
-                ..call
-            });
-
-            let timers = self.host.timers();
-            let exists = || timers.is_current(&tick.actor, &tick.name, instance, occurrence);
-            let response = loop {
-                let response = self.router.turn(&turn).await;
-                // While the actor is busy, its timer waits.
-                let is_busy = matches!(
-                    response,
-                    Err(Error::Owner(
-                        OwnerError::NoTurn(..) | OwnerError::Quarantined
-                    ))
-                );
-                if !is_busy || !exists() || self.tasks.is_stopping() {
-                    break response;
-                }
-                turn = Arc::new(turn.for_retry());
-            };
-
-            span.set_outcome(&response);
-            if matches!(response, Err(Error::Owner(OwnerError::Unwanted))) {
-                watch.discard();
-            } else {
-                watch.end(response_status(&response));
-            }
-
-            match response {
-                Ok(response) if response.status().is_success() => {}
-                // It was deleted, or the actor has created it again on another node.
-                Err(Error::Owner(OwnerError::Unwanted)) if exists() => {
-                    timers.remove(&tick.actor, &tick.name)
-                }
-                Err(Error::Owner(OwnerError::Unwanted)) => {}
-                Ok(response) => {
-                    tracing::error!(
-                        actor = %tick.actor, timer = &*tick.name, status = response.status().as_u16(),
-                        "the app failed a timer's callback"
-                    );
-                }
-                Err(error) => {
-                    tracing::error!(
-                        actor = %tick.actor, timer = &*tick.name, %error,
-                        "a timer's callback has no answer"
-                    );
-                }
-            }
+            self.deliver(&tick).await;
         }
         self.host.timers().finish_tick(&tick);
+    }
+
+    /// Runs the turn of a tick, retrying while the actor is busy, and records its outcome.
+    async fn deliver(&self, tick: &TimerTick) {
+        let mut call = AppCall::callback(
+            path::timer(&tick.actor, &tick.name),
+            tick.request.callback_body(),
+        );
+        let mut span = Span::root(&mut call.headers, || {
+            format!("Timer/{}", tick.actor.actor_type)
+        });
+        let watch = self
+            .host
+            .stats()
+            .actor_call("", &tick.actor, "timer", None, &mut call.headers);
+
+        let instance = tick.instance;
+        let occurrence = tick.occurrence;
+        let tick_ref = TickRef {
+            node: self.node,
+            name: tick.name.to_string(),
+            instance,
+            occurrence,
+        };
+        let call = ActorTurn::call(tick.actor.clone(), call, None);
+        let mut turn = Arc::new(ActorTurn {
+            kind: RequestKind::Timer,
+            tick: Some(tick_ref),
+            ..call
+        });
+
+        let timers = self.host.timers();
+        let exists = || timers.is_current(&tick.actor, &tick.name, instance, occurrence);
+        let response = loop {
+            let response = self.router.turn(&turn).await;
+            // While the actor is busy, its timer waits.
+            let is_busy = matches!(
+                response,
+                Err(Error::Owner(
+                    OwnerError::NoTurn(..) | OwnerError::Quarantined
+                ))
+            );
+            if !is_busy || !exists() || self.tasks.is_stopping() {
+                break response;
+            }
+            turn = Arc::new(turn.for_retry());
+        };
+
+        span.set_outcome(&response);
+        if matches!(response, Err(Error::Owner(OwnerError::Unwanted))) {
+            watch.discard();
+        } else {
+            watch.end(response_status(&response));
+        }
+
+        match response {
+            Ok(response) if response.status().is_success() => {}
+            // It was deleted, or the actor has created it again on another node.
+            Err(Error::Owner(OwnerError::Unwanted)) if exists() => {
+                timers.remove(&tick.actor, &tick.name)
+            }
+            Err(Error::Owner(OwnerError::Unwanted)) => {}
+            Ok(response) => {
+                tracing::error!(
+                    actor = %tick.actor, timer = &*tick.name, status = response.status().as_u16(),
+                    "the app failed a timer's callback"
+                );
+            }
+            Err(error) => {
+                tracing::error!(
+                    actor = %tick.actor, timer = &*tick.name, %error,
+                    "a timer's callback has no answer"
+                );
+            }
+        }
     }
 }

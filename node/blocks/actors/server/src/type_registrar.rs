@@ -80,16 +80,13 @@ impl TypeRegistrar {
     ///
     /// Returns false if the attempt must be repeated.
     async fn register(&self, types: Vec<String>) -> bool {
-        let (namespace, app_id) = (self.namespace.to_string(), self.app_id.clone());
-        match self
-            .meta
-            .propose(MetaCommand::RegisterTypes {
-                namespace,
-                app_id,
-                types,
-            })
-            .await
-        {
+        let command = MetaCommand::RegisterTypes {
+            namespace: self.namespace.to_string(),
+            app_id: self.app_id.clone(),
+            types,
+        };
+
+        match self.meta.propose(command).await {
             Ok(MetaResponse::Done) => self.become_storage().await,
             Ok(MetaResponse::Rejected(why)) => {
                 tracing::error!(
@@ -128,10 +125,10 @@ impl TypeRegistrar {
             .as_ref()
             .map(LocalNodes::peers)
             .unwrap_or_default();
-        if local_peers
+        let has_shared_store = local_peers
             .iter()
-            .any(|entry| entry.uses_shared_store && entry.cluster == Some(self.cluster))
-        {
+            .any(|entry| entry.uses_shared_store && entry.cluster == Some(self.cluster));
+        if has_shared_store {
             return true;
         }
 

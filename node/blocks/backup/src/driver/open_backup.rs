@@ -154,7 +154,8 @@ impl OpenBackup {
             if page.next.is_none() {
                 self.pending_scans.remove(index);
             } else if let Some((scan, rows)) = self.pending_scans.get_mut(index) {
-                (scan.cursor, *rows) = (page.next, *rows + count);
+                scan.cursor = page.next;
+                *rows += count;
                 index += 1;
             }
         }

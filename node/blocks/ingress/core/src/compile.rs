@@ -110,11 +110,8 @@ impl BundleCompiler<'_> {
     /// one, which is reported.
     pub fn condition(&mut self, element: &XmlElement) -> Option<FlowCondition> {
         let text = element.child_text("Condition")?;
-        match condition::parse(
-            text,
-            self.environment.condition_precedence.into(),
-            &mut self.names,
-        ) {
+        let precedence = self.environment.condition_precedence.into();
+        match condition::parse(text, precedence, &mut self.names) {
             Ok(parsed) => {
                 if parsed.is_mixed {
                     self.problems.warn(format!(

@@ -134,7 +134,11 @@ impl FlowCondition {
     /// Returns the readings of the request in which the condition holds.
     fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
         match self {
-            Self::All(parts) => Ok(!union(parts.iter().map(|part| Ok(!part.readings(state)?)))?),
+            Self::All(parts) => {
+                // De Morgan's law: all parts hold in the readings in which no part fails.
+                let failing = union(parts.iter().map(|part| Ok(!part.readings(state)?)))?;
+                Ok(!failing)
+            }
             Self::Any(parts) => union(parts.iter().map(|part| part.readings(state))),
             Self::Not(part) => Ok(!part.readings(state)?),
             Self::Holds(operand) => {

@@ -93,7 +93,8 @@ impl ClientDirectory {
 
     /// Adds an app and indexes its keys. An app without a known developer is ignored.
     pub(crate) fn add_app(&mut self, app: &DeveloperApp) {
-        let (developer, app_index) = (app.developer.to_ascii_lowercase(), self.apps.len());
+        let developer = app.developer.to_ascii_lowercase();
+        let app_index = self.apps.len();
         if !self.developers.contains_key(&developer) {
             return;
         }
@@ -142,10 +143,8 @@ impl ClientDirectory {
     pub fn find(&self, key: &str) -> Option<KnownClient<'_>> {
         let (id, (app, credential)) = self.keys.get_key_value(key)?;
         let app = self.apps.get(*app)?;
-        let (developer, credential) = (
-            self.developers.get(&app.developer)?,
-            app.credentials.get(*credential)?,
-        );
+        let developer = self.developers.get(&app.developer)?;
+        let credential = app.credentials.get(*credential)?;
         Some(KnownClient {
             id,
             app,
@@ -241,7 +240,8 @@ impl<'a> KnownClient<'a> {
 
     /// The scopes that its tokens can have, each once.
     pub fn scopes(&self) -> Vec<String> {
-        let (key_scopes, mut scopes) = (&self.credential.scopes, Vec::new());
+        let key_scopes = &self.credential.scopes;
+        let mut scopes = Vec::new();
         for scope in self.products().flat_map(|product| &product.scopes) {
             if !scope.is_empty()
                 && (key_scopes.is_empty() || key_scopes.contains(scope))
@@ -264,7 +264,8 @@ impl<'a> KnownClient<'a> {
         state: &FlowState,
         is_usable: impl Fn(&ApiProduct) -> bool,
     ) -> Result<Option<ProductGrant<'a>>, AmbiguousPath> {
-        let (proxy, path) = (&state.facts.proxy, state.facts.path_suffix.as_str());
+        let proxy = &state.facts.proxy;
+        let path = state.facts.path_suffix.as_str();
         let verb = state
             .message(VariableId::REQUEST)
             .map_or("", |request| request.verb.as_str());
@@ -365,10 +366,8 @@ impl ProductGrant<'_> {
 /// `/` covers the base path and all below it. `/*` covers one name below it, and `/**` one or more.
 /// Real products also have `/a**`. It covers `/a` and all below it, but not `/ab`.
 fn covers(resource: &str, path: &str) -> bool {
-    let (resource, path) = (
-        resource.trim().trim_end_matches('/'),
-        path.strip_suffix('/').unwrap_or(path),
-    );
+    let resource = resource.trim().trim_end_matches('/');
+    let path = path.strip_suffix('/').unwrap_or(path);
     if resource.is_empty() || path.is_empty() {
         return resource.is_empty();
     }

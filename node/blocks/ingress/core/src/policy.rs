@@ -338,95 +338,97 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
 /// Compiles a policy according to its type.
 fn parse_action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<PolicyAction> {
     let name = &*element.name;
-    Some(
-        match POLICY_TYPES
-            .into_iter()
-            .find(|kind| *kind == name)
-            .unwrap_or_default()
+    let policy_type = POLICY_TYPES
+        .into_iter()
+        .find(|kind| *kind == name)
+        .unwrap_or_default();
+
+    Some(match policy_type {
+        "AssignMessage" | "HTTPModifier" => {
+            PolicyAction::AssignMessage(AssignMessage::parse(element, compiler))
+        }
+        "RaiseFault" => PolicyAction::RaiseFault(RaiseFault::parse(element, compiler)),
+        "ServiceCallout" => {
+            PolicyAction::ServiceCallout(Box::new(ServiceCallout::parse(element, compiler)?))
+        }
+        "ExtractVariables" => {
+            PolicyAction::ExtractVariables(ExtractVariables::parse(element, compiler))
+        }
+        "LookupCache" | "PopulateCache" | "InvalidateCache" => {
+            PolicyAction::Cache(CachePolicy::parse(element, compiler)?)
+        }
+        "ResponseCache" => {
+            PolicyAction::ResponseCache(Box::new(ResponseCache::parse(element, compiler)))
+        }
+        "CORS" => PolicyAction::Cors(Box::new(CorsStep::parse(element, compiler))),
+        "MessageLogging" => PolicyAction::Log(MessageLogging::parse(element, compiler)),
+        "KeyValueMapOperations" => {
+            PolicyAction::KeyValueMap(KeyValueMapPolicy::parse(element, compiler))
+        }
+        "VerifyAPIKey" => PolicyAction::VerifyApiKey(VerifyApiKey::parse(element, compiler)),
+        "AccessEntity" => PolicyAction::AccessEntity(AccessEntity::parse(element, compiler)?),
+        "BasicAuthentication" => {
+            PolicyAction::BasicAuthentication(BasicAuthentication::parse(element, compiler))
+        }
+        "Quota" => PolicyAction::Quota(QuotaPolicy::parse(element, compiler)),
+        "SpikeArrest" => PolicyAction::SpikeArrest(SpikeArrest::parse(element, compiler)),
+        "JSONToXML" | "XMLToJSON" => PolicyAction::Convert(ConvertPolicy::parse(element, compiler)),
+        "XSL" => PolicyAction::Xsl(XslPolicy::parse(element, compiler)?),
+        "Javascript" => PolicyAction::Javascript(JavascriptPolicy::parse(element, compiler)?),
+        "AssertCondition" => parse_assertion(element, compiler)?,
+        _ if REPORTING_POLICIES.contains(&name) => {
+            compiler.problems.warn(format!(
+                "line {}: <{name}> records nothing here",
+                element.line
+            ));
+            PolicyAction::Nothing
+        }
+        _ if compiler
+            .environment
+            .skipped_policies
+            .iter()
+            .any(|kind| kind == name) =>
         {
-            "AssignMessage" | "HTTPModifier" => {
-                PolicyAction::AssignMessage(AssignMessage::parse(element, compiler))
-            }
-            "RaiseFault" => PolicyAction::RaiseFault(RaiseFault::parse(element, compiler)),
-            "ServiceCallout" => {
-                PolicyAction::ServiceCallout(Box::new(ServiceCallout::parse(element, compiler)?))
-            }
-            "ExtractVariables" => {
-                PolicyAction::ExtractVariables(ExtractVariables::parse(element, compiler))
-            }
-            "LookupCache" | "PopulateCache" | "InvalidateCache" => {
-                PolicyAction::Cache(CachePolicy::parse(element, compiler)?)
-            }
-            "ResponseCache" => {
-                PolicyAction::ResponseCache(Box::new(ResponseCache::parse(element, compiler)))
-            }
-            "CORS" => PolicyAction::Cors(Box::new(CorsStep::parse(element, compiler))),
-            "MessageLogging" => PolicyAction::Log(MessageLogging::parse(element, compiler)),
-            "KeyValueMapOperations" => {
-                PolicyAction::KeyValueMap(KeyValueMapPolicy::parse(element, compiler))
-            }
-            "VerifyAPIKey" => PolicyAction::VerifyApiKey(VerifyApiKey::parse(element, compiler)),
-            "AccessEntity" => PolicyAction::AccessEntity(AccessEntity::parse(element, compiler)?),
-            "BasicAuthentication" => {
-                PolicyAction::BasicAuthentication(BasicAuthentication::parse(element, compiler))
-            }
-            "Quota" => PolicyAction::Quota(QuotaPolicy::parse(element, compiler)),
-            "SpikeArrest" => PolicyAction::SpikeArrest(SpikeArrest::parse(element, compiler)),
-            "JSONToXML" | "XMLToJSON" => {
-                PolicyAction::Convert(ConvertPolicy::parse(element, compiler))
-            }
-            "XSL" => PolicyAction::Xsl(XslPolicy::parse(element, compiler)?),
-            "Javascript" => PolicyAction::Javascript(JavascriptPolicy::parse(element, compiler)?),
-            "AssertCondition" => {
-                let Some(condition) = compiler.condition(element) else {
-                    compiler
-                        .problems
-                        .error(format!("line {}: it needs a Condition", element.line));
-                    return None;
-                };
-                PolicyAction::Assert {
-                    condition,
-                    truth: compiler.policy_variable("assertcondition", "truthValue"),
-                    expression: compiler.policy_variable("assertcondition", "expression"),
-                    text: element
-                        .child_text("Condition")
-                        .unwrap_or_default()
-                        .to_owned(),
-                }
-            }
-            _ if REPORTING_POLICIES.contains(&name) => {
-                compiler.problems.warn(format!(
-                    "line {}: <{name}> records nothing here",
-                    element.line
-                ));
-                PolicyAction::Nothing
-            }
-            _ if compiler
-                .environment
-                .skipped_policies
-                .iter()
-                .any(|kind| kind == name) =>
-            {
-                compiler
-                    .problems
-                    .warn(format!("{name} does nothing: the environment skips it"));
-                PolicyAction::Nothing
-            }
-            kind if checks::KINDS.contains(&kind) => {
-                PolicyAction::Check(Box::new(CheckPolicy::parse(element, compiler)?))
-            }
-            "OAuthV2" | "GetOAuthV2Info" | "SetOAuthV2Info" | "DeleteOAuthV2Info"
-            | "RevokeOAuthV2" => {
-                PolicyAction::OAuth(Box::new(OAuthPolicy::parse(element, compiler)?))
-            }
-            _ => {
-                let text = format!(
-                    "policies of the type {name} do not run here; skippedPolicies can leave them \
+            compiler
+                .problems
+                .warn(format!("{name} does nothing: the environment skips it"));
+            PolicyAction::Nothing
+        }
+        kind if checks::KINDS.contains(&kind) => {
+            PolicyAction::Check(Box::new(CheckPolicy::parse(element, compiler)?))
+        }
+        "OAuthV2" | "GetOAuthV2Info" | "SetOAuthV2Info" | "DeleteOAuthV2Info" | "RevokeOAuthV2" => {
+            PolicyAction::OAuth(Box::new(OAuthPolicy::parse(element, compiler)?))
+        }
+        _ => {
+            let text = format!(
+                "policies of the type {name} do not run here; skippedPolicies can leave them \
                      out"
-                );
-                compiler.problems.error(text);
-                return None;
-            }
-        },
-    )
+            );
+            compiler.problems.error(text);
+            return None;
+        }
+    })
+}
+
+fn parse_assertion(
+    element: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<PolicyAction> {
+    let Some(condition) = compiler.condition(element) else {
+        compiler
+            .problems
+            .error(format!("line {}: it needs a Condition", element.line));
+        return None;
+    };
+
+    Some(PolicyAction::Assert {
+        condition,
+        truth: compiler.policy_variable("assertcondition", "truthValue"),
+        expression: compiler.policy_variable("assertcondition", "expression"),
+        text: element
+            .child_text("Condition")
+            .unwrap_or_default()
+            .to_owned(),
+    })
 }

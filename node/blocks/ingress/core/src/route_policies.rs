@@ -107,14 +107,16 @@ impl RouteBundle<'_> {
                 .or_else(|| entry.parse::<IpAddr>().ok().map(IpNet::from));
             let network = network
                 .ok_or_else(|| format!("allowFrom: {entry:?} is no address and no network"))?;
-            let (address, mask) = (network.addr(), network.prefix_len());
+            let address = network.addr();
+            let mask = network.prefix_len();
             sources.push_str(&format!(
                 "<SourceAddress mask='{mask}'>{address}</SourceAddress>"
             ));
         }
 
         let rules = format!(
-            "<IPRules noRuleMatchAction='DENY'><MatchRule action='ALLOW'>{sources}</MatchRule></IPRules>\
+            "<IPRules noRuleMatchAction='DENY'>\
+             <MatchRule action='ALLOW'>{sources}</MatchRule></IPRules>\
              <ValidateBasedOn>X_FORWARDED_FOR_LAST_IP</ValidateBasedOn>"
         );
         self.add("AccessControl", "allowFrom", &rules, "");
@@ -473,7 +475,8 @@ impl RouteBundle<'_> {
 
 /// The settings of a `RaiseFault` with a plain error.
 fn refusal(status: StatusCode, text: &str, headers: &str) -> String {
-    let (code, body) = (status.as_u16(), plain_error(status, text));
+    let code = status.as_u16();
+    let body = plain_error(status, text);
     format!(
         "<FaultResponse><Set><StatusCode>{code}</StatusCode>{headers}\
          <Payload contentType='application/json'>{body}</Payload></Set></FaultResponse>"

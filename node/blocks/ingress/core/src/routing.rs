@@ -323,7 +323,9 @@ pub fn compile_route(
             .property_sets
             .insert(KEY_PROPERTY.0.to_owned(), set);
     }
-    let (shared_flows, mut problems) = (BTreeMap::new(), ProblemList::default());
+
+    let shared_flows = BTreeMap::new();
+    let mut problems = ProblemList::default();
     let source = ProxySource {
         name: path,
         revision: 0,
@@ -357,7 +359,8 @@ pub fn compile_route(
         endpoint.flows.faults.is_plain = true;
         endpoint.token_sources = token_sources.clone();
         endpoint.redirects = RouteRedirects::for_target(&url).filter(|_| !route.keep_redirects);
-        (endpoint.needs_tls, endpoint.compresses) = (route.https_only, route.compress);
+        endpoint.needs_tls = route.https_only;
+        endpoint.compresses = route.compress;
     }
     Ok(proxy)
 }

@@ -461,14 +461,14 @@ impl TestBundle {
 
     /// Compiles the bundle. Returns the proxy, unless it has errors, and all problems.
     pub fn try_compile(&self) -> (Option<Arc<CompiledProxy>>, ProblemList) {
-        let (files, mut problems) = (Arc::new(self.files()), ProblemList::default());
-        let (environment, shared_flows) = (&self.environment, &self.shared_flows);
+        let files = Arc::new(self.files());
+        let mut problems = ProblemList::default();
         let source = ProxySource {
             name: "P",
             revision: 1,
             files: &files,
-            shared_flows,
-            environment,
+            shared_flows: &self.shared_flows,
+            environment: &self.environment,
             environment_name: "test",
         };
         (compile(source, &mut problems).map(Arc::new), problems)

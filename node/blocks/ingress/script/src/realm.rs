@@ -161,9 +161,11 @@ impl ScriptRealm {
     fn prepare(&mut self) -> Result<Persistent<Object<'static>>, ScriptFailure> {
         let context = Context::full(&self.runtime).map_err(|_| out_of_memory())?;
         self.contexts.push(context.clone());
-        let (host, known) = (self.host.clone(), self.shared.clone());
+
+        let host = self.host.clone();
+        let shared = self.shared.clone();
         let (model, shared) =
-            context.with(|ctx| install(&ctx, host, known).map_err(|_| take_failure(&ctx)))?;
+            context.with(|ctx| install(&ctx, host, shared).map_err(|_| take_failure(&ctx)))?;
         self.shared = Some(shared);
         Ok(model)
     }

@@ -174,7 +174,8 @@ pub(crate) fn tokenize(text: &str) -> Vec<(usize, ScriptToken<'_>)> {
     let mut letters = text.char_indices().peekable();
     // For each open brace: whether it is the `${` of a template.
     let mut braces: Vec<bool> = Vec::new();
-    let (mut line, mut counted_until) = (1, 0);
+    let mut line = 1;
+    let mut counted_until = 0;
 
     while let Some((index, letter)) = letters.next() {
         line += text[counted_until..index].matches('\n').count();

@@ -94,7 +94,9 @@ impl BackgroundWork {
 
     fn record_skipped(&self, server: &str) {
         self.skipped.inc();
-        let (mut unlogged, now) = (self.unlogged.lock(), clock::monotonic());
+
+        let mut unlogged = self.unlogged.lock();
+        let now = clock::monotonic();
         unlogged.count += 1;
         if unlogged
             .logged_at

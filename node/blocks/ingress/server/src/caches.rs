@@ -71,11 +71,9 @@ impl FlowCaches {
         let Some(stored) = read.map_err(unavailable)?.map_err(unavailable)? else {
             return Ok(None);
         };
-        Ok(Some(
-            CacheRow::decode(&stored.value)
-                .ok_or(CacheError::Unavailable)?
-                .value,
-        ))
+
+        let row = CacheRow::decode(&stored.value).ok_or(CacheError::Unavailable)?;
+        Ok(Some(row.value))
     }
 
     pub async fn populate(&self, environment: &str, write: CacheWrite) -> Result<(), CacheError> {

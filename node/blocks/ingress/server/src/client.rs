@@ -76,7 +76,8 @@ impl OutboundClient {
     /// Starts the client, with a task that closes idle connections.
     pub fn start(tasks: &Tasks) -> Self {
         let client = Self::default();
-        let (pools, stopping) = (client.pools.clone(), tasks.clone());
+        let pools = client.pools.clone();
+        let stopping = tasks.clone();
         tasks.spawn(TaskKind::Service, "ingress-connections", async move {
             loop {
                 tokio::select! {
@@ -235,10 +236,9 @@ async fn resolve_permitted_address(
         .map_err(|error| CallError::Unreachable(error.to_string()))?
         .map(|address| address.ip())
         .collect();
-    let (rules, choices) = (
-        &environment.settings.allowed_private_hosts,
-        &environment.settings.choices,
-    );
+
+    let rules = &environment.settings.allowed_private_hosts;
+    let choices = &environment.settings.choices;
     let is_permitted = |address: &IpAddr| {
         let is_public = choices.allows_private_hosts
             || !egress::is_private(*address)

@@ -120,71 +120,17 @@ pub(crate) fn compile_all(
         tracing::error!(error, "the port for TLS keeps its last certificates");
         before.certificates.clone()
     });
-    let (mut proxies, mut deployed) = (all_routes(config, &environment), Vec::new());
+
+    let mut proxies = all_routes(config, &environment);
     let has_unserved_route = proxies.len() < config.routes.len() + settings.routes.len()
         || ProxyTable::new(proxies.clone()).is_err();
+
     let earlier = before.usable_with(settings);
+    let mut deployed = Vec::new();
     for bundle in &desired.bundles {
-        let BundleSource {
-            kind,
-            name,
-            revision,
-            environment: environment_name,
-            ..
-        } = bundle;
-        let shared = shared_flows_for(bundle, &desired.bundles, settings);
-        let digest = bundle.digest(&shared, &environment);
-        let is_same = |previous: &&DeployedBundle| {
-            previous.kind == *kind
-                && previous.name == *name
-                && previous.environment == *environment_name
-        };
-        let previous = earlier.iter().find(is_same);
-
-        let result = match (kind, previous) {
-            (BundleKind::SharedFlow, _) => Ok(None),
-            (BundleKind::Proxy, Some(previous))
-                if previous.digest == digest && previous.error.is_none() =>
-            {
-                Ok(previous.proxy.clone())
-            }
-            (BundleKind::Proxy, _) if environment_name.is_empty() => {
-                compile_and_log_warnings(bundle.source(&shared, settings)).map(Some)
-            }
-            (BundleKind::Proxy, _) => compile_proxy(bundle.source(&shared, settings)).map(Some),
-        };
-
-        let (proxy, last_good, error) = match result {
-            Ok(proxy) => (proxy, Some(Arc::new((bundle.clone(), shared))), None),
-            Err(error) => {
-                let last_good = previous.and_then(|previous| previous.last_good.clone());
-                // Keep serving the previous revision, but recompile it if the environment has
-                // changed, so that it does not use a removed key.
-                let stale = last_good
-                    .as_deref()
-                    .filter(|_| environment != before.environment);
-                let renewed = stale.and_then(|(bundle, shared)| {
-                    compile_proxy(bundle.source(shared, settings)).ok()
-                });
-                (
-                    renewed.or_else(|| previous?.proxy.clone()),
-                    last_good,
-                    Some(error),
-                )
-            }
-        };
-        proxies.extend(proxy.clone());
-        let (kind, name, environment) = (*kind, name.clone(), environment_name.clone());
-        deployed.push(DeployedBundle {
-            kind,
-            name,
-            revision: *revision,
-            environment,
-            digest,
-            proxy,
-            last_good,
-            error,
-        });
+        let deployed_bundle = compile_bundle(bundle, desired, before, &earlier);
+        proxies.extend(deployed_bundle.proxy.clone());
+        deployed.push(deployed_bundle);
     }
 
     let mut table = build_table(proxies, &mut deployed, &earlier);
@@ -196,10 +142,9 @@ pub(crate) fn compile_all(
     {
         table.close_base_paths(&bundle.files);
     }
-    let (organization, directory) = (
-        desired.organization.clone(),
-        desired.organization.content.directory(settings),
-    );
+
+    let organization = desired.organization.clone();
+    let directory = desired.organization.content.directory(settings);
     ServedProxies {
         table,
         environment,
@@ -210,6 +155,76 @@ pub(crate) fn compile_all(
         is_environment_missing: false,
         has_unserved_route,
         has_stale_certificates,
+    }
+}
+
+/// Compiles one bundle, or reuses its proxy from `earlier` if nothing has changed.
+///
+/// If compilation fails, falls back to the last good revision.
+fn compile_bundle(
+    bundle: &BundleSource,
+    desired: &DesiredDeployments,
+    before: &ServedProxies,
+    earlier: &[DeployedBundle],
+) -> DeployedBundle {
+    let settings = &desired.environment.settings;
+    let BundleSource {
+        kind,
+        name,
+        revision,
+        environment: environment_name,
+        ..
+    } = bundle;
+    let shared = shared_flows_for(bundle, &desired.bundles, settings);
+    let digest = bundle.digest(&shared, &desired.environment);
+    let is_same = |previous: &&DeployedBundle| {
+        previous.kind == *kind
+            && previous.name == *name
+            && previous.environment == *environment_name
+    };
+    let previous = earlier.iter().find(is_same);
+
+    let result = match (kind, previous) {
+        (BundleKind::SharedFlow, _) => Ok(None),
+        (BundleKind::Proxy, Some(previous))
+            if previous.digest == digest && previous.error.is_none() =>
+        {
+            Ok(previous.proxy.clone())
+        }
+        (BundleKind::Proxy, _) if environment_name.is_empty() => {
+            compile_and_log_warnings(bundle.source(&shared, settings)).map(Some)
+        }
+        (BundleKind::Proxy, _) => compile_proxy(bundle.source(&shared, settings)).map(Some),
+    };
+
+    let (proxy, last_good, error) = match result {
+        Ok(proxy) => (proxy, Some(Arc::new((bundle.clone(), shared))), None),
+        Err(error) => {
+            let last_good = previous.and_then(|previous| previous.last_good.clone());
+            // Keep serving the previous revision, but recompile it if the environment has changed,
+            // so that it does not use a removed key.
+            let stale = last_good
+                .as_deref()
+                .filter(|_| desired.environment != before.environment);
+            let renewed = stale
+                .and_then(|(bundle, shared)| compile_proxy(bundle.source(shared, settings)).ok());
+            (
+                renewed.or_else(|| previous?.proxy.clone()),
+                last_good,
+                Some(error),
+            )
+        }
+    };
+
+    DeployedBundle {
+        kind: *kind,
+        name: name.clone(),
+        revision: *revision,
+        environment: environment_name.clone(),
+        digest,
+        proxy,
+        last_good,
+        error,
     }
 }
 
@@ -383,8 +398,10 @@ pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
     let name = &shared_flow.name;
     let call =
         format!("<FlowCallout name='F'><SharedFlowBundle>{name}</SharedFlowBundle></FlowCallout>");
-    let endpoint = "<ProxyEndpoint name='default'><PreFlow><Request><Step><Name>F</Name></Step></Request></PreFlow>\
-        <HTTPProxyConnection><BasePath>/</BasePath></HTTPProxyConnection><RouteRule name='none'/></ProxyEndpoint>";
+    let endpoint = "<ProxyEndpoint name='default'>\
+        <PreFlow><Request><Step><Name>F</Name></Step></Request></PreFlow>\
+        <HTTPProxyConnection><BasePath>/</BasePath></HTTPProxyConnection>\
+        <RouteRule name='none'/></ProxyEndpoint>";
 
     files.files.insert("policies/F.xml".to_owned(), call.into());
     files
@@ -413,7 +430,11 @@ pub(crate) fn compile_and_log_warnings(
     let mut warnings = Vec::new();
     let proxy = compile_with_warnings(source, &mut warnings);
     for warning in warnings {
-        tracing::warn!(bundle = source.name, %warning, "a bundle may not do what its author expects");
+        tracing::warn!(
+            bundle = source.name,
+            %warning,
+            "a bundle may not do what its author expects"
+        );
     }
     proxy
 }
@@ -515,7 +536,8 @@ fn find_newcomer(
 
     let second = &proxies[second];
     let index = proxies.iter().position(|first| collide(first, second))?;
-    let (newcomer, owner) = (local_bundle(&proxies[index])?, local_bundle(second)?);
+    let newcomer = local_bundle(&proxies[index])?;
+    let owner = local_bundle(second)?;
     (served_path_before(owner, &proxies[index]) && !served_path_before(newcomer, second))
         .then_some(index)
 }

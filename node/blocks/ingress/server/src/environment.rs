@@ -146,8 +146,9 @@ impl LoadedEnvironment {
             let (certificate, key) = pair
                 .texts()
                 .ok_or_else(|| format!("this node lacks a secret of the key store {store}"))?;
-            (tls.certificate, tls.private_key) =
-                (Some(certificate.to_owned()), Some(key.to_owned()));
+
+            tls.certificate = Some(certificate.to_owned());
+            tls.private_key = Some(key.to_owned());
         }
 
         Ok(tls)

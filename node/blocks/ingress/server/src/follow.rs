@@ -49,7 +49,9 @@ pub(crate) struct LiveDeployments {
 impl LiveDeployments {
     /// Serves nothing until [`start`](Self::start).
     pub fn new(context: &IngressContext) -> Self {
-        let (config, registry) = (context.config.clone(), context.registry.clone());
+        let config = context.config.clone();
+        let registry = context.registry.clone();
+
         Self {
             store: BundleStore {
                 registry,
@@ -141,7 +143,8 @@ impl LiveDeployments {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }));
-        let (mut has_caught_up, mut was_complete) = (false, false);
+        let mut has_caught_up = false;
+        let mut was_complete = false;
 
         loop {
             let (desired, is_complete) = self.load_desired(&last).await;
@@ -168,7 +171,9 @@ impl LiveDeployments {
                 caught_up = &mut catching_up, if !has_caught_up => {
                     has_caught_up = true;
                     if caught_up.is_err() {
-                        tracing::warn!("the cluster does not answer, so the last known proxies are served");
+                        tracing::warn!(
+                            "the cluster does not answer, so the last known proxies are served"
+                        );
                     }
                 }
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -285,7 +290,8 @@ impl LiveDeployments {
             organization,
             ..last.clone()
         };
-        let (config, secrets) = (self.config.clone(), self.secrets.clone());
+        let config = self.config.clone();
+        let secrets = self.secrets.clone();
         let local = tokio::task::spawn_blocking(move || {
             sources::read_local(&config, cluster_environment, &secrets, &before)
         });

@@ -82,13 +82,16 @@ impl Ingress {
 
     fn follow_cache_removals(self: &Arc<Self>) {
         let ingress = self.clone();
-        self.context.tasks.spawn(TaskKind::Service, "ingress-cache", async move {
-            tokio::select! {
-                biased;
-                () = ingress.context.tasks.stopping() => {}
-                () = ingress.caches.follow_removals(|| ingress.served().environment.settings.name.clone()) => {}
-            }
-        });
+        self.context
+            .tasks
+            .spawn(TaskKind::Service, "ingress-cache", async move {
+                let environment = || ingress.served().environment.settings.name.clone();
+                tokio::select! {
+                    biased;
+                    () = ingress.context.tasks.stopping() => {}
+                    () = ingress.caches.follow_removals(environment) => {}
+                }
+            });
     }
 
     /// What is served at this moment. A later deployment does not change the returned value.

@@ -225,10 +225,15 @@ impl ManagementApi<'_> {
             ),
             ("GET", ["environments" | "e"]) => Ok(json!(self.environments().await)),
             ("GET", ["environments" | "e", _, "virtualhosts"]) => Ok(json!(["default"])),
-            ("GET", ["environments" | "e", _, "virtualhosts", name]) => Ok(json!({
-                "name": name, "port": self.deployments.config.port.map(|port| port.number).unwrap_or_default().to_string(),
-                "hostAliases": ["localhost"],
-            })),
+            ("GET", ["environments" | "e", _, "virtualhosts", name]) => {
+                let port = self
+                    .deployments
+                    .config
+                    .port
+                    .map(|port| port.number)
+                    .unwrap_or_default();
+                Ok(json!({ "name": name, "port": port.to_string(), "hostAliases": ["localhost"] }))
+            }
             ("GET", ["environments" | "e", environment_name, "deployments"]) => {
                 self.list_environment_deployments(environment_name).await
             }
@@ -528,11 +533,22 @@ impl ManagementApi<'_> {
         };
 
         match path {
-            [] => Ok(json!({
-                "name": name, "revision": revision.to_string(), "policies": names("policies"),
-                "proxies": names("proxies"), "targetEndpoints": names("targets"), "sharedFlows": names("sharedflows"),
-                "resources": files.files.keys().filter(|path| path.starts_with("resources/")).collect::<Vec<_>>(),
-            })),
+            [] => {
+                let resources: Vec<_> = files
+                    .files
+                    .keys()
+                    .filter(|path| path.starts_with("resources/"))
+                    .collect();
+                Ok(json!({
+                    "name": name,
+                    "revision": revision.to_string(),
+                    "policies": names("policies"),
+                    "proxies": names("proxies"),
+                    "targetEndpoints": names("targets"),
+                    "sharedFlows": names("sharedflows"),
+                    "resources": resources,
+                }))
+            }
             ["policies" | "proxies" | "targets"] => Ok(json!(names(path[0]))),
             ["proxies", endpoint] => {
                 let roots = files.documents("proxies").filter_map(|(_, text)| {
@@ -574,7 +590,9 @@ impl ManagementApi<'_> {
         let warnings = self
             .check_revision(environment_name, kind, name, revision)
             .await?;
-        let (text, kind_text) = (revision.to_string(), kind_name(kind));
+
+        let text = revision.to_string();
+        let kind_text = kind_name(kind);
         self.store(
             Verb::Put,
             &["deployments", environment_name, kind_text, name],
@@ -585,12 +603,10 @@ impl ManagementApi<'_> {
 
         if self.serves_environment(environment_name) {
             let is_this_revision = |bundle: &DeployedBundle| {
-                (
-                    &*bundle.name,
-                    bundle.kind,
-                    bundle.revision,
-                    &*bundle.environment,
-                ) == (name, kind, revision, environment_name)
+                bundle.name == name
+                    && bundle.kind == kind
+                    && bundle.revision == revision
+                    && bundle.environment == environment_name
             };
             let mut changes = self.deployments.changes();
             let is_served = changes.wait_for(|_| {
@@ -850,9 +866,12 @@ impl ManagementApi<'_> {
                 format!("{name} is not deployed in {environment_name}"),
             )
         })?;
-        Ok(
-            json!({ "environment": environment_name, "name": name, "revision": [revision_entry(deployment.revision)] }),
-        )
+
+        Ok(json!({
+            "environment": environment_name,
+            "name": name,
+            "revision": [revision_entry(deployment.revision)],
+        }))
     }
 
     async fn list_environment_deployments(&self, environment_name: &str) -> ManagementResult {
@@ -864,12 +883,17 @@ impl ManagementApi<'_> {
                 .iter()
                 .filter(|(deployed_kind, ..)| deployed_kind == kind_name(kind));
             matching
-                .map(|(_, name, deployment)| json!({ "name": name, "revision": [revision_entry(deployment.revision)] }))
+                .map(|(_, name, deployment)| {
+                    json!({ "name": name, "revision": [revision_entry(deployment.revision)] })
+                })
                 .collect()
         };
-        Ok(
-            json!({ "name": environment_name, "aPIProxy": entries_for(BundleKind::Proxy), "sharedFlow": entries_for(BundleKind::SharedFlow) }),
-        )
+
+        Ok(json!({
+            "name": environment_name,
+            "aPIProxy": entries_for(BundleKind::Proxy),
+            "sharedFlow": entries_for(BundleKind::SharedFlow),
+        }))
     }
 
     async fn list_bundle_deployments(&self, kind: BundleKind, name: &str) -> ManagementResult {
@@ -883,17 +907,15 @@ impl ManagementApi<'_> {
                 .collect::<Vec<_>>()
         });
 
-        let entry = |(deployed, environment_name): (
-            Vec<(String, String, BundleDeployment)>,
-            String,
-        )| {
-            let (_, _, deployment) = deployed.into_iter().find(|(deployed_kind, bundle, _)| {
-                deployed_kind == kind_name(kind) && bundle == name
-            })?;
-            Some(
-                json!({ "name": environment_name, "revision": [revision_entry(deployment.revision)] }),
-            )
-        };
+        let entry =
+            |(deployed, environment_name): (Vec<(String, String, BundleDeployment)>, String)| {
+                let (_, _, deployment) =
+                    deployed.into_iter().find(|(deployed_kind, bundle, _)| {
+                        deployed_kind == kind_name(kind) && bundle == name
+                    })?;
+                let revision = revision_entry(deployment.revision);
+                Some(json!({ "name": environment_name, "revision": [revision] }))
+            };
 
         let environments: Vec<Value> = by_environment
             .await?
@@ -925,10 +947,8 @@ impl ManagementApi<'_> {
             .await
             .unwrap_or_default();
         let managed = self.load_organization(&deployments).await?;
-        let (before, environment) = (
-            before.with_managed(&managed.content),
-            environment.with_managed(&managed.content),
-        );
+        let before = before.with_managed(&managed.content);
+        let environment = environment.with_managed(&managed.content);
 
         let check_result =
             tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
@@ -943,7 +963,12 @@ impl ManagementApi<'_> {
 }
 
 fn revision_entry(revision: u32) -> Value {
-    json!({ "name": revision.to_string(), "state": "deployed", "configuration": { "basePath": "/" }, "server": [] })
+    json!({
+        "name": revision.to_string(),
+        "state": "deployed",
+        "configuration": { "basePath": "/" },
+        "server": [],
+    })
 }
 
 fn deployment_json(
@@ -959,8 +984,13 @@ fn deployment_json(
     };
 
     json!({
-        title: name, "name": revision.to_string(), "environment": environment_name, "revision": revision.to_string(), "state": state,
-        "configuration": { "basePath": "/" }, "server": [{ "status": state, "type": ["message-processor"] }],
+        title: name,
+        "name": revision.to_string(),
+        "environment": environment_name,
+        "revision": revision.to_string(),
+        "state": state,
+        "configuration": { "basePath": "/" },
+        "server": [{ "status": state, "type": ["message-processor"] }],
     })
 }
 

@@ -90,7 +90,8 @@ impl KeyValueMaps {
         environment: &str,
         key: &ScopedKey,
     ) -> Result<Option<WrittenValue>, String> {
-        let (cache_key, started) = ((environment.to_owned(), key.clone()), clock::monotonic());
+        let cache_key = (environment.to_owned(), key.clone());
+        let started = clock::monotonic();
         let cached = self.cache.get(&cache_key);
         if let Some(cached) = cached
             .as_ref()
@@ -148,8 +149,10 @@ impl KeyValueMaps {
         environment: &str,
         map: &ScopedKey,
     ) -> Result<WrittenEntries, String> {
-        let (bucket, mut entries, mut bytes) =
-            (self.bucket(environment, map)?, WrittenEntries::new(), 0);
+        let bucket = self.bucket(environment, map)?;
+        let mut entries = WrittenEntries::new();
+        let mut bytes = 0;
+
         loop {
             let after = entries.keys().next_back().cloned();
             let page = Box::pin(self.actors.state_page(&bucket, after.as_deref())).await;

@@ -85,7 +85,8 @@ impl ReplicatedTokens {
         key: &str,
         freshness: TokenFreshness,
     ) -> Result<Option<StoredToken>, TokenStoreUnavailable> {
-        let (cache_key, started) = ((environment.to_owned(), key.to_owned()), clock::monotonic());
+        let cache_key = (environment.to_owned(), key.to_owned());
+        let started = clock::monotonic();
         if let Some(read) = self
             .cache
             .get(&cache_key)

@@ -36,6 +36,7 @@ use callboard_ingress_core::outside::{
     CallDestination, CallError, MapEntry, OutboundCall, Outside, ProxyChoice, QuotaRequest,
     QuotaResponse, ResponseUse, ScopedKey,
 };
+use callboard_ingress_core::routing::RoutedEndpoint;
 use callboard_ingress_core::variable::FlowValue;
 use callboard_ingress_core::variable::context::ClientFacts;
 use callboard_invoke::callbacks;
@@ -96,7 +97,8 @@ impl Outside for RequestOutside {
         match call.response {
             ResponseUse::Detached => self.send_detached(call).await,
             ResponseUse::Whole(limit) => {
-                let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
+                let timeout = call.timeout;
+                let idle_timeout = call.idle_timeout;
                 let progress = self.watch_upload(&call);
 
                 let whole = async {
@@ -126,7 +128,8 @@ impl Outside for RequestOutside {
             }
             ResponseUse::Streamed => {
                 let progress = self.watch_upload(&call);
-                let (timeout, idle_timeout) = (call.timeout, call.idle_timeout);
+                let timeout = call.timeout;
+                let idle_timeout = call.idle_timeout;
 
                 let waiting = progress.wait(idle_timeout, self.exchange(&mut call));
                 let response = tokio::time::timeout(timeout, waiting).await;
@@ -184,12 +187,8 @@ impl Outside for RequestOutside {
     }
 
     async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
-        match self
-            .ingress
-            .maps
-            .read(&self.served.environment.settings.name, &entry.key)
-            .await
-        {
+        let environment = &self.served.environment.settings.name;
+        match self.ingress.maps.read(environment, &entry.key).await {
             Ok(Some(written)) => Ok(written),
             Ok(None) => self.initial_map_value(entry),
             // The initial value from the environment or the bundle is better than an error.
@@ -238,9 +237,6 @@ impl RequestOutside {
         user: String,
         hops: u32,
     ) -> Self {
-        let (request_body, response_body, websocket) =
-            (Mutex::default(), Mutex::default(), Mutex::default());
-        let (memory, script, trace) = (Mutex::default(), Mutex::default(), TraceHeaders::default());
         Self {
             ingress,
             served,
@@ -248,13 +244,13 @@ impl RequestOutside {
             user,
             depth: 0,
             hops,
-            trace,
-            request_body,
-            response_body,
-            websocket,
-            memory,
+            trace: TraceHeaders::default(),
+            request_body: Mutex::default(),
+            response_body: Mutex::default(),
+            websocket: Mutex::default(),
+            memory: Mutex::default(),
             decompression_memory: Mutex::default(),
-            script,
+            script: Mutex::default(),
         }
     }
 
@@ -267,12 +263,8 @@ impl RequestOutside {
     /// Fails if the value refers to a secret that this node does not have.
     fn initial_map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
         let settings = &self.served.environment.settings;
-        if let Some(value) = self
-            .served
-            .organization
-            .content
-            .map_value(&settings.name, &entry.key)
-        {
+        let organization = &self.served.organization.content;
+        if let Some(value) = organization.map_value(&settings.name, &entry.key) {
             return Ok(Some(value.to_owned()));
         }
 
@@ -355,7 +347,10 @@ impl RequestOutside {
                 Ok(closed_path_response())
             }
             CallDestination::Actor { kind, id } => {
-                let (kind, id, actors) = (kind.clone(), id.clone(), &self.ingress.context.actors);
+                let kind = kind.clone();
+                let id = id.clone();
+                let actors = &self.ingress.context.actors;
+
                 let mut request = self.build_request(&mut call.message)?;
                 // With this id, a client could enter a turn of the actor that still runs.
                 request.headers_mut().remove(REENTRANCY_ID);
@@ -428,8 +423,7 @@ impl RequestOutside {
 
         // An error here must not count as a failure of the server, or a load balancer would exclude
         // all its servers.
-        let begun = ClientTunnel::begin(request, tunnel::TunnelEntry::Ingress, &self.client.ip);
-        begun
+        ClientTunnel::begin(request, tunnel::TunnelEntry::Ingress, &self.client.ip)
             .map(Some)
             .map_err(|error| CallError::Refused(error.to_string()))
     }
@@ -522,31 +516,7 @@ impl RequestOutside {
                 return Ok(fault_response(&circular_reference_fault()));
             }
 
-            let (table, path) = (&self.served.table, call.message.path.clone());
-            let found = match choice {
-                ProxyChoice::Named { proxy, endpoint } => table
-                    .endpoint(proxy, endpoint)
-                    .map(|found| (found, path.clone())),
-                ProxyChoice::Within { proxy, endpoint } => {
-                    table.endpoint(proxy, endpoint).map(|found| {
-                        let suffix = found.suffix_in(&path).to_owned();
-                        (found, suffix)
-                    })
-                }
-                ProxyChoice::ByPath => {
-                    let found = table.find("", &path).map_err(CallError::Path)?;
-                    found.map(|(found, suffix)| (found.clone(), suffix.to_owned()))
-                }
-            };
-            let Some((routed, suffix)) = found else {
-                let name = match choice {
-                    ProxyChoice::Named { proxy, .. } | ProxyChoice::Within { proxy, .. } => proxy,
-                    ProxyChoice::ByPath => &path,
-                };
-                return Err(CallError::Refused(format!(
-                    "this ingress has no proxy {name}"
-                )));
-            };
+            let (routed, suffix) = self.find_proxy(choice, call.message.path.clone())?;
 
             let mut message = call.message.clone();
             let inner = Self {
@@ -596,6 +566,38 @@ impl RequestOutside {
         })
     }
 
+    /// Returns the endpoint that `choice` selects, and the path suffix to pass to it.
+    fn find_proxy(
+        &self,
+        choice: &ProxyChoice,
+        path: String,
+    ) -> Result<(RoutedEndpoint, String), CallError> {
+        let table = &self.served.table;
+        let found = match choice {
+            ProxyChoice::Named { proxy, endpoint } => table
+                .endpoint(proxy, endpoint)
+                .map(|found| (found, path.clone())),
+            ProxyChoice::Within { proxy, endpoint } => {
+                table.endpoint(proxy, endpoint).map(|found| {
+                    let suffix = found.suffix_in(&path).to_owned();
+                    (found, suffix)
+                })
+            }
+            ProxyChoice::ByPath => {
+                let found = table.find("", &path).map_err(CallError::Path)?;
+                found.map(|(found, suffix)| (found.clone(), suffix.to_owned()))
+            }
+        };
+
+        found.ok_or_else(|| {
+            let name = match choice {
+                ProxyChoice::Named { proxy, .. } | ProxyChoice::Within { proxy, .. } => proxy,
+                ProxyChoice::ByPath => &path,
+            };
+            CallError::Refused(format!("this ingress has no proxy {name}"))
+        })
+    }
+
     /// Sends a call in the background, and waits only until the server is reached.
     ///
     /// The future is boxed because the task that it spawns also sends a call.
@@ -604,10 +606,8 @@ impl RequestOutside {
         mut call: OutboundCall,
     ) -> BoxFuture<'_, Result<HttpMessage, CallError>> {
         Box::pin(async move {
-            let (server, deadline) = (
-                format!("{:?}", call.destination),
-                clock::runtime() + call.timeout,
-            );
+            let server = format!("{:?}", call.destination);
+            let deadline = clock::runtime() + call.timeout;
             let Some(slot) = self.ingress.detached.begin(&server) else {
                 // Too many callouts are in flight. The flow does not need the response, so it
                 // continues.
@@ -782,7 +782,8 @@ pub fn fault_response(fault: &FlowFault) -> Response<Body> {
         MessageContent::Whole(bytes) => Body::full(bytes),
         MessageContent::Absent | MessageContent::Streamed => Body::empty(),
     });
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
     response
 }
 

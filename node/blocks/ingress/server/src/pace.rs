@@ -40,7 +40,9 @@ impl UploadProgress {
         idle: Duration,
         work: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let (started_at, mut work) = (callboard_base::clock::runtime(), std::pin::pin!(work));
+        let started_at = callboard_base::clock::runtime();
+        let mut work = std::pin::pin!(work);
+
         loop {
             let idle_deadline = || self.0.lock().last_frame_at.unwrap_or(started_at) + idle;
             let deadline = idle_deadline();

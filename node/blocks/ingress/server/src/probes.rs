@@ -27,8 +27,11 @@ const LIMITS: PoolLimits = PoolLimits {
 pub fn start(served: &Arc<ServedProxies>, tasks: &Tasks) {
     for (balancer, monitor) in served.table.proxies().flat_map(|proxy| &proxy.monitored) {
         for server_index in 0..balancer.servers.len() {
-            let (balancer, monitor) = (balancer.clone(), monitor.clone());
-            let (served, shutdown) = (Arc::downgrade(served), tasks.clone());
+            let balancer = balancer.clone();
+            let monitor = monitor.clone();
+            let served = Arc::downgrade(served);
+            let shutdown = tasks.clone();
+
             tasks.spawn(TaskKind::Work, "target-probe", async move {
                 tokio::select! {
                     biased;
@@ -69,10 +72,8 @@ async fn probe(
 ) -> bool {
     let target = &balancer.servers[server_index];
     let port = monitor.port.unwrap_or(target.port);
-    let (is_tls, host, port) = match environment
-        .replacement(&target.host, port)
-        .map(client::parse_replacement)
-    {
+    let replacement = environment.replacement(&target.host, port);
+    let (is_tls, host, port) = match replacement.map(client::parse_replacement) {
         Some(Ok((is_tls, host, port))) => (is_tls, host, port),
         Some(Err(_)) => return false,
         None => {

@@ -83,7 +83,8 @@ impl SharedQuotas {
     /// them are down.
     fn owners(&self, key: &ScopedKey) -> Vec<NodeId> {
         let hash_input = format!("{}\0{}\0{}", key.store, key.scope, key.key);
-        let (view, members) = (self.view.borrow().clone(), self.members.state());
+        let view = self.view.borrow().clone();
+        let members = self.members.state();
 
         // A node that has just started has no gossip from other nodes yet.
         let is_new = clock::monotonic().saturating_since(self.started) < GOSSIP_WARM_UP;
@@ -186,21 +187,19 @@ impl QuotaCounts {
             weight,
             is_distributed: true,
         };
-        let QuotaResponse {
-            is_allowed,
-            used,
-            expires_at,
-        } = match takes_over {
+
+        let response = match takes_over {
             true => QuotaResponse {
                 used: self.book.lock().used(&request, now_millis()),
                 ..QuotaResponse::default()
             },
             false => self.count_as_owner(&request, next.map(NodeId)).await,
         };
+
         Ok(wire::QuotaResult {
-            allowed: is_allowed,
-            used,
-            expires_at,
+            allowed: response.is_allowed,
+            used: response.used,
+            expires_at: response.expires_at,
         })
     }
 }
@@ -225,16 +224,16 @@ fn encode(request: &QuotaRequest) -> wire::QuotaCall {
         QuotaKind::Rolling => (wire::QuotaWindowKind::Rolling, 0),
     };
     let ScopedKey { store, scope, key } = key.clone();
-    let (allowed, weight, kind) = (*allowed, *weight, kind as i32);
+
     wire::QuotaCall {
         store,
         scope,
         key,
-        allowed,
+        allowed: *allowed,
         window_ms: *window,
-        kind,
+        kind: kind as i32,
         start,
-        weight,
+        weight: *weight,
         ..wire::QuotaCall::default()
     }
 }

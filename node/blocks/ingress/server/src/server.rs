@@ -13,7 +13,7 @@ use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
 use callboard_ingress_core::message::host::normalized_host;
 use callboard_ingress_core::message::{
-    HttpMessage, PathSuffix, normalized_path, strip_connection_options,
+    HttpMessage, MessageContent, PathSuffix, normalized_path, strip_connection_options,
 };
 use callboard_ingress_core::variable::context::ClientFacts;
 use http::header::{COOKIE, HOST, HeaderValue};
@@ -46,16 +46,11 @@ impl IngressServer {
     ///
     /// `requests` and `connections` are the limits for all ports of the ingress together.
     pub fn new(ingress: Arc<Ingress>, requests: usize, connections: usize) -> Self {
-        let (slots, shares) = (
-            OpenCounter::new(requests),
-            RequestShares::new(requests, connections),
-        );
-        let clients = RequestShares::new(requests, connections);
         Self {
             ingress,
-            slots,
-            proxy_shares: shares,
-            client_shares: clients,
+            slots: OpenCounter::new(requests),
+            proxy_shares: RequestShares::new(requests, connections),
+            client_shares: RequestShares::new(requests, connections),
             client: (Ipv4Addr::LOCALHOST, 0).into(),
             scheme: "http",
         }
@@ -75,7 +70,8 @@ impl RequestHandler for IngressServer {
     const IS_PUBLISHED: bool = true;
 
     async fn handle(&self, request: Request<Incoming>) -> Response<ServedResponse> {
-        let (started, slot) = (clock::monotonic(), self.slots.try_acquire());
+        let started = clock::monotonic();
+        let slot = self.slots.try_acquire();
         let request_line = tracing::enabled!(target: "access", tracing::Level::DEBUG)
             .then(|| format!("{} {}", request.method(), request.uri().path()));
 
@@ -87,8 +83,15 @@ impl RequestHandler for IngressServer {
         let elapsed = clock::monotonic().saturating_since(started);
         self.ingress.responses.record(response.status(), elapsed);
         if let Some(request) = request_line {
-            let (status, client) = (response.status().as_u16(), self.client.ip());
-            tracing::debug!(target: "access", %client, request, status, ms = elapsed.as_millis() as u64);
+            let status = response.status().as_u16();
+            let client = self.client.ip();
+            tracing::debug!(
+                target: "access",
+                %client,
+                request,
+                status,
+                ms = elapsed.as_millis() as u64
+            );
         }
 
         response.map(|body| ServedResponse { body, slot })
@@ -111,12 +114,7 @@ impl IngressServer {
         }
 
         let Some(host) = normalized_host(request_host(&request)) else {
-            let text = "Servers may read this host in different ways";
-            return fault_response(&FlowFault::new(
-                StatusCode::BAD_REQUEST,
-                "protocol.http.InvalidHost",
-                text,
-            ));
+            return fault_response(&invalid_host_fault());
         };
         let path = normalized_path(request.uri().path()).into_owned();
 
@@ -126,13 +124,7 @@ impl IngressServer {
             Err(ambiguous) => return fault_response(&ambiguous.into()),
         };
         let Some((routed, suffix)) = found else {
-            let text = format!("Unable to identify proxy for host: {host} and url: {path}");
-            let fault = FlowFault::new(
-                StatusCode::NOT_FOUND,
-                "messaging.adaptors.http.flow.ApplicationNotFound",
-                text,
-            );
-            return fault_response(&fault);
+            return fault_response(&no_proxy_fault(&host, &path));
         };
 
         let peer = IngressPeer::new(
@@ -154,11 +146,11 @@ impl IngressServer {
         if hops >= MAX_HOPS {
             return fault_response(&circular_reference_fault());
         }
-        let (routed, suffix) = (routed.clone(), suffix.to_owned());
-        let (version, network) = (
-            request.version(),
-            client_network(peer.client(request.headers())),
-        );
+
+        let routed = routed.clone();
+        let suffix = suffix.to_owned();
+        let version = request.version();
+        let network = client_network(peer.client(request.headers()));
         let proxy_slot =
             self.proxy_shares
                 .try_acquire_in_group(version, &routed.proxy.name, network);
@@ -208,24 +200,9 @@ impl IngressServer {
                 return fault_response(&routed.entry().refusal(fault));
             }
         };
-        let message = HttpMessage {
-            verb: head.method.as_str().to_owned(),
-            path,
-            suffix: PathSuffix::OfClient(suffix.clone()),
-            version: if head.version == http::Version::HTTP_2 {
-                "2"
-            } else {
-                "1.1"
-            }
-            .to_owned(),
-            query: head.uri.query().unwrap_or_default().to_owned(),
-            headers: head.headers,
-            content,
-            ..HttpMessage::request()
-        };
 
         let client_request = ClientRequest {
-            message,
+            message: client_message(head, path, suffix.clone(), content),
             client,
             path_suffix: suffix,
             is_traced: false,
@@ -239,6 +216,45 @@ impl IngressServer {
             Some(_) | None => WatchedBody::holding(body, slots),
         })
     }
+}
+
+/// Builds the message that a flow sees for the request of a client.
+fn client_message(
+    head: http::request::Parts,
+    path: String,
+    suffix: String,
+    content: MessageContent,
+) -> HttpMessage {
+    let version = if head.version == http::Version::HTTP_2 {
+        "2"
+    } else {
+        "1.1"
+    };
+
+    HttpMessage {
+        verb: head.method.as_str().to_owned(),
+        path,
+        suffix: PathSuffix::OfClient(suffix),
+        version: version.to_owned(),
+        query: head.uri.query().unwrap_or_default().to_owned(),
+        headers: head.headers,
+        content,
+        ..HttpMessage::request()
+    }
+}
+
+fn invalid_host_fault() -> FlowFault {
+    let text = "Servers may read this host in different ways";
+    FlowFault::new(StatusCode::BAD_REQUEST, "protocol.http.InvalidHost", text)
+}
+
+fn no_proxy_fault(host: &str, path: &str) -> FlowFault {
+    let text = format!("Unable to identify proxy for host: {host} and url: {path}");
+    FlowFault::new(
+        StatusCode::NOT_FOUND,
+        "messaging.adaptors.http.flow.ApplicationNotFound",
+        text,
+    )
 }
 
 fn overloaded(reason: &'static str) -> Response<Body> {

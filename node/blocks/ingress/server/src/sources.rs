@@ -158,7 +158,8 @@ fn is_zip(path: &Path) -> bool {
 /// Does not enter links or hidden directories. The result is empty if the path is itself a bundle
 /// or contains none.
 pub fn find_bundles(root: &Path) -> Vec<PathBuf> {
-    let (mut found, mut directories) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut directories = Vec::new();
     if !is_bundle(root) && inner_kind(root).is_none() {
         directories.push(root.to_owned());
     }
@@ -239,18 +240,14 @@ fn read_bundle_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, I
         BundleFiles::from_zip(&std::fs::read(path).map_err(unreadable)?)
     };
     let files = files.map_err(|error| IngressFileError::Bundle(path.to_owned(), error))?;
-    let (name, kind) = (
-        declared_name(&files).unwrap_or_else(|| name_from_path(path)),
-        files.kind,
-    );
-    let (environment, files, origin) = (String::new(), Arc::new(files), source_path.to_owned());
+
     Ok(BundleSource {
-        kind,
-        name,
+        kind: files.kind,
+        name: declared_name(&files).unwrap_or_else(|| name_from_path(path)),
         revision: 1,
-        environment,
-        files,
-        origin,
+        environment: String::new(),
+        files: Arc::new(files),
+        origin: source_path.to_owned(),
         listing: Vec::new(),
     })
 }
@@ -288,10 +285,10 @@ fn collect_files(
             .to_string_lossy()
             .into_owned();
         let kinds = [BundleKind::Proxy, BundleKind::SharedFlow];
-        if !kinds
+        let is_in_bundle = kinds
             .iter()
-            .any(|kind| Path::new(&name).starts_with(kind.directory()))
-        {
+            .any(|kind| Path::new(&name).starts_with(kind.directory()));
+        if !is_in_bundle {
             continue;
         }
 

@@ -44,13 +44,13 @@ impl TraceHeaders {
 
     /// Makes a call part of the trace, unless it names one itself.
     pub fn add_to(&self, headers: &mut HeaderMap) {
-        let Some(parent) = self
-            .parent
-            .as_ref()
-            .filter(|_| !headers.contains_key(&TRACEPARENT))
-        else {
+        let Some(parent) = &self.parent else {
             return;
         };
+        if headers.contains_key(&TRACEPARENT) {
+            return;
+        }
+
         headers.insert(TRACEPARENT, parent.clone());
         if let Some(state) = &self.state {
             headers.insert(TRACESTATE, state.clone());

@@ -196,10 +196,9 @@ impl BundleStore {
                 result.bundles.push(last.clone());
                 continue;
             }
-            match self
-                .read_files((kind_name(*kind), name), *revision, listing)
-                .await
-            {
+
+            let bundle = (kind_name(*kind), name.as_str());
+            match self.read_files(bundle, *revision, listing).await {
                 Some(files) => result.bundles.push(BundleSource {
                     kind: *kind,
                     name: name.clone(),
@@ -239,14 +238,13 @@ impl BundleStore {
         let listing = lookup.await??;
 
         let files = Arc::new(self.read_files(bundle, revision, &listing).await?);
-        let (environment, origin) = (String::new(), PathBuf::new());
         Some(BundleSource {
             kind,
             name: name.to_owned(),
             revision,
-            environment,
+            environment: String::new(),
             files,
-            origin,
+            origin: PathBuf::new(),
             listing,
         })
     }
@@ -353,10 +351,8 @@ impl BundleStore {
     ) -> Option<Bytes> {
         let cache_path = self.directory.join(expected_digest);
         let has_digest = |content: &[u8]| compute_digest(content) == expected_digest;
-        if let Some(content) = tokio::fs::read(&cache_path)
-            .await
-            .ok()
-            .filter(|content| has_digest(content))
+        if let Ok(content) = tokio::fs::read(&cache_path).await
+            && has_digest(&content)
         {
             return Some(content.into());
         }
@@ -372,7 +368,10 @@ impl BundleStore {
         if self.keeps_copies
             && let Err(error) = self.write_copy(&cache_path, &value).await
         {
-            tracing::warn!(%error, "a file of a bundle or the environment file cannot be kept on disk");
+            tracing::warn!(
+                %error,
+                "a file of a bundle or the environment file cannot be kept on disk"
+            );
         }
         Some(value)
     }
@@ -406,14 +405,18 @@ impl BundleStore {
             .map(|content| digest(content))
             .collect();
         used.extend(digests.iter().map(|digest| (*digest).to_owned()));
-        for file in entries.flatten().filter(|file| {
-            !file
+
+        for file in entries.flatten() {
+            let is_used = file
                 .file_name()
                 .to_str()
-                .is_some_and(|name| used.contains(name))
-        }) {
-            if let Err(error) = std::fs::remove_file(file.path()) {
-                tracing::warn!(%error, file = %file.path().display(), "a copy that is not needed stays");
+                .is_some_and(|name| used.contains(name));
+            if !is_used && let Err(error) = std::fs::remove_file(file.path()) {
+                tracing::warn!(
+                    %error,
+                    file = %file.path().display(),
+                    "a copy that is not needed stays"
+                );
             }
         }
     }

@@ -265,7 +265,10 @@ impl AliasResolver {
                 let mut declared = self.declared.lock().await;
                 let outcome = self.refresh(&mut declared).boxed().await;
                 if !has_failed && let Err(error) = &outcome {
-                    tracing::warn!(%error, "the pub/sub names are not resolved, so new components wait");
+                    tracing::warn!(
+                        %error,
+                        "the pub/sub names are not resolved, so new components wait"
+                    );
                 }
                 has_failed = outcome.is_err();
             }
@@ -289,12 +292,13 @@ impl AliasResolver {
     async fn refresh(&self, declared: &mut DeclaredComponents) -> Result<(), Error> {
         let restores = self.cache.state.borrow().restores;
         let resources = self.resources.current();
-        let (mut files, new): (Vec<_>, Vec<_>) = (resources
+        let shared = resources
             .pubsubs
             .iter()
             .filter(|file| !file.is_local)
-            .cloned())
-        .partition(|file| declared.restores == restores && declared.files.contains(file));
+            .cloned();
+        let (mut files, new): (Vec<_>, Vec<_>) =
+            shared.partition(|file| declared.restores == restores && declared.files.contains(file));
 
         let outcome = if new.is_empty() {
             Ok(())

@@ -7,17 +7,17 @@
 //!   keyed        a publish with an idempotency key is stored once
 //!   partition    one epoch of a partition: starts a task for each shard that has events
 //!   runner       the task of one shard: moves events through the window of each group
-//!   upkeep       trims a shard, and refreshes its figures
+//!   upkeep       trims a shard, and refreshes its statistics
 //!   ephemeral    ends a `{uuid}` group with its node
-//!   operators    what operators ask and do, on their node and at the owners
-//!   delayed      names, lists and deletes the delayed events of a shard
+//!   operators    the queries and edits of operators, on their node and at the owners
+//!   delayed      addresses, lists and deletes the delayed events of a shard
 //!   seek         moves a group to a time
-//!   letters      shows dead letters, and sends them back
-//!   figures      a shard in the types of the cluster API
+//!   dead_letters describes dead letters, and sends them back
+//!   stats        statistics of shards, in the types of the cluster API
 //!   shard_log    reads the events of a shard, and commits outcomes
-//!   context      what all shards of the node share
-//!   outliers     which subscribers fail, for all shards of a topic
-//!   delivery     the way of a delivery to the subscriber's node
+//!   context      the state that all shards of the node share
+//!   outliers     tracks failing subscribers, for all shards of a topic
+//!   delivery     carries a delivery to the subscriber's node
 //! ```
 //!
 //! A shard without events or an ephemeral group has no task and no timer.

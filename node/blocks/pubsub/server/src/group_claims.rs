@@ -146,7 +146,11 @@ impl GroupClaims {
                 .unregister(&topic, &record.group)
                 .boxed()
                 .await?;
-            tracing::warn!(topic = %record.topic, group = %record.group, "a consumer group is removed: it was unused for seven days");
+            tracing::warn!(
+                topic = %record.topic,
+                group = %record.group,
+                "a consumer group is removed: it was unused for seven days"
+            );
         }
         Ok(())
     }

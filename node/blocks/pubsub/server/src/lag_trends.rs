@@ -45,12 +45,12 @@ impl LagTrends {
                 let subject = format!("{namespace}/{pubsub}/{topic}/{}", group.group);
                 let mut samples = previous.remove(&subject).unwrap_or_default();
                 samples.add(now, group.lag);
-                if group
+
+                let is_late = group
                     .oldest_at
                     .as_ref()
-                    .is_some_and(|oldest| *oldest <= cutoff)
-                    && samples.falls_behind(group, now)
-                {
+                    .is_some_and(|oldest| *oldest <= cutoff);
+                if is_late && samples.falls_behind(group, now) {
                     let description = format!(
                         "the group {} does not keep up with the topic {topic}",
                         group.group

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   mod        the table of subscriptions, which follows the files, the app and its streams
-//!   asking     asks each process of the app for its subscriptions
-//!   local      `pubsub.in-memory`: a queue for each subscription, in the place of the broker
-//!   running    the deliveries at work, so that a slow handler does not get its event a second time
+//!   listing    fetches the list of subscriptions from each process of the app
+//!   local      `pubsub.in-memory`: a queue for each subscription, instead of the broker
+//!   running    the deliveries in flight, so that a slow handler does not get its event twice
 //!   handler    one attempt: expiry, route, policies, and what follows from the app's response
-//!   isolation  after a crash of the app, the events that were at work are tried one at a time
+//!   isolation  after a crash of the app, the events that were in flight are tried one at a time
 //!   calls      the request to an app over HTTP or gRPC, to a stream, or to an actor
 //!   streams    matches the responses of a stream with its events
 //!   metrics    counts the deliveries
@@ -137,6 +137,41 @@ struct SubscriptionTable {
     forbidden: Vec<Arc<TopicSubscription>>,
     /// The subscriptions whose component exists and allows them.
     served: Vec<ServedSubscription>,
+}
+
+impl SubscriptionTable {
+    /// Returns the subscriptions of the app and the files, followed by those of the streams.
+    ///
+    /// If there are too many, this leaves out the rest and adds a problem to `refused`.
+    fn collect_subscriptions(
+        &self,
+        resources: &Resources,
+        refused: &mut Vec<Problem>,
+    ) -> Vec<(Arc<TopicSubscription>, Option<Arc<TopicStream>>)> {
+        let mut from_app = effective_subscriptions(&self.programmatic, &resources.subscriptions);
+        if let Some(first) = from_app.get(MAX_SUBSCRIPTIONS) {
+            tracing::error!(
+                "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
+            );
+            let advice = format!(
+                "give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are \
+                 refused"
+            );
+            refused.push(refusal(&first.pubsub, &first.topic, &advice));
+            from_app.truncate(MAX_SUBSCRIPTIONS);
+        }
+
+        let from_streams = self
+            .streams
+            .iter()
+            .cloned()
+            .map(|(subscription, stream)| (subscription, Some(stream)));
+        from_app
+            .into_iter()
+            .map(|subscription| (subscription, None))
+            .chain(from_streams)
+            .collect()
+    }
 }
 
 #[derive(Clone)]
@@ -434,7 +469,8 @@ impl Subscriber {
     /// Rebuilds the table whenever the files, the aliases or the app change.
     async fn watch_sources(self) {
         let parts = &self.0.parts;
-        let (mut files, mut views) = (parts.resources.changes(), parts.app.watch());
+        let mut files = parts.resources.changes();
+        let mut views = parts.app.watch();
         let mut aliases = self.0.aliases.changes();
 
         let changes = async {
@@ -512,37 +548,16 @@ impl Subscriber {
         table.resources = Arc::downgrade(&resources);
         let takes_events = !parts.draining.is_cancelled();
         let is_app_healthy = has_queried_app && parts.app.watch().borrow().healthy;
-        let mut from_app = effective_subscriptions(&table.programmatic, &resources.subscriptions);
+
         let mut refused = table.invalid.clone();
-        if let Some(first) = from_app.get(MAX_SUBSCRIPTIONS) {
-            tracing::error!(
-                "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
-            );
-            let advice = format!(
-                "give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are \
-                 refused"
-            );
-            refused.push(refusal(&first.pubsub, &first.topic, &advice));
-            from_app.truncate(MAX_SUBSCRIPTIONS);
-        }
-        let from_streams = table
-            .streams
-            .iter()
-            .cloned()
-            .map(|(subscription, stream)| (subscription, Some(stream)));
-        let all: Vec<_> = from_app
-            .into_iter()
-            .map(|subscription| (subscription, None))
-            .chain(from_streams)
-            .collect();
+        let all = table.collect_subscriptions(&resources, &mut refused);
         table.listed = all
             .iter()
             .map(|(subscription, _)| subscription.clone())
             .collect();
-        let (mut previous, logged) = (
-            std::mem::take(&mut table.served),
-            std::mem::take(&mut table.forbidden),
-        );
+
+        let mut previous = std::mem::take(&mut table.served);
+        let logged = std::mem::take(&mut table.forbidden);
         let mut is_resolved = true;
         for (subscription, stream) in all {
             let has_target = stream.is_some()
@@ -596,10 +611,10 @@ impl Subscriber {
 
             let subscription = subscription.with_component_defaults(component);
             let is_healthy = takes_events && (stream.is_some() || is_app_healthy);
-            let served = match previous
+            let unchanged = previous
                 .iter()
-                .position(|entry| entry.handler.is_for(&subscription, component, &stream))
-            {
+                .position(|entry| entry.handler.is_for(&subscription, component, &stream));
+            let served = match unchanged {
                 Some(index) => previous.remove(index),
                 None => self.serve(TopicHandler::new(
                     parts.clone(),
@@ -691,7 +706,8 @@ impl Subscriber {
 
     /// Publishes the node's offers. Healthy subscriptions of the same topic and group share one.
     fn update_offers(&self, served: &[ServedSubscription]) {
-        let (mut all, mut healthy) = (Vec::new(), Vec::<SubscriberOffer>::new());
+        let mut all = Vec::new();
+        let mut healthy = Vec::<SubscriberOffer>::new();
         for entry in served.iter().filter(|entry| entry.queue.is_none()) {
             let offer = &entry.handler.offer;
             all.push(offer.clone());
@@ -723,7 +739,8 @@ impl Subscriber {
     /// Chooses the handler with the most free slots, among those of the offer that the owner has
     /// used.
     fn choose_handler(&self, request: &DeliveryRequest) -> Option<Arc<TopicHandler>> {
-        let (table, topic) = (self.0.table.lock(), &request.shard.topic);
+        let table = self.0.table.lock();
+        let topic = &request.shard.topic;
         let offers = self.0.offers.borrow().clone();
         let covering = offers.healthy.iter().filter(|offer| {
             (offer.namespace.as_str(), offer.pubsub.as_str()) == (&*topic.namespace, &*topic.pubsub)
@@ -749,7 +766,10 @@ impl Subscriber {
     /// Delivers the events that are not in flight already, and waits for the outcomes of all.
     async fn deliver(self, request: DeliveryRequest) -> Vec<DeliveryOutcome> {
         let handler = self.choose_handler(&request);
-        let (mut claims, mut events, mut awaited) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut claims = Vec::new();
+        let mut events = Vec::new();
+        let mut awaited = Vec::new();
         for delivered in request.events {
             let (claim, outcome) =
                 self.0
@@ -797,12 +817,11 @@ impl Subscriber {
         };
 
         // The first poll runs on the task of the link, and other calls wait for it.
-        if events
+        let bytes: usize = events
             .iter()
-            .map(|one| one.event.payload.len())
-            .sum::<usize>()
-            > MAX_INLINE_BYTES
-        {
+            .map(|pending| pending.event.payload.len())
+            .sum();
+        if bytes > MAX_INLINE_BYTES {
             tokio::task::yield_now().await;
         }
 

@@ -95,10 +95,8 @@ impl SubscriberSync {
 
     /// Keeps this node's groups registered, and its offers published.
     async fn announce(&self) {
-        let (mut offers, mut registered) = (
-            self.subscriber.offers(),
-            BTreeMap::<RegisteredGroup, Instant>::new(),
-        );
+        let mut offers = self.subscriber.offers();
+        let mut registered = BTreeMap::<RegisteredGroup, Instant>::new();
         let mut last_failure = None::<String>;
         let started_at = clock::monotonic();
         let mut previous_groups = WantedGroups::new();

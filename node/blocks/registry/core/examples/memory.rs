@@ -84,10 +84,8 @@ fn serve_connection(
     let mut line = String::new();
     reader.read_line(&mut line)?;
     let mut parts = line.split_whitespace();
-    let (method, uri) = (
-        parts.next().unwrap_or("GET").to_owned(),
-        parts.next().unwrap_or("/").to_owned(),
-    );
+    let method = parts.next().unwrap_or("GET").to_owned();
+    let uri = parts.next().unwrap_or("/").to_owned();
 
     let mut headers = HeaderMap::new();
     loop {

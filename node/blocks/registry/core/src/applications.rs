@@ -44,15 +44,13 @@ impl Application {
             Ok(id) => draft.peek(&application_key(&id.to_string()))?,
             Err(_) => None,
         };
-        let named = || Self {
+        let application = stored.unwrap_or_else(|| Self {
             domain: domain.to_owned(),
             project: "default".to_owned(),
             name: app_id.to_owned(),
-        };
-        Ok(
-            Some(stored.unwrap_or_else(named))
-                .filter(|application| application.has_services(draft)),
-        )
+        });
+
+        Ok(application.has_services(draft).then_some(application))
     }
 
     pub fn tenant(&self) -> Tenant {
@@ -130,9 +128,10 @@ pub fn remove_applications(domain: &str, draft: &mut Draft<'_>) -> Result<(), Fa
         .into_iter()
         .filter_map(|(key_parts, _)| to_app_id(key_parts))
         .collect();
-    app_ids
-        .iter()
-        .for_each(|app_id| draft.delete(&application_key(app_id)));
+
+    for app_id in &app_ids {
+        draft.delete(&application_key(app_id));
+    }
     Ok(())
 }
 

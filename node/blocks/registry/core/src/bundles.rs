@@ -161,9 +161,12 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// Adds or replaces a file of a revision. Its path is in the query.
 fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (bundle, revision) = (bundle_from_path(call, 1)?, call.parameter(3));
+    let bundle = bundle_from_path(call, 1)?;
+    let revision = call.parameter(3);
     let path = call.request.query("path").unwrap_or_default();
-    let (row, content) = (revision_key(bundle, revision), call.request.body.clone());
+    let content = call.request.body.clone();
+
+    let row = revision_key(bundle, revision);
     if draft.peek(&row)?.is_none() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     }
@@ -253,7 +256,8 @@ fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (bundle, revision) = (bundle_from_path(call, 1)?, call.parameter(3));
+    let bundle = bundle_from_path(call, 1)?;
+    let revision = call.parameter(3);
     if draft.get(&revision_key(bundle, revision))?.is_none() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     }
@@ -270,7 +274,8 @@ fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// Deploys the revision named in the query, replacing any deployed one.
 fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (environment, bundle) = (call.parameter(1), bundle_from_path(call, 2)?);
+    let environment = call.parameter(1);
+    let bundle = bundle_from_path(call, 2)?;
     let revision = call.request.query("revision").unwrap_or_default();
 
     let key = revision_key(bundle, revision);
@@ -289,11 +294,12 @@ fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 fn undeploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let key = deployment_key(call.parameter(1), bundle_from_path(call, 2)?);
-    let wanted = call.request.query("revision");
-    match draft
-        .get(&key)?
-        .filter(|one| wanted.is_none_or(|wanted| wanted == one.revision.to_string()))
-    {
+    let revision = call.request.query("revision");
+    let deployment = draft.get(&key)?.filter(|deployment| {
+        revision.is_none_or(|revision| revision == deployment.revision.to_string())
+    });
+
+    match deployment {
         Some(deployment) => {
             draft.delete(&key);
             Ok(HandlerResponse::json(&deployment))

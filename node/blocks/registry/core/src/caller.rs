@@ -72,17 +72,12 @@ impl CallerAccess {
 
     /// Refuses a domain that the caller may not use with error 403205.
     pub(crate) fn check_domain(&self, domain: &str) -> Result<(), RegistryError> {
-        let refusal = || {
-            RegistryError::new(
-                ErrorCode::NoPermission,
-                format!("the account lacks the domain [{domain}]"),
-            )
-        };
         if self.has_domain(domain) {
-            Ok(())
-        } else {
-            Err(refusal())
+            return Ok(());
         }
+
+        let detail = format!("the account lacks the domain [{domain}]");
+        Err(RegistryError::new(ErrorCode::NoPermission, detail))
     }
 
     /// Whether lists must leave out what the caller does not see.

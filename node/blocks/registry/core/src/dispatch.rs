@@ -69,43 +69,19 @@ fn find_endpoint<'a>(
             };
             Some((tenant, rest.to_vec(), v4::routes(rest)?))
         }
-        ["v2", project, "enginemgr", rest @ ..] => {
-            let tenant = Tenant {
-                domain: "default".to_owned(),
-                project: (*project).to_owned(),
-            };
-            Some((tenant, rest.to_vec(), engines::routes(rest)?))
-        }
-        ["v3", "auth", "tokens"] => {
-            let tenant = Tenant {
-                domain: "default".to_owned(),
-                project: "default".to_owned(),
-            };
-            Some((tenant, Vec::new(), engines::sign_in::ROUTES))
-        }
-        ["internal", "dependencies"] if request.is_internal => {
-            Some((v4_tenant(""), path, v4::INTERNAL_DEPENDENCIES))
-        }
-        ["internal", "accounts"] if request.is_internal => {
-            Some((v4_tenant(""), path, accounts::switch::ROUTES))
-        }
-        ["internal", "root-password"] if request.is_internal => {
-            Some((v4_tenant(""), path, accounts::root_password::ROUTES))
-        }
-        ["internal", "engine-ports"] if request.is_internal => {
-            Some((v4_tenant(""), path, engines::ports::ROUTES))
-        }
-        ["internal", "names"] if request.is_internal => Some((v4_tenant(""), path, names::ROUTES)),
-        ["internal", "restore", rest @ ..] if request.is_internal => {
-            Some((v4_tenant(""), Vec::new(), crate::restore::routes(rest)?))
-        }
-        ["internal", "environments", rest @ ..] if request.is_internal => Some((
-            v4_tenant(""),
-            path[1..].to_vec(),
-            crate::environment::routes(rest)?,
+        ["v2", project, "enginemgr", rest @ ..] => Some((
+            default_domain_tenant(project),
+            rest.to_vec(),
+            engines::routes(rest)?,
         )),
-        ["internal", rest @ ..] if request.is_internal => {
-            Some((v4_tenant(""), rest.to_vec(), bundles::routes(rest)?))
+        ["v3", "auth", "tokens"] => Some((
+            default_domain_tenant("default"),
+            Vec::new(),
+            engines::sign_in::ROUTES,
+        )),
+        ["internal", ..] if request.is_internal => {
+            let (path, routes) = find_internal_endpoint(path)?;
+            Some((v4_tenant(""), path, routes))
         }
         [NACOS_CALL, rest @ ..] => Some((v4_tenant(""), rest.to_vec(), nacos::routes(rest)?)),
         ["nacos", ..] => Some((
@@ -120,14 +96,36 @@ fn find_endpoint<'a>(
             kie::routes(rest)?,
         )),
         // The AppId in the query names the tenant.
-        ["pop", rest @ ..] => {
-            let tenant = Tenant {
-                domain: "default".to_owned(),
-                project: "default".to_owned(),
-            };
-            Some((tenant, rest.to_vec(), catalogue::routes(rest)?))
-        }
+        ["pop", rest @ ..] => Some((
+            default_domain_tenant("default"),
+            rest.to_vec(),
+            catalogue::routes(rest)?,
+        )),
         _ => None,
+    }
+}
+
+/// Finds an endpoint that only nodes call. Returns the path that its handlers see, and its routes.
+fn find_internal_endpoint(path: Vec<&str>) -> Option<(Vec<&str>, &'static [Route])> {
+    match &*path {
+        ["internal", "dependencies"] => Some((path, v4::INTERNAL_DEPENDENCIES)),
+        ["internal", "accounts"] => Some((path, accounts::switch::ROUTES)),
+        ["internal", "root-password"] => Some((path, accounts::root_password::ROUTES)),
+        ["internal", "engine-ports"] => Some((path, engines::ports::ROUTES)),
+        ["internal", "names"] => Some((path, names::ROUTES)),
+        ["internal", "restore", rest @ ..] => Some((Vec::new(), crate::restore::routes(rest)?)),
+        ["internal", "environments", rest @ ..] => {
+            Some((path[1..].to_vec(), crate::environment::routes(rest)?))
+        }
+        ["internal", rest @ ..] => Some((rest.to_vec(), bundles::routes(rest)?)),
+        _ => None,
+    }
+}
+
+fn default_domain_tenant(project: &str) -> Tenant {
+    Tenant {
+        domain: "default".to_owned(),
+        project: project.to_owned(),
     }
 }
 
@@ -304,11 +302,13 @@ pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> Hand
         true => KieError::new(KieErrorCode::Internal, detail).into(),
         false => RegistryError::new(code, detail).into(),
     };
-    match if engines::has_path(request) {
+    let failure = if engines::has_path(request) {
         engines::error::convert_failure(failure)
     } else {
         failure
-    } {
+    };
+
+    match failure {
         Failure::Response(response) => *response,
         Failure::NeedsRows(_) | Failure::Corrupt(_) => {
             HandlerResponse::text(StatusCode::INTERNAL_SERVER_ERROR, detail.to_owned())

@@ -126,11 +126,9 @@ pub fn reserve_for_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, 
         .ok()
         .filter(|shape| shape.values > 1);
     budget.spend(shape.map_or(length / 2, |shape| shape.values) * NODE_STEPS)?;
-    budget.hold(
-        shape
-            .map_or(length * VALUE_BYTES as u64, |shape| shape.tree_bytes)
-            .min(MAX_BODY_TREE),
-    )
+
+    let tree_bytes = shape.map_or(length * VALUE_BYTES as u64, |shape| shape.tree_bytes);
+    budget.hold(tree_bytes.min(MAX_BODY_TREE))
 }
 
 /// Reads the JSON body of a request.

@@ -136,12 +136,8 @@ fn excerpt_key(name: &str) -> RowKey<String> {
 }
 
 fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    write(
-        call,
-        call.parameter(1),
-        &body_text(call, MAX_ENVIRONMENT)?,
-        draft,
-    )?;
+    let text = body_text(call, MAX_ENVIRONMENT)?;
+    write(call, call.parameter(1), &text, draft)?;
     Ok(HandlerResponse::empty())
 }
 

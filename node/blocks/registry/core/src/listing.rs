@@ -174,7 +174,8 @@ impl RegistryListing {
                 .peek(&tenant.service(&service.service_id))?
                 .unwrap_or_default();
             let instances = tenant.instances(&service.service_id);
-            let (mut count, mut up) = (0, 0);
+            let mut count = 0;
+            let mut up = 0;
             for text in draft.scan_raw(&instances) {
                 count += 1;
                 up += usize::from(read::<InstanceStatusField>(text)?.status == "UP");
@@ -199,10 +200,8 @@ impl RegistryListing {
     pub fn instances(&self, store: &RowStore) -> Result<ListingPage<InstanceOverview>, Failure> {
         self.page(store, |service, after, capacity| {
             let tenant = service.tenant();
-            let (prefix, id) = (
-                tenant.instances(&service.service_id),
-                after.unwrap_or_default(),
-            );
+            let prefix = tenant.instances(&service.service_id);
+            let id = after.unwrap_or_default();
             let first = tenant.instance(&service.service_id, id);
             let rows = store
                 .scan_from(prefix.bytes(), first.bytes())
@@ -309,13 +308,11 @@ impl RegistryListing {
             .after
             .as_ref()
             .map(|after| after.each_ref().map(String::as_str));
-        let (prefix, first) = (
-            name_key(&tenant),
-            name_key(
-                cursor
-                    .as_ref()
-                    .map_or(&[][..], |parts| &parts[..NAME_PARTS]),
-            ),
+        let prefix = name_key(&tenant);
+        let first = name_key(
+            cursor
+                .as_ref()
+                .map_or(&[][..], |parts| &parts[..NAME_PARTS]),
         );
 
         for row in store.scan_from(prefix.bytes(), first.bytes()) {

@@ -87,17 +87,13 @@ impl MemoryRegistry {
         request: &RegistryRequest,
     ) -> (Handled, Option<LoginResult>, Transaction) {
         let large = |key: &Bytes| {
-            let found = self
-                .rows
-                .rows
-                .get(key)
-                .map(|(revision, value)| (*revision, value.clone()));
-            Some(
-                found.map_or(LargeRow::Absent, |(revision, value)| LargeRow::Found {
-                    revision,
-                    value,
-                }),
-            )
+            Some(match self.rows.rows.get(key) {
+                Some((revision, value)) => LargeRow::Found {
+                    revision: *revision,
+                    value: value.clone(),
+                },
+                None => LargeRow::Absent,
+            })
         };
         let budget = self
             .steps
@@ -105,12 +101,11 @@ impl MemoryRegistry {
 
         let mut draft = Draft::new(&self.store, &large, request.seed).with_budget(budget);
         let handled = handle(request, &self.settings, &mut draft);
-        let (login, mut transaction) = (draft.take_login(), draft.finish());
-        (
-            complete(handled, &mut transaction, &WorkBudget::default()),
-            login,
-            transaction,
-        )
+        let login = draft.take_login();
+        let mut transaction = draft.finish();
+
+        let handled = complete(handled, &mut transaction, &WorkBudget::default());
+        (handled, login, transaction)
     }
 
     /// Changes rows without a request.

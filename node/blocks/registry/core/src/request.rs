@@ -100,15 +100,15 @@ impl RegistryRequest {
             .map(decode)
             .collect();
         let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned();
-        let (client, locks, verb) = (String::new(), Vec::new(), Verb::from_method(method));
+
         Self {
-            verb,
+            verb: Verb::from_method(method),
             path,
             query: query.collect(),
             headers,
             body,
-            client,
-            locks,
+            client: String::new(),
+            locks: Vec::new(),
             is_internal: false,
             app: None,
             now,

@@ -260,11 +260,12 @@ impl RestoreMark {
         if run != self.run {
             return Err(RestoreRefusal::Replaced);
         }
-        match self
+
+        let before_recovery = self
             .open
             .as_ref()
-            .filter(|open| open.generation < generation)
-        {
+            .filter(|open| open.generation < generation);
+        match before_recovery {
             Some(open) if open.phase == RestorePhase::Completing => {
                 Err(RestoreRefusal::RecoveredAtEnd)
             }

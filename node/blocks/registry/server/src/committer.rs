@@ -64,10 +64,8 @@ impl RequestCommitter {
         dependencies: Arc<DependencyQueue>,
         polls: Arc<LongPolls>,
     ) -> Self {
-        let (contended, memory_limit) = (
-            tokio::sync::Mutex::default(),
-            held::default_limit(memory_size()),
-        );
+        let contended = tokio::sync::Mutex::default();
+        let memory_limit = held::default_limit(memory_size());
         Self {
             context,
             rows,
@@ -111,19 +109,7 @@ impl RequestCommitter {
         let mut contention_guard = None;
         for _ in 0..MAX_RUNS {
             self.rows.wait_for_index(replica.applied_index()).await;
-            let drafted = match hashes_passwords(&request) {
-                true => {
-                    self.runner
-                        .draft_with_hashing(&request, |request| self.leader.add_locks(request))
-                        .await
-                }
-                false => {
-                    let replica = replica.clone();
-                    self.runner
-                        .draft(&request, move |key| read_row(&replica, key))
-                        .await
-                }
-            };
+            let drafted = self.draft(&replica, &request).await;
             if let Err(Failure::NeedsRows(_)) = drafted.handled {
                 // A large row was replaced while the handler ran.
                 continue;
@@ -180,6 +166,20 @@ impl RequestCommitter {
         })
     }
 
+    /// Runs the handler of a request without committing its writes.
+    async fn draft(&self, replica: &RegistryReplica, request: &RegistryRequest) -> DraftedRequest {
+        if hashes_passwords(request) {
+            self.runner
+                .draft_with_hashing(request, |request| self.leader.add_locks(request))
+                .await
+        } else {
+            let replica = replica.clone();
+            self.runner
+                .draft(request, move |key| read_row(&replica, key))
+                .await
+        }
+    }
+
     /// Returns the reason if these writes exceed the disk or memory capacity. Every node holds the
     /// rows in memory.
     fn capacity_refusal(&self, writes: &[RowWrite]) -> Option<&'static str> {
@@ -188,11 +188,10 @@ impl RequestCommitter {
                 .disk
                 .is_short_for(GroupId::Partition(PartitionId::REGISTRY))
         };
-        if writes
+        let has_puts = writes
             .iter()
-            .any(|write| matches!(write, RowWrite::Put { .. }))
-            && is_disk_low()
-        {
+            .any(|write| matches!(write, RowWrite::Put { .. }));
+        if has_puts && is_disk_low() {
             return Some("the disks that store the registry are nearly full");
         }
 

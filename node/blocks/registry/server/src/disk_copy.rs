@@ -55,7 +55,8 @@ impl DiskCopy {
             index, next: None, ..
         }) = update
         {
-            (self.changes, self.index) = (Some(Vec::new()), index);
+            self.changes = Some(Vec::new());
+            self.index = index;
         }
         Ok(update)
     }
@@ -92,7 +93,9 @@ impl DiskCopy {
                 .await
                 .inspect_err(|_| self.failed_at = Some(clock::monotonic()))?,
         }
-        (self.changes, self.index) = (Some(Vec::new()), index);
+
+        self.changes = Some(Vec::new());
+        self.index = index;
         Ok(())
     }
 
@@ -115,10 +118,8 @@ impl DiskCopy {
 }
 
 fn to_registry_row(row: &StoredRow) -> RegistryRow {
-    let (key, value) = (
-        Bytes::copy_from_slice(row.key()),
-        Bytes::copy_from_slice(row.value()),
-    );
+    let key = Bytes::copy_from_slice(row.key());
+    let value = Bytes::copy_from_slice(row.value());
     RegistryRow {
         key,
         revision: row.revision(),

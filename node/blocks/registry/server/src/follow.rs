@@ -77,7 +77,9 @@ impl RowFollower {
             .inspect_err(warn_unusable_copy)
             .ok()
             .map(|copy| DiskCopy::new(copy, self.context.disk.clone()));
-        let (mut position, mut attempt) = (FollowPosition::default(), 0);
+        let mut position = FollowPosition::default();
+        let mut attempt = 0;
+
         if self.context.groups.registry().is_none()
             && let Some(disk) = &mut disk
             && let Err(error) = self.load(disk, &mut position).await
@@ -88,11 +90,16 @@ impl RowFollower {
         loop {
             // A stopping node polls without waiting, so that its links can close.
             let is_stopping = self.context.shutdown.is_cancelled();
+            let wait = if is_stopping {
+                Duration::ZERO
+            } else {
+                FOLLOW_WAIT
+            };
             let update = tokio::select! {
                 biased;
                 () = self.context.tasks.stopping() => return,
                 () = self.context.shutdown.cancelled(), if !is_stopping => continue,
-                update = self.next_update(&position, attempt, if is_stopping { Duration::ZERO } else { FOLLOW_WAIT }) => update,
+                update = self.next_update(&position, attempt, wait) => update,
             };
             if is_stopping {
                 tokio::time::sleep(SHUTDOWN_POLL_INTERVAL).await;
@@ -216,14 +223,18 @@ impl RowFollower {
                     position.index = index;
                     Bytes::new()
                 });
-                let rows = rows.iter().map(
-                    |RegistryRow {
-                         key,
-                         revision,
-                         value,
-                     }| StoredRow::new(key, *revision, value),
-                );
-                let (range, rows) = ((&*from, next.as_deref()), rows.collect());
+                let range = (&*from, next.as_deref());
+                let rows = rows
+                    .iter()
+                    .map(
+                        |RegistryRow {
+                             key,
+                             revision,
+                             value,
+                         }| StoredRow::new(key, *revision, value),
+                    )
+                    .collect();
+
                 self.rows
                     .change(
                         |store| store.replace_range(index, range, rows),
@@ -300,7 +311,10 @@ pub async fn wait_for_update(
 }
 
 fn warn_unusable_copy(error: &Error) {
-    tracing::warn!(%error, "this node's copy of the registry cannot be used, so a restart needs another node");
+    tracing::warn!(
+        %error,
+        "this node's copy of the registry cannot be used, so a restart needs another node"
+    );
 }
 
 /// Whether the replica is as new as the follower. A replica that has applied nothing has not joined

@@ -37,16 +37,13 @@ impl DependencyQueue {
     pub fn new() -> (Self, DependencyWriter) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let unstored = watch::Sender::default();
-        (
-            Self {
-                sender: sender,
-                unstored: unstored.clone(),
-            },
-            DependencyWriter {
-                receiver: receiver,
-                unstored,
-            },
-        )
+
+        let queue = Self {
+            sender,
+            unstored: unstored.clone(),
+        };
+        let writer = DependencyWriter { receiver, unstored };
+        (queue, writer)
     }
 
     /// Queues dependencies, dropping those that do not fit.

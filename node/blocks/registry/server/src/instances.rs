@@ -76,7 +76,8 @@ pub fn json_request(method: Method, path: &str) -> Option<Request<Body>> {
 }
 
 fn server_address(url: &Uri) -> Option<ServerAddress> {
-    let (host, is_https) = (url.host()?, url.scheme_str() == Some("https"));
+    let host = url.host()?;
+    let is_https = url.scheme_str() == Some("https");
     let tls = match is_https {
         true => {
             let name = host.trim_matches(['[', ']']).to_owned().try_into().ok()?;

@@ -40,7 +40,8 @@ pub fn read_chunk(
     limit: usize,
     read: impl Fn(&Bytes) -> Option<LargeRow>,
 ) -> Option<Vec<(Bytes, LargeRow)>> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for key in keys {
         if bytes >= limit {
             break;

@@ -231,7 +231,8 @@ impl RegistryLeader {
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), Failure>,
     ) -> bool {
         let transaction = {
-            let (rows, no_large_rows) = (self.rows.read(), |_: &Bytes| None);
+            let rows = self.rows.read();
+            let no_large_rows = |_: &Bytes| None;
             let mut draft = Draft::new(&rows, &no_large_rows, 0);
             change(&mut draft).map(|()| draft.finish())
         };

@@ -210,16 +210,16 @@ impl ContractLearner {
         if !request.is_internal || !path.iter().map(String::as_str).eq(PATH) {
             return None;
         }
-        Some(
-            match Box::pin(self.fetch_from_own_app(service, clock::runtime() + FETCH_TIMEOUT)).await
-            {
-                Some(row) => HandlerResponse::text(StatusCode::OK, row),
-                None => HandlerResponse::text(
-                    StatusCode::NOT_FOUND,
-                    "the app of this node tells no contract",
-                ),
-            },
-        )
+
+        let deadline = clock::runtime() + FETCH_TIMEOUT;
+        let row = Box::pin(self.fetch_from_own_app(service, deadline)).await;
+        Some(match row {
+            Some(row) => HandlerResponse::text(StatusCode::OK, row),
+            None => HandlerResponse::text(
+                StatusCode::NOT_FOUND,
+                "the app of this node tells no contract",
+            ),
+        })
     }
 
     async fn fetch_from_own_app(&self, service: &[String], deadline: Instant) -> Option<Bytes> {
@@ -288,7 +288,8 @@ impl ContractLearner {
     }
 
     fn insert_cached(&self, key: String, contract: FetchedContract, ttl: Duration) {
-        let (mut cache, now) = (self.cache.lock(), clock::runtime());
+        let mut cache = self.cache.lock();
+        let now = clock::runtime();
         cache.retain(|_, (expires_at, _)| *expires_at > now);
 
         let texts = cache

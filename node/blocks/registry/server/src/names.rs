@@ -193,7 +193,8 @@ impl NameKeeper {
                 biased;
                 _ = changes.changed(), if next_expiry.is_some() => {}
                 () = self.service_refused.notified() => {}
-                () = tokio::time::sleep_until(next_expiry.unwrap_or_else(clock::runtime)), if next_expiry.is_some() => {}
+                () = tokio::time::sleep_until(next_expiry.unwrap_or_else(clock::runtime)),
+                    if next_expiry.is_some() => {}
             }
         }
     }
@@ -218,7 +219,10 @@ impl NameKeeper {
         let response = self.router.dispatch(request).boxed().await;
         if !response.status.is_success() {
             let reason = String::from_utf8_lossy(&response.body);
-            tracing::warn!(why = %reason, "the names of the app are not stored yet, so it cannot use new ones");
+            tracing::warn!(
+                why = %reason,
+                "the names of the app are not stored yet, so it cannot use new ones"
+            );
         }
         Some(self.preview(claims))
     }

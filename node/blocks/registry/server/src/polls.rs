@@ -65,7 +65,8 @@ impl LongPolls {
     pub async fn wait_for_change(&self, request: RegistryRequest) -> RegistryRequest {
         let mut changes = self.changes.subscribe();
         let planned = {
-            let (settings, rows) = (self.settings.get(), self.rows.read());
+            let settings = self.settings.get();
+            let rows = self.rows.read();
             let is_admitted =
                 || admit(&request, &settings, &Draft::new(&rows, &|_| None, 0)).is_ok();
             plan_poll(&request, &rows).filter(|_| is_admitted())

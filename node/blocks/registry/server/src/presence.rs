@@ -155,12 +155,10 @@ impl InstanceKeeper<'_> {
                 status,
                 now,
             );
-            self.execute(request)
-                .await
-                .status
-                .is_success()
-                .then_some(())
-                .ok_or(RETRY_DELAY)?;
+            let response = self.execute(request).await;
+            if !response.status.is_success() {
+                return Err(RETRY_DELAY);
+            }
         }
 
         Ok(OwnRegistration {
@@ -195,7 +193,10 @@ impl InstanceKeeper<'_> {
             .await;
         if !response.status.is_success() {
             let reason = String::from_utf8_lossy(&response.body);
-            tracing::warn!(why = %reason, "the registry does not take the contract of the app (--app-contract)");
+            tracing::warn!(
+                why = %reason,
+                "the registry does not take the contract of the app (--app-contract)"
+            );
         }
         !response.status.is_server_error()
     }

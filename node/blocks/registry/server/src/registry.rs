@@ -335,14 +335,14 @@ impl ServiceRegistry {
 
         let rows = self.rows.read();
         let draft = Draft::new(&rows, &|_| None, 0);
-        let found = callable_revision(tenant, service, caller, &draft).and_then(|revision| {
-            let is_known = cached_revision == Some(revision);
-            let found = (!is_known)
-                .then(|| find_callable(tenant, service, caller, &draft))
-                .transpose()?;
-            Ok(found.map(|found| (revision, found)))
+        let result = callable_revision(tenant, service, caller, &draft).and_then(|revision| {
+            if cached_revision == Some(revision) {
+                return Ok(None);
+            }
+            let callable = find_callable(tenant, service, caller, &draft)?;
+            Ok(Some((revision, callable)))
         });
-        found.unwrap_or_else(|failure| {
+        result.unwrap_or_else(|failure| {
             tracing::error!(?failure, "a service of the registry cannot be read");
             Some((0, CallableService::Unknown))
         })

@@ -71,7 +71,8 @@ impl RequestRouter {
             .query("noCache")
             .is_some_and(|value| value == "1" || value == "true");
         let may_write = runs_at(&request, &self.settings.get()) == RunsAt::Leader;
-        let response = match may_write || wants_latest || is_tracked(&request) {
+        let needs_leader = may_write || wants_latest || is_tracked(&request);
+        let response = match needs_leader {
             // The leader would not ask instances for their contracts.
             true if is_for_catalogue(&request) => match self.leader.catch_up().await {
                 true => self.read_locally(&request).await,
@@ -103,7 +104,8 @@ impl RequestRouter {
     /// Logs a rate-limited warning, because some clients send no token to the configuration API and
     /// silently run without their configuration.
     fn warn_of_refusal(&self, request: &RegistryRequest) {
-        let (mut last_warning, now) = (self.last_warning.lock(), clock::runtime());
+        let mut last_warning = self.last_warning.lock();
+        let now = clock::runtime();
         if last_warning.is_none_or(|last_warning| now >= last_warning + WARN_INTERVAL) {
             *last_warning = Some(now);
             tracing::warn!(
@@ -118,7 +120,8 @@ impl RequestRouter {
     /// Serves a read from the rows of this node, fetching large rows and contracts as its handler
     /// needs them.
     async fn read_locally(&self, request: &RegistryRequest) -> HandlerResponse {
-        let (mut fetched, mut learned) = (FetchedRows::new(), None);
+        let mut fetched = FetchedRows::new();
+        let mut learned = None;
         for _ in 0..MAX_FETCHES {
             let contract_row = learned.clone();
             let large_rows = fetched.clone();

@@ -98,7 +98,8 @@ impl HandlerRunner {
         };
 
         let rows = self.rows.read().clone_tables(&ACCESS_TABLES);
-        let (mut request, settings) = (request.clone(), self.settings.get());
+        let mut request = request.clone();
+        let settings = self.settings.get();
         add_locks(&mut request);
 
         let hashing = tokio::task::spawn_blocking(move || {

@@ -23,7 +23,7 @@ use http::{Request, Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
@@ -165,7 +165,8 @@ impl SocketServer {
     /// websocket.
     fn admit(&self, request: &RegistryRequest) -> Result<Option<AdmittedSocket>, Failure> {
         let access_changes = self.watchers.access_changes();
-        let (settings, rows) = (self.router.settings.get(), self.rows.read());
+        let settings = self.router.settings.get();
+        let rows = self.rows.read();
         let (call, _) = admit(request, &settings, &Draft::new(&rows, &|_| None, 0))?;
 
         let purpose = SocketPurpose::from_path(call.tenant, &call.path, request);
@@ -320,6 +321,17 @@ impl SocketServer {
                 }
             };
         }
+
+        self.forward_updates(socket, &mut updates, access).await
+    }
+
+    /// Forwards the visible frames of a watch and pings the client, until either side ends it.
+    async fn forward_updates(
+        &self,
+        socket: &mut ClientSocket,
+        updates: &mut mpsc::Receiver<Bytes>,
+        access: &CallerAccess,
+    ) -> Result<(), SocketError> {
         let mut pings = ClientPings::new();
         loop {
             tokio::select! {
@@ -360,9 +372,13 @@ impl SocketServer {
                     Some(Message::Pong(_)) => {
                         pings.unanswered = 0;
                         let now = callboard_base::clock::wall().as_secs();
-                        let response = self.router.dispatch(RegistryRequest { now, ..beat.clone() }).await;
+                        let request = RegistryRequest { now, ..beat.clone() };
+                        let response = self.router.dispatch(request).await;
                         if response.status.is_client_error() {
-                            let frame = CloseFrame { code: INSTANCE_GONE.into(), reason: "the instance is gone".into() };
+                            let frame = CloseFrame {
+                                code: INSTANCE_GONE.into(),
+                                reason: "the instance is gone".into(),
+                            };
                             return socket.close(Some(frame)).await;
                         }
                     }

@@ -574,13 +574,14 @@ fn timer_created(
         origin,
     }: wire::CreateTimerAction,
 ) -> EventType {
-    use wire::create_timer_action::Origin as Asked;
+    use wire::create_timer_action::Origin as ActionOrigin;
     use wire::timer_created_event::Origin;
+
     let origin = origin.map(|origin| match origin {
-        Asked::CreateTimer(origin) => Origin::CreateTimer(origin),
-        Asked::ExternalEvent(origin) => Origin::ExternalEvent(origin),
-        Asked::ActivityRetry(origin) => Origin::ActivityRetry(origin),
-        Asked::ChildWorkflowRetry(origin) => Origin::ChildWorkflowRetry(origin),
+        ActionOrigin::CreateTimer(origin) => Origin::CreateTimer(origin),
+        ActionOrigin::ExternalEvent(origin) => Origin::ExternalEvent(origin),
+        ActionOrigin::ActivityRetry(origin) => Origin::ActivityRetry(origin),
+        ActionOrigin::ChildWorkflowRetry(origin) => Origin::ChildWorkflowRetry(origin),
     });
     EventType::TimerCreated(wire::TimerCreatedEvent {
         fire_at,

@@ -339,14 +339,13 @@ impl Execution {
         let bytes = signal.encoded_len();
         check_limit("bytes in the event", bytes, MAX_INBOX_BYTES)
             .map_err(|over| InstanceRefusalKind::Invalid.because(over))?;
-        if self
+
+        let signals = self
             .inbox
             .iter()
             .filter(|event| role(event) == EventRole::Signal)
-            .count()
-            >= MAX_INBOX_EVENTS
-            || self.inbox_bytes + bytes > MAX_INBOX_BYTES
-        {
+            .count();
+        if signals >= MAX_INBOX_EVENTS || self.inbox_bytes + bytes > MAX_INBOX_BYTES {
             return Err(InstanceRefusalKind::Busy
                 .because(format!("the inbox of workflow '{}' is full", scope.key.id)));
         }
@@ -413,11 +412,8 @@ impl Execution {
         }
 
         let result = result_event(task, output, failure);
-        match check_limit(
-            "bytes in its history",
-            self.bytes() + result.encoded_len(),
-            MAX_INSTANCE_BYTES,
-        ) {
+        let bytes = self.bytes() + result.encoded_len();
+        match check_limit("bytes in its history", bytes, MAX_INSTANCE_BYTES) {
             Ok(()) => self.accept(scope.now, result, task.router.clone()),
             Err(over) => self.fail(scope, &over.into()),
         }

@@ -140,12 +140,12 @@ impl ExecutionHistory {
     }
 
     fn cancel_oldest_timeout(&mut self, name: String) {
-        if let Some(timeout) = self
+        let oldest = self
             .timeouts
             .range((name.clone(), i32::MIN)..=(name, i32::MAX))
             .next()
-            .cloned()
-        {
+            .cloned();
+        if let Some(timeout) = oldest {
             self.timeouts.remove(&timeout);
             self.close(timeout.1);
         }

@@ -144,11 +144,12 @@ impl WorkflowInstance {
         if let Some(retention) = change.retention {
             self.set_retention(retention);
         }
-        match change
+
+        let operation = change
             .operation
             .take()
-            .ok_or_else(|| Kind::Invalid.because("the operation is unknown"))?
-        {
+            .ok_or_else(|| Kind::Invalid.because("the operation is unknown"))?;
+        match operation {
             InstanceOperation::Start(start) => return self.start(&change, *start),
             InstanceOperation::Rerun(_) if self.execution.is_some() => {
                 return Err(Kind::AlreadyExists.because(format!(
@@ -209,10 +210,12 @@ impl WorkflowInstance {
     /// Takes the result of an activity or a child, if the task waits for it.
     pub fn finish_task(&mut self, result: TaskResult, now: Timestamp) {
         // The result shows that the start has arrived.
-        if let Some(child) = result.child_id.clone().map(|id| InstanceAddress {
+        let child = result.child_id.clone().map(|id| InstanceAddress {
             app: result.app.clone(),
             id,
-        }) && let Some(first) = self.scope.outbox.first_for(&child)
+        });
+        if let Some(child) = child
+            && let Some(first) = self.scope.outbox.first_for(&child)
             && first.child_task() == Some((result.task_id, &result.execution_id))
         {
             self.scope.outbox.remove_first(&child);
@@ -386,13 +389,8 @@ impl WorkflowInstance {
             .execution()
             .filter(|_| self.scope.outbox.count() == 0)?
             .meta;
-        Some(
-            Timestamp(meta.updated).saturating_add(
-                meta.retention?
-                    .for_status(meta.status())?
-                    .max(MIN_RETENTION),
-            ),
-        )
+        let retention = meta.retention?.for_status(meta.status())?;
+        Some(Timestamp(meta.updated).saturating_add(retention.max(MIN_RETENTION)))
     }
 
     /// Whether a message is dropped if its app is absent. That holds for a start after a

@@ -6,20 +6,20 @@
 //! crash can separate them.
 //!
 //! ```text
-//!   requests      what clients, workers and other instances ask of an instance; `refusal` says why not
-//!   instance      one id: takes requests, and says what to commit and when to wake it
+//!   requests      the requests of clients, workers and other instances; `refusal` has their errors
+//!   instance      one id: takes requests, and decides what to commit and when to wake up
 //!   execution     one run, from its start to its end: inbox, results, stalls
 //!   turn          gives the inbox to a worker, and takes its response
 //!   actions       the event and the message for each action of a worker
 //!   history       the events of past turns, and the tasks that have no result yet
 //!   outbox        messages to other instances, in order and at least once
-//!   family        tells a child from a stranger that has its id, and terminates children
+//!   family        distinguishes a child from an unrelated instance, and terminates children
 //!   rows, stored  the bytes on disk, and the operations that bring them up to date
-//!   keys, index   where the rows, the wake-ups and the entries for a search are
-//!   damage        the mark of an instance whose rows cannot be loaded
+//!   keys, index   the keys of the rows, the wake-ups and the search entries
+//!   corruption    the mark of an instance whose rows cannot be loaded
 //!   rerun         the history of a copy that repeats a task
 //!   description   what an instance waits for
-//!   notes         what becomes a span or a metric
+//!   notes         records from which spans and metrics are made
 //!   workers       which worker gets which work
 //! ```
 //!

@@ -206,12 +206,8 @@ impl InstanceOutbox {
     /// When to try again, by the age of the latest message.
     pub fn retry_time(&self, now: Timestamp) -> Option<Timestamp> {
         let (_, (latest, _)) = self.rows.last_key_value()?;
-        Some(
-            now.saturating_add(
-                now.saturating_since(Timestamp(latest.created))
-                    .clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
-            ),
-        )
+        let age = now.saturating_since(Timestamp(latest.created));
+        Some(now.saturating_add(age.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)))
     }
 
     pub fn write(&mut self, ops: &mut Vec<ActorOp>) {

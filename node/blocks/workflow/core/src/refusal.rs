@@ -74,7 +74,7 @@ impl InstanceRefusal {
     pub fn corrupt(InstanceKey { app, id, .. }: &InstanceKey) -> Self {
         const PURGE: &str = "`callboard workflows purge --force`";
         let reason = format!(
-            "'{id}' of the app {app}: {DamagedInstance}; restore it, or purge it by force ({PURGE})"
+            "'{id}' of the app {app}: {CorruptInstance}; restore it, or purge it by force ({PURGE})"
         );
         InstanceRefusalKind::Corrupt.because(reason)
     }

@@ -105,14 +105,12 @@ impl InstanceMeta {
     pub fn state_keys(&self) -> Vec<String> {
         let end = is_terminal(self.status())
             .then(|| row_key(HISTORY, self.history_rows.saturating_sub(1)));
-        let start = row_key(
-            if self.history_rows == 0 {
-                INBOX
-            } else {
-                HISTORY
-            },
-            0,
-        );
+        let start_prefix = if self.history_rows == 0 {
+            INBOX
+        } else {
+            HISTORY
+        };
+        let start = row_key(start_prefix, 0);
         end.into_iter().chain([start]).collect()
     }
 

@@ -47,21 +47,20 @@ pub(crate) fn finish(
     let Some((time, count)) = execution.turn.take() else {
         return false;
     };
-    if let Some((reason, description)) = version_conflict(
+
+    let conflict = version_conflict(
         execution.history.version(),
         execution.history.patches(),
         &response,
-    ) {
+    );
+    if let Some((reason, description)) = conflict {
         return execution.stall(scope.now, reason, &description);
     }
 
     let mut version = response.version.take().unwrap_or_default();
     version.patches.drain(..execution.history.patches().len());
-    if let Err(over) = check_limit(
-        "bytes in its history",
-        execution.bytes() + version.encoded_len(),
-        MAX_INSTANCE_BYTES,
-    ) {
+    let bytes = execution.bytes() + version.encoded_len();
+    if let Err(over) = check_limit("bytes in its history", bytes, MAX_INSTANCE_BYTES) {
         execution.fail(scope, &over.into());
         return true;
     }
@@ -111,8 +110,8 @@ fn apply_actions(
             MAX_EVENTS,
         )?;
         // The message to the parent is a second copy.
-        reserved +=
-            completion.encoded_len() * (1 + usize::from(execution.start.parent_instance.is_some()));
+        let copies = 1 + usize::from(execution.start.parent_instance.is_some());
+        reserved += completion.encoded_len() * copies;
     }
 
     let time = execution.tick(scope.now);

@@ -105,12 +105,9 @@ impl InstanceClient {
                 Err(error) if error.is_corruption() => continue,
                 Err(_) => break,
             };
-            if will_report(
-                &child,
-                &rows,
-                before.state.execution_id.as_deref().unwrap_or_default(),
-            ) == Ok(false)
-            {
+
+            let execution_id = before.state.execution_id.as_deref().unwrap_or_default();
+            if will_report(&child, &rows, execution_id) == Ok(false) {
                 // The result may have arrived between the two reads.
                 let mut after = self.describe_alone(key).await?;
                 if let Some(same_wait) = after.waits.iter_mut().find(|other| *other == wait) {
@@ -246,11 +243,9 @@ impl InstanceClient {
                     if insistence == Insistence::Forced
                         && rows.as_ref().is_err_and(Error::is_corruption)
                     {
-                        level.extend(
-                            parent_execution
-                                .is_none()
-                                .then(|| TreeMember::corrupt_root(key)),
-                        );
+                        if parent_execution.is_none() {
+                            level.push(TreeMember::corrupt_root(key));
+                        }
                         continue;
                     }
 
@@ -269,12 +264,9 @@ impl InstanceClient {
                     let execution_id = execution.id().to_owned();
                     for child in execution.children() {
                         let child = InstanceKey::new(root.namespace.clone(), child.app, child.id);
-                        next.extend(
-                            child
-                                .check()
-                                .is_ok()
-                                .then(|| (child, Some(execution_id.clone()))),
-                        );
+                        if child.check().is_ok() {
+                            next.push((child, Some(execution_id.clone())));
+                        }
                         size += 1;
                     }
                     if size > MAX_TREE_SIZE {
@@ -313,7 +305,11 @@ impl InstanceClient {
 
             // A purge leaves no receipt, so its repetition could delete the next instance of this
             // id.
-            let is_purge = matches!(&request, WorkflowOwnerRequest::Change(change) if matches!(change.operation, Some(InstanceOperation::Purge(_))));
+            let is_purge = matches!(
+                &request,
+                WorkflowOwnerRequest::Change(change)
+                    if matches!(change.operation, Some(InstanceOperation::Purge(_)))
+            );
             let [namespace, app, id] = [&key.namespace, &key.app, &key.id].map(ToString::to_string);
             let body = InstanceCall {
                 namespace,
@@ -376,7 +372,12 @@ async fn retain_purgeable(
     }
 
     if let Some(InstanceKey { app, id, .. }) = denied.first() {
-        tracing::warn!(count = denied.len(), %app, first = &**id, "an access policy keeps children from a purge");
+        tracing::warn!(
+            count = denied.len(),
+            %app,
+            first = &**id,
+            "an access policy keeps children from a purge"
+        );
     }
     Ok(())
 }

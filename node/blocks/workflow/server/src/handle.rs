@@ -197,16 +197,11 @@ impl Workflows {
         key: &InstanceKey,
         payloads: Payloads,
     ) -> Result<Option<WorkflowState>, Error> {
-        self.context
-            .client
-            .state(
-                key,
-                WorkflowStateRead {
-                    payloads: payloads.into(),
-                    ..Default::default()
-                },
-            )
-            .await
+        let read = WorkflowStateRead {
+            payloads: payloads.into(),
+            ..Default::default()
+        };
+        self.context.client.state(key, read).await
     }
 
     /// Waits until the instance exists and has the status, even while its partition has no owner.
@@ -238,18 +233,13 @@ impl Workflows {
     ///
     /// This node stops.
     pub async fn wait_for_first_turn(&self, key: &InstanceKey) -> Result<(), Error> {
-        let awaited = Some(AwaitedStatus::Started.into());
-        match self
-            .poll(
-                key,
-                WorkflowStateRead {
-                    awaited,
-                    has_existed: true,
-                    ..Default::default()
-                },
-            )
-            .await
-        {
+        let read = WorkflowStateRead {
+            awaited: Some(AwaitedStatus::Started.into()),
+            has_existed: true,
+            ..Default::default()
+        };
+
+        match self.poll(key, read).await {
             Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => {
                 Ok(())
             }

@@ -3,9 +3,9 @@
 //! ```text
 //! client ── StartInstance, RaiseEvent, ...
 //!   handle            Workflows: one method for each operation
-//!   client            brings a request to the owner of the instance, and walks trees of children
-//!   owner/partition   answers a read from the rows, and gives a change to the instance's task
-//!   owner/runner      that task: lets a worker replay, commits the step, and only then answers and acts
+//!   client            sends a request to the owner of the instance, and walks trees of children
+//!   owner/partition   serves a read from the rows, and gives a change to the instance's task
+//!   owner/runner      that task: lets a worker replay, commits the step, then responds and acts
 //!   workers           chooses a stream, on this node or another one
 //! worker ── GetWorkItems
 //! ```

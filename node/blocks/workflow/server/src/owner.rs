@@ -1,14 +1,14 @@
 //! The instances of the partitions that this node owns.
 //!
 //! ```text
-//!   partition   one epoch: takes requests and reminders, and starts a task for each instance that gets one
+//!   partition   one epoch: takes requests and reminders, and starts a task for their instance
 //!   runner      that task. It ends when the instance has no work in flight
 //!   flights     the turn, activities and messages that an instance has sent
 //!   store       reads and commits rows
 //!   stalls      stalled instances that need no replay
 //!   waiters     clients that wait for a status
-//!   room        the memory of all instances of the node
-//!   context     what they share
+//!   memory      the memory budget of all instances of the node
+//!   context     the state that they share
 //! ```
 //!
 //! An instance that waits for a timer, an event, a child or an absent worker exists only as rows.

@@ -16,7 +16,7 @@ pub(crate) struct InstanceCall {
     pub app: String,
     #[prost(string, tag = "3")]
     pub id: String,
-    #[prost(oneof = "InstanceAsk", tags = "4, 5, 6")]
+    #[prost(oneof = "WorkflowOwnerRequest", tags = "4, 5, 6")]
     pub request: Option<WorkflowOwnerRequest>,
 }
 

@@ -57,7 +57,11 @@ impl Workflows {
 
             let is_closed = matches!(error, Error::Actors(callboard_actors::Error::Closed));
             if is_closed || error.class() == ErrorClass::Rejected || clock::runtime() >= deadline {
-                tracing::warn!(instance = &*result.key.id, %error, "the result of an activity is not stored");
+                tracing::warn!(
+                    instance = &*result.key.id,
+                    %error,
+                    "the result of an activity is not stored"
+                );
                 return Err(error);
             }
             tokio::time::sleep(STORE_RETRY_DELAY).await;

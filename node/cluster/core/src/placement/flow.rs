@@ -171,7 +171,9 @@ impl FlowNetwork {
     ) -> Option<Vec<u32>> {
         on_path.fill(false);
         on_path[source] = true;
-        let (mut path, mut current): (Vec<u32>, usize) = (Vec::new(), source);
+
+        let mut path: Vec<u32> = Vec::new();
+        let mut current = source;
         while current != sink {
             let Some(&id) = self.outgoing[current].get(next[current]) else {
                 // A dead end: go back, and skip the arc that led here.

@@ -343,7 +343,9 @@ impl ClusterShape {
     /// Builds a network in which each node's arcs to the sink are priced by its band. Returns it
     /// with the source, the sink and the vertex of each node.
     fn build_network(&self, bands: &[SeatBand]) -> (FlowNetwork, usize, usize, Vec<usize>) {
-        let (mut flow, source, sink) = (FlowNetwork::new(2), 0, 1);
+        let mut flow = FlowNetwork::new(2);
+        let source = 0;
+        let sink = 1;
         let FlowPrices {
             uneven,
             unfair,

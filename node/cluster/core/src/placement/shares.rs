@@ -162,14 +162,11 @@ impl ExactFraction {
 
     /// Returns the band of 10 % around this share, rounded outwards.
     fn band(self) -> SeatBand {
-        let (low, below) = (
-            self.numerator * 9 / (self.denominator * 10),
-            self.numerator / self.denominator,
-        );
-        let (above, high) = (
-            self.numerator.div_ceil(self.denominator),
-            (self.numerator * 11).div_ceil(self.denominator * 10),
-        );
+        let low = self.numerator * 9 / (self.denominator * 10);
+        let below = self.numerator / self.denominator;
+        let above = self.numerator.div_ceil(self.denominator);
+        let high = (self.numerator * 11).div_ceil(self.denominator * 10);
+
         // Shares are at most the number of partitions.
         SeatBand {
             low: low as u32,

@@ -171,11 +171,11 @@ impl CatchUpLimits<'_> {
     }
 
     fn has_majority(&self, voters: &[NodeId]) -> bool {
-        2 * voters
+        let live = voters
             .iter()
             .filter(|voter| self.nodes.is_live(**voter))
-            .count()
-            > voters.len()
+            .count();
+        2 * live > voters.len()
     }
 }
 
@@ -245,7 +245,9 @@ impl StepPlanner<'_> {
     /// Returns the voters closest to the row's that one change can reach, keeping those in
     /// `required`. Returns `None` if no change is needed or possible.
     fn next_voters(&self, required: &[NodeId]) -> Option<Vec<NodeId>> {
-        let (mut voters, goal) = (self.group.voters.clone(), self.row.voters().count());
+        let mut voters = self.group.voters.clone();
+        let goal = self.row.voters().count();
+
         let mut ready: Vec<_> = self
             .row
             .voters()
@@ -279,9 +281,8 @@ impl StepPlanner<'_> {
         // Grow or shrink towards the goal, stopping one short if the number would be even.
         if voters.len() < goal {
             let more = (goal - voters.len()).min(ready.len());
-            voters.extend(
-                &ready[..more - usize::from((voters.len() + more).is_multiple_of(2) && more > 0)],
-            );
+            let more = more - usize::from((voters.len() + more).is_multiple_of(2) && more > 0);
+            voters.extend(&ready[..more]);
         } else {
             let fewer = (voters.len() - goal).min(surplus.len());
             let fewer = fewer - usize::from((voters.len() - fewer).is_multiple_of(2) && fewer > 0);

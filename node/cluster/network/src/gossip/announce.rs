@@ -264,7 +264,9 @@ impl NodeAnnouncement {
         if !owned.is_empty() {
             keys.insert(OWNED.to_owned(), owned.join(" "));
         }
-        let (mut types, mut bytes) = (0, 0);
+
+        let mut types = 0;
+        let mut bytes = 0;
         for (name, digest) in &self.types {
             if name.len() > MAX_TYPE_NAME_BYTES
                 || types == MAX_TYPES
@@ -284,7 +286,9 @@ impl NodeAnnouncement {
     /// Decodes an announcement from gossip keys. Returns `None` if `me` has not arrived yet or
     /// cannot be read.
     pub fn decode<'a>(keys: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
-        let (mut me, mut owned, mut types) = (None, BTreeMap::new(), BTreeMap::new());
+        let mut me = None;
+        let mut owned = BTreeMap::new();
+        let mut types = BTreeMap::new();
         for (key, value) in keys {
             if let Some(name) = key.strip_prefix(TYPE) {
                 if types.len() < MAX_TYPES

@@ -48,7 +48,9 @@ impl GossipHandle {
         if inner.leave.is_cancelled() {
             return Err(PeerFailure::busy("this node leaves"));
         }
-        let (mut members, source_start) = (inner.members.clone(), inner.node_start);
+
+        let mut members = inner.members.clone();
+        let source_start = inner.node_start;
         // A call without a caller is a probe, which only lists the storage nodes.
         let Some(caller) = call.caller else {
             let members = members.borrow().clone();
@@ -140,7 +142,9 @@ fn changes_after(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64
         .filter(|member| member.last_change > after)
         .collect();
     changed.sort_unstable_by_key(|member| member.last_change);
-    let (mut page, mut bytes) = (Vec::new(), 0);
+
+    let mut page = Vec::new();
+    let mut bytes = 0;
     for member in changed {
         let encoded = encode(member);
         bytes += encoded.encoded_len();

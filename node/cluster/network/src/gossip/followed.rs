@@ -74,12 +74,12 @@ impl FollowedMembers {
 
     /// Restarts the grace period of unconfirmed members, because more pages will follow.
     pub fn extend_resync(&mut self, now: Instant) {
-        for from in self
+        let deadlines = self
             .all
             .values_mut()
             .filter_map(|member| member.dead_from.as_mut())
-            .filter(|from| now < **from)
-        {
+            .filter(|from| now < **from);
+        for from in deadlines {
             *from = now.saturating_add(HOME_FAILOVER_GRACE);
         }
     }

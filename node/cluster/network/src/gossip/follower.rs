@@ -168,10 +168,8 @@ impl MemberFollower {
         mut self,
         mut senders: watch::Receiver<Option<SocketAddr>>,
     ) -> Option<(MembershipConfig, GossipChannels)> {
-        let (left, leave) = (
-            self.channels.left.clone().drop_guard(),
-            self.channels.leave.clone(),
-        );
+        let left = self.channels.left.clone().drop_guard();
+        let leave = self.channels.leave.clone();
         let mut leave_deadline = std::pin::pin!(
             leave
                 .cancelled()
@@ -192,7 +190,9 @@ impl MemberFollower {
                 () = self.channels.tasks.stopping() => return None,
                 () = &mut leave_deadline => break,
                 Ok(()) = self.channels.announcement.changed() => self.on_announcement(),
-                Some(response) = OptionFuture::from(self.call.as_mut()) => self.on_response(response),
+                Some(response) = OptionFuture::from(self.call.as_mut()) => {
+                    self.on_response(response);
+                }
                 Some((source, response)) = self.probes.next() => self.on_probe(source, response),
                 Ok(()) = self.channels.storage_nodes.changed() => self.search(),
                 _ = rounds.tick() => self.on_round(),
@@ -204,7 +204,8 @@ impl MemberFollower {
         }
 
         let tasks = self.channels.tasks.clone();
-        (self.call, self.probes) = (None, FuturesUnordered::new());
+        self.call = None;
+        self.probes = FuturesUnordered::new();
         drop(left);
         tasks.stopping().await;
         None
@@ -281,9 +282,11 @@ impl MemberFollower {
             }
             return;
         };
-        if self.cursor.is_none_or(|cursor| {
+
+        let is_new_source = self.cursor.is_none_or(|cursor| {
             (cursor.node, cursor.node_start) != (home.node, update.source_start)
-        }) {
+        });
+        if is_new_source {
             self.members.begin_resync(now);
             // A node that has just started considers all others dead.
             self.channels

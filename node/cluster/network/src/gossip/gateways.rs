@@ -116,9 +116,9 @@ impl HomeGateways {
 
         if !self.has_capacity(node, &gateway) {
             self.all.retain(|_, entry| entry.via.alive);
-            self.has_capacity(node, &gateway)
-                .then_some(())
-                .ok_or(HomeIsFull)?;
+            if !self.has_capacity(node, &gateway) {
+                return Err(HomeIsFull);
+            }
         }
         self.all.insert(node, gateway);
         Ok(true)
@@ -209,10 +209,8 @@ impl GossipedGateways {
             let (name, VIA) = key.strip_prefix(PREFIX)?.split_once('/')? else {
                 return None;
             };
-            let (node, via) = (
-                announce::parse_node_id(name)?,
-                serde_json::from_str::<GatewayVia>(via).ok()?,
-            );
+            let node = announce::parse_node_id(name)?;
+            let via = serde_json::from_str::<GatewayVia>(via).ok()?;
 
             let cached = before
                 .get(&node)

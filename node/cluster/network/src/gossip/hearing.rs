@@ -124,7 +124,8 @@ impl UdpReachability {
             .values_mut()
             .filter(|state| is_sender(&state.partner))
         {
-            (state.last_datagram, state.link_messages) = (now, None);
+            state.last_datagram = now;
+            state.link_messages = None;
         }
     }
 

@@ -52,7 +52,8 @@ impl LinkGossip {
         });
 
         let (unresponsive, blocked) = {
-            let (mut hearing, now) = (config.hearing.lock(), clock::monotonic());
+            let mut hearing = config.hearing.lock();
+            let now = clock::monotonic();
             hearing.set_partners(partners, now);
             (
                 hearing.unresponsive(config.tuning.interval, now),

@@ -22,6 +22,12 @@ const COUNTERS_LEN: usize = 24;
 /// The length of the header before a digest: magic number, version and message type.
 const HEADER_LEN: usize = 4;
 
+// The message types of the library.
+const SYN: u8 = 0;
+const SYN_ACK: u8 = 1;
+const ACK: u8 = 2;
+const BAD_CLUSTER: u8 = 3;
+
 /// A node in a digest.
 pub struct DigestNode<'a> {
     pub name: &'a [u8],
@@ -47,9 +53,13 @@ fn filter_digest(
     mut admits: impl FnMut(&DigestNode<'_>) -> bool,
 ) -> Option<(usize, Vec<u8>)> {
     let (head, mut rest) = message.split_at_checked(HEADER_LEN)?;
-    matches!(head.last(), Some(0 | 1)).then_some(())?;
+    if !matches!(head.last().copied(), Some(SYN | SYN_ACK)) {
+        return None;
+    }
+
     let nodes = read_u16(&mut rest)?;
-    let (mut kept, mut count) = (Vec::with_capacity(message.len()), 0u16);
+    let mut kept = Vec::with_capacity(message.len());
+    let mut count = 0u16;
     for _ in 0..nodes {
         let all = rest;
         let node = read_node(&mut rest)?;
@@ -75,26 +85,31 @@ pub fn is_acceptable(message: &[u8]) -> bool {
 fn skip_message(rest: &mut &[u8]) -> Option<()> {
     const MAGIC: u16 = 45_139;
     const VERSION: u8 = 0;
-    (read_u16(rest)? == MAGIC && read_u8(rest)? == VERSION).then_some(())?;
+    if read_u16(rest)? != MAGIC || read_u8(rest)? != VERSION {
+        return None;
+    }
+
     match read_u8(rest)? {
-        0 => {
+        SYN => {
             skip_digest(rest)?;
             let name_len = read_u16(rest)?;
             skip(rest, usize::from(name_len))
         }
-        1 => {
+        SYN_ACK => {
             skip_digest(rest)?;
             skip_delta(rest)
         }
-        2 => skip_delta(rest),
-        3 => Some(()),
+        ACK => skip_delta(rest),
+        BAD_CLUSTER => Some(()),
         _ => None,
     }
 }
 
 fn skip_digest(rest: &mut &[u8]) -> Option<()> {
     let nodes = read_u16(rest)?;
-    (nodes <= MAX_NODES).then_some(())?;
+    if nodes > MAX_NODES {
+        return None;
+    }
     for _ in 0..nodes {
         read_node(rest)?;
     }
@@ -104,7 +119,9 @@ fn skip_digest(rest: &mut &[u8]) -> Option<()> {
 fn read_node<'a>(rest: &mut &'a [u8]) -> Option<DigestNode<'a>> {
     let all = *rest;
     let length = read_u16(rest)?;
-    (length <= MAX_NODE_NAME).then_some(())?;
+    if length > MAX_NODE_NAME {
+        return None;
+    }
     let name = rest.get(..usize::from(length))?;
     skip(rest, name.len() + GENERATION_LEN)?;
 

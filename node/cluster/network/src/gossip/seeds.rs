@@ -127,7 +127,9 @@ impl SeedBook {
                 "only the first {MAX_SEEDS} seeds are used"
             );
         }
-        let (mut fixed, mut names) = (BTreeSet::new(), BTreeMap::new());
+
+        let mut fixed = BTreeSet::new();
+        let mut names = BTreeMap::new();
         for seed in seeds.iter().take(MAX_SEEDS) {
             match seed.parse() {
                 Ok(address) => {
@@ -138,7 +140,9 @@ impl SeedBook {
                 }
             }
         }
-        (self.fixed, self.names) = (fixed, names);
+
+        self.fixed = fixed;
+        self.names = names;
     }
 
     fn record_lookup(&mut self, name: &str, result: SeedLookup) {

@@ -170,30 +170,16 @@ impl GossipTask {
     async fn run_session(&mut self, node_start: u64) -> GossipEnd {
         let time = self.channels.time;
         let mut published = announce::EncodedKeys::default();
-        let me = self.config.chitchat_id(node_start);
-        let handle = match spawn_chitchat(
-            self.config.chitchat_config(me.clone()),
-            Vec::new(),
-            &*self.transport,
-        )
-        .await
-        {
-            Ok(handle) => handle,
-            Err(error) => {
-                tracing::error!(%error, "gossip cannot start");
-                return GossipEnd::Failed;
-            }
-        };
-        let mut library = GossipLibrary {
-            handle,
-            me,
-            decoded: BTreeMap::new(),
+        let Some(mut library) = self.start_library(node_start).await else {
+            return GossipEnd::Failed;
         };
 
         let mut ended = pin!(library.handle.termination_watcher());
         let tuning = self.config.tuning.clone();
         let mut ticks = clock::beats(tuning.interval / READS_PER_ROUND);
-        let (mut tick, mut last_awake) = (0u32, time.now());
+        let mut tick = 0u32;
+        let mut last_awake = time.now();
+
         self.publish(&mut library, &mut published).await;
         let mut next_publish = time.now();
         let mut gateways = self.channels.gateways.subscribe();
@@ -220,18 +206,14 @@ impl GossipTask {
                     library.stop().await;
                     return GossipEnd::Left;
                 }
-                Ok(()) = self.channels.announcement.changed(), if time.now() >= next_publish => true,
+                Ok(()) = self.channels.announcement.changed(),
+                    if time.now() >= next_publish => true,
                 Ok(()) = gateways.changed(), if time.now() >= next_publish => true,
                 _ = ticks.tick() => false,
             };
 
             if time.now().saturating_since(last_awake) > tuning.interval * STALL_ROUNDS {
-                self.channels
-                    .observer
-                    .on_stall(time.now(), tuning.interval * STALL_GRACE_ROUNDS);
-                self.channels
-                    .gateways
-                    .send_modify(|gateways| gateways.on_stall(time.now()));
+                self.on_stall();
             }
             last_awake = time.now();
 
@@ -242,19 +224,59 @@ impl GossipTask {
                 library.push(PUSH_FANOUT).await;
             } else {
                 if tick.is_multiple_of(READS_PER_ROUND) {
-                    self.contact_seeds(&library, tick / READS_PER_ROUND).await;
-                    let members = self.channels.members.borrow().clone();
-                    library.gossip_with(over_links.on_round(&self.config, &members));
-                    let is_live = |node| members.get(node).is_some_and(GossipMember::is_live);
-                    self.channels.gateways.send_if_modified(|gateways_here| {
-                        gateways_here.expire(time.now(), tuning.forget_dead, is_live)
-                    });
+                    self.run_round(&library, &mut over_links, tick / READS_PER_ROUND)
+                        .await;
                 }
                 tick = tick.wrapping_add(1);
             }
 
             self.observe(&mut library).await;
         }
+    }
+
+    /// Starts the library under this start number. Logs the error and returns `None` if that fails.
+    async fn start_library(&self, node_start: u64) -> Option<GossipLibrary> {
+        let me = self.config.chitchat_id(node_start);
+        let config = self.config.chitchat_config(me.clone());
+        match spawn_chitchat(config, Vec::new(), &*self.transport).await {
+            Ok(handle) => Some(GossipLibrary {
+                handle,
+                me,
+                decoded: BTreeMap::new(),
+            }),
+            Err(error) => {
+                tracing::error!(%error, "gossip cannot start");
+                None
+            }
+        }
+    }
+
+    /// Gives the other nodes time to show that they are alive, after this node was paused.
+    fn on_stall(&mut self) {
+        let time = self.channels.time;
+        let tuning = &self.config.tuning;
+        self.channels
+            .observer
+            .on_stall(time.now(), tuning.interval * STALL_GRACE_ROUNDS);
+        self.channels
+            .gateways
+            .send_modify(|gateways| gateways.on_stall(time.now()));
+    }
+
+    /// Contacts seeds and nodes that UDP does not reach, and expires this node's gateways.
+    async fn run_round(&self, library: &GossipLibrary, over_links: &mut LinkGossip, round: u32) {
+        self.contact_seeds(library, round).await;
+        let members = self.channels.members.borrow().clone();
+        library.gossip_with(over_links.on_round(&self.config, &members));
+
+        let is_live = |node| members.get(node).is_some_and(GossipMember::is_live);
+        self.channels.gateways.send_if_modified(|gateways| {
+            gateways.expire(
+                self.channels.time.now(),
+                self.config.tuning.forget_dead,
+                is_live,
+            )
+        });
     }
 
     /// Reads the members from the library, and publishes them together with the inherited ones.
@@ -373,7 +395,8 @@ impl GossipLibrary {
     }
 
     async fn read_members(&mut self, now: Instant) -> Vec<SeenMember> {
-        let (decoded, me) = (&mut self.decoded, &self.me);
+        let decoded = &mut self.decoded;
+        let me = &self.me;
         self.handle
             .with_chitchat(|library| read_members(library, me, decoded, now))
             .await

@@ -304,8 +304,11 @@ impl OpenSocket {
                     GossipCounters::add(&self.counters.stale, 1);
                     if self.may_warn() {
                         let minutes = MAX_DATAGRAM_AGE.as_secs() / 60;
-                        tracing::warn!(%from, "gossip of a node is ignored: its clock and this \
-                         node's differ by more than {minutes} minutes");
+                        tracing::warn!(
+                            %from,
+                            "gossip of a node is ignored: its clock and this node's differ by more \
+                             than {minutes} minutes"
+                        );
                     }
                     return None;
                 }
@@ -344,7 +347,11 @@ impl OpenSocket {
     fn record_ignored(&mut self, ignored: usize, from: SocketAddr) {
         GossipCounters::add(&self.counters.ignored, ignored);
         if ignored > 0 && self.may_warn() {
-            tracing::warn!(%from, ignored, "gossip names many nodes that the cluster does not know: they are ignored");
+            tracing::warn!(
+                %from,
+                ignored,
+                "gossip names many nodes that the cluster does not know: they are ignored"
+            );
         }
     }
 

@@ -238,7 +238,8 @@ impl MessageAssembler {
             return Err(DatagramRefusal::Malformed);
         };
         let [_, _, n0, n1, n2, n3, part, parts] = *head;
-        let (part, parts) = (usize::from(part), usize::from(parts));
+        let part = usize::from(part);
+        let parts = usize::from(parts);
         if part >= parts
             || parts > MAX_PARTS
             || payload.is_empty()
@@ -250,12 +251,8 @@ impl MessageAssembler {
         if parts == 1 {
             return Ok(Some(payload.to_vec()));
         }
-        Ok(self.add_part(
-            (from, u32::from_le_bytes([n0, n1, n2, n3])),
-            part,
-            parts,
-            payload,
-        ))
+        let number = u32::from_le_bytes([n0, n1, n2, n3]);
+        Ok(self.add_part((from, number), part, parts, payload))
     }
 
     /// Checks the seal and returns the datagram without it.

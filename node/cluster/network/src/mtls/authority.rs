@@ -66,10 +66,8 @@ impl CertificateAuthority {
         params.distinguished_name = common_name(&format!("callboard {fingerprint}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        (params.not_before, params.not_after) = (
-            date_time_ymd(VALIDITY_YEARS.0, 1, 1),
-            date_time_ymd(VALIDITY_YEARS.1, 1, 1),
-        );
+        params.not_before = date_time_ymd(VALIDITY_YEARS.0, 1, 1);
+        params.not_after = date_time_ymd(VALIDITY_YEARS.1, 1, 1);
         Ok(Self { params, key })
     }
 
@@ -106,10 +104,8 @@ impl CertificateAuthority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        (params.not_before, params.not_after) = (
-            offset_date(now, -BACKDATE_SECS),
-            offset_date(now, LIFETIME_SECS),
-        );
+        params.not_before = offset_date(now, -BACKDATE_SECS);
+        params.not_after = offset_date(now, LIFETIME_SECS);
 
         let certificate = params.signed_by(&key, &self.issuer())?;
         Ok((

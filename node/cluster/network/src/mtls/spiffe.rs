@@ -40,10 +40,14 @@ impl SpiffeId {
             percent_decode_str(parts.next()?)
                 .decode_utf8()
                 .ok()
-                .filter(|next_part| !next_part.is_empty())
+                .filter(|part| !part.is_empty())
         };
-        let (trust_domain, marker, namespace, app_id) =
-            (next_part()?, next_part()?, next_part()?, next_part()?);
+
+        let trust_domain = next_part()?;
+        let marker = next_part()?;
+        let namespace = next_part()?;
+        let app_id = next_part()?;
+
         let id = Self {
             trust_domain: trust_domain.into_owned(),
             namespace: namespace.into_owned(),
@@ -56,11 +60,9 @@ impl SpiffeId {
 impl fmt::Display for SpiffeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let escaped = |text| utf8_percent_encode(text, ESCAPED);
-        let (domain, namespace, app) = (
-            escaped(&self.trust_domain),
-            escaped(&self.namespace),
-            escaped(&self.app_id),
-        );
+        let domain = escaped(&self.trust_domain);
+        let namespace = escaped(&self.namespace);
+        let app = escaped(&self.app_id);
         write!(f, "{SCHEME}{domain}/{NAMESPACE}/{namespace}/{app}")
     }
 }

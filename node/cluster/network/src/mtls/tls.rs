@@ -84,7 +84,8 @@ impl SecuredLinks {
         let mut client = client
             .with_custom_certificate_verifier(current.clone())
             .with_client_cert_resolver(current.clone());
-        (client.resumption, client.enable_sni) = (Resumption::disabled(), false);
+        client.resumption = Resumption::disabled();
+        client.enable_sni = false;
 
         let server =
             ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
@@ -92,8 +93,8 @@ impl SecuredLinks {
             .expect("ring supports TLS 1.3")
             .with_client_cert_verifier(current.clone());
         let mut server = server.with_cert_resolver(current.clone());
-        (server.session_storage, server.send_tls13_tickets) =
-            (Arc::new(NoServerSessionStorage {}), 0);
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
 
         Self {
             current,
@@ -227,7 +228,9 @@ impl SecuredLinks {
     /// authorities have changed. Does not resolve when the certificate expires: by then its node
     /// has a new one for new connections.
     pub(crate) async fn no_longer_trusted(&self, chain: &[CertificateDer<'_>]) {
-        let (mut changes, accepted_at) = (self.current.0.subscribe(), clock::wall());
+        let mut changes = self.current.0.subscribe();
+        let accepted_at = clock::wall();
+
         let result = changes
             .wait_for(|material| {
                 material

@@ -103,7 +103,9 @@ impl PacketCarriers {
         else {
             return false;
         };
-        let (next, now) = (NodeId(*next), clock::monotonic());
+
+        let next = NodeId(*next);
+        let now = clock::monotonic();
         let links = || {
             self.links
                 .range((next, 0)..=(next, u64::MAX))

@@ -117,7 +117,8 @@ impl PeerDialler {
     ) -> Result<(Arc<PeerLink>, PeerId), LinkDialError> {
         let may_carry = tunnel.is_none() && target.node.is_some() && target.lane != PeerLane::Bulk;
         let identity = self.identity.borrow().clone();
-        let (wall, sent_at) = (clock::wall(), clock::monotonic());
+        let wall = clock::wall();
+        let sent_at = clock::monotonic();
         let hello = Content::Hello(hello::build(
             &identity,
             self.processes.local_id,
@@ -146,23 +147,7 @@ impl PeerDialler {
             ends,
             is_encrypted,
         } = self.connect(tunnel, target, &link).await?;
-        let first =
-            tokio::time::timeout(self.config.hello_timeout, read_first_message(&mut inbound)).await;
-        let first = first.map_err(|_| LinkDialError::Failed("no hello in time".to_owned()))??;
-        let (peer_hello, rest) = match first {
-            FirstResponse::Refused(refusal) if refusal.reason == Reason::Busy => {
-                return Err(LinkDialError::Failed(format!(
-                    "{}: {refusal}",
-                    target.address
-                )));
-            }
-            FirstResponse::Refused(refusal) => {
-                increment(&self.counters.strangers);
-                self.generation.record_refusal(&refusal);
-                return Err(LinkDialError::Refused(refusal));
-            }
-            FirstResponse::Hello(peer_hello, rest) => (peer_hello, rest),
-        };
+        let (peer_hello, rest) = self.receive_hello(&mut inbound, target.address).await?;
 
         let checked = hello::check(&identity, target.node, &peer_hello).and_then(|introduction| {
             let process_link = self.processes.register_link(
@@ -172,14 +157,7 @@ impl PeerDialler {
             )?;
             Ok((introduction, process_link))
         });
-        let (
-            PeerIntroduction {
-                peer,
-                wall: their_wall,
-                ..
-            },
-            process_link,
-        ) = match checked {
+        let (introduction, process_link) = match checked {
             Ok(checked) => checked,
             Err(refusal) => {
                 increment(&self.counters.strangers);
@@ -189,8 +167,9 @@ impl PeerDialler {
             }
         };
 
+        let peer = introduction.peer;
         self.generation.record_peer(&identity, &peer);
-        self.record_clock_offset(offsets, wall, sent_at, their_wall);
+        self.record_clock_offset(offsets, wall, sent_at, introduction.wall);
 
         // The peer could open tunnels on a carrier. So it must pass the check for connections that
         // it opens.
@@ -214,6 +193,29 @@ impl PeerDialler {
         );
         guard.disarm();
         Ok((link, peer))
+    }
+
+    /// Waits for the peer's hello, and returns it with the frames that followed it.
+    async fn receive_hello(
+        &self,
+        inbound: &mut Streaming<Frames>,
+        address: &str,
+    ) -> Result<(Hello, Frames), LinkDialError> {
+        let first =
+            tokio::time::timeout(self.config.hello_timeout, read_first_message(inbound)).await;
+        let first = first.map_err(|_| LinkDialError::Failed("no hello in time".to_owned()))??;
+
+        match first {
+            FirstResponse::Refused(refusal) if refusal.reason == Reason::Busy => {
+                Err(LinkDialError::Failed(format!("{address}: {refusal}")))
+            }
+            FirstResponse::Refused(refusal) => {
+                increment(&self.counters.strangers);
+                self.generation.record_refusal(&refusal);
+                Err(LinkDialError::Refused(refusal))
+            }
+            FirstResponse::Hello(peer_hello, rest) => Ok((peer_hello, rest)),
+        }
     }
 
     /// Whether the other end of the connection belongs to another user of this machine.
@@ -257,7 +259,8 @@ impl PeerDialler {
 
         let connecting = async {
             let through = target.node.filter(|_| tunnel.is_some());
-            let (mut tunnel, mut secured) = (tunnel, secured.as_ref());
+            let mut tunnel = tunnel;
+            let mut secured = secured.as_ref();
             loop {
                 let stream = match tunnel.take() {
                     Some(stream) => stream,
@@ -368,7 +371,8 @@ impl PeerDialler {
         mut inbound: Streaming<Frames>,
         rest: Frames,
     ) {
-        let (dialler, live) = (self.clone(), self.live_links.token());
+        let dialler = self.clone();
+        let live = self.live_links.token();
         self.tasks
             .spawn(tasks::TaskKind::Work, "peer-link", async move {
                 let _live = (live, process_link);

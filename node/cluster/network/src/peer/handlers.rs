@@ -90,7 +90,7 @@ impl PeerHandlers {
 
     /// Registers a handler like [`Self::serve`], and also passes it the calling node.
     #[must_use]
-    pub fn serve_from<S, R, F, W>(self, state: &S, response: F) -> Self
+    pub fn serve_from<S, R, F, W>(self, state: &S, handle: F) -> Self
     where
         S: Clone + Send + Sync + 'static,
         R: PeerRequest,
@@ -102,7 +102,7 @@ impl PeerHandlers {
             let state = state.clone();
             async move {
                 let result = match R::from_body(body) {
-                    Ok(request) => response(state, from, request).await,
+                    Ok(request) => handle(state, from, request).await,
                     Err(reason) => Err(<R::Refusal as PeerRefusal>::malformed(reason)),
                 };
                 result

@@ -117,7 +117,8 @@ pub(super) fn build(
     wall: Timestamp,
 ) -> wire::Hello {
     let cluster = local.cluster.unwrap_or_default().0;
-    let (high, low) = ((cluster >> 64) as u64, cluster as u64);
+    let high = (cluster >> 64) as u64;
+    let low = cluster as u64;
 
     wire::Hello {
         version: local.protocol,
@@ -160,10 +161,9 @@ pub(super) fn check(
 
     let cluster = ClusterId((u128::from(hello.cluster_high) << 64) | u128::from(hello.cluster_low));
     let cluster = (cluster != ClusterId::default()).then_some(cluster);
-    let (node, name) = (NodeId(hello.node), hello.node_name.clone());
     let peer = PeerId {
-        node,
-        name,
+        node: NodeId(hello.node),
+        name: hello.node_name.clone(),
         cluster,
         recovery_generation: hello.generation,
         app: None,

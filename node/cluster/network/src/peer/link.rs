@@ -69,16 +69,15 @@ impl PeerLink {
             writer: None,
             ping: (0, Timestamp::default(), Instant::ZERO),
         };
-        let [leaving, ended] = std::array::from_fn(|_| CancellationToken::new());
-        let is_used = AtomicBool::new(false);
+
         Arc::new(Self {
             state: Mutex::new(state),
             counters,
             offsets,
             cut,
-            leaving,
-            ended,
-            is_used,
+            leaving: CancellationToken::new(),
+            ended: CancellationToken::new(),
+            is_used: AtomicBool::new(false),
         })
     }
 

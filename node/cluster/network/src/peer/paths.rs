@@ -65,7 +65,8 @@ impl NeighbourLists {
     /// Returns a shortest path from `local` to each reachable node. `neighbours` are those of
     /// `local`.
     pub fn paths(&self, local: NodeId, neighbours: &[NodeId]) -> BTreeMap<NodeId, Vec<NodeId>> {
-        let (mut paths, mut queue) = (BTreeMap::new(), VecDeque::from([(vec![local], neighbours)]));
+        let mut paths = BTreeMap::new();
+        let mut queue = VecDeque::from([(vec![local], neighbours)]);
 
         while let Some((path, next)) = queue.pop_front() {
             for node in next.iter().filter(|node| **node != local) {

@@ -261,7 +261,7 @@ impl RemoteNodes {
     ) -> CallResult {
         let OutgoingCall {
             kind,
-            body,
+            mut body,
             timeout,
         } = call;
         if to == self.local {
@@ -274,7 +274,7 @@ impl RemoteNodes {
         let mut link = self
             .find_remote(to)
             .and_then(|remote| remote.slot(lane).link());
-        let (mut remaining, mut body) = (timeout, body);
+        let mut remaining = timeout;
 
         loop {
             if let Some(link) = &link {
@@ -472,7 +472,8 @@ impl RemoteNodes {
 
     /// Dials, holds and redials the lane's link until it is no longer wanted.
     async fn keep_dialling(&self, remote: &RemoteNode, lane: PeerLane) {
-        let (config, slot) = (&self.dialler.config, remote.slot(lane));
+        let config = &self.dialler.config;
+        let slot = remote.slot(lane);
         let mut backoff = DialBackoff::new(config.min_backoff, config.max_backoff);
         let mut identity = self.dialler.identity.subscribe();
         let mut addresses = self.directory.changes();
@@ -549,9 +550,14 @@ impl RemoteNodes {
                 () = active.link.ended() => break LinkEnding::Lost,
                 () = active.link.leaving() => break LinkEnding::Lost,
                 // The new identity must be sent in a new hello, so the link is made again.
-                changed = identity.changed() => break changed.map_or(LinkEnding::Lost, |()| LinkEnding::IdentityChanged),
-                () = active.link.idle(self.dialler.config.idle_timeout), if lane != PeerLane::Raft => break LinkEnding::Idle,
-                direct = self.dial_until_direct(remote, lane, &active), if active.route.is_tunnel() => direct,
+                changed = identity.changed() => {
+                    break changed.map_or(LinkEnding::Lost, |()| LinkEnding::IdentityChanged);
+                }
+                () = active.link.idle(self.dialler.config.idle_timeout), if lane != PeerLane::Raft => {
+                    break LinkEnding::Idle;
+                }
+                direct = self.dial_until_direct(remote, lane, &active),
+                    if active.route.is_tunnel() => direct,
             };
 
             active.link.retire();
@@ -580,10 +586,8 @@ impl RemoteNodes {
             };
 
             if !remote.has_warned.swap(true, Ordering::Relaxed) {
-                let (peer, addresses) = (
-                    &tunnelled.peer,
-                    self.directory.addresses(remote.node).join(", "),
-                );
+                let peer = &tunnelled.peer;
+                let addresses = self.directory.addresses(remote.node).join(", ");
                 tracing::warn!(
                     why = error.text(),
                     "this node cannot connect to {peer} at TCP {addresses}, although that node \
@@ -712,11 +716,21 @@ fn log_dial_error(
         LinkDialError::Refused(refusal)
             if matches!(refusal.reason, Reason::WrongNode | Reason::SameNode) =>
         {
-            tracing::debug!(%node, lane = lane.name(), why = %refusal, "another node answers at this address");
+            tracing::debug!(
+                %node,
+                lane = lane.name(),
+                why = %refusal,
+                "another node answers at this address"
+            );
         }
         LinkDialError::Refused(refusal) => {
             if last_refusal.as_deref() != Some(refusal.text.as_str()) {
-                tracing::warn!(%node, lane = lane.name(), why = %refusal, "there is no link to a node: one side refuses the other");
+                tracing::warn!(
+                    %node,
+                    lane = lane.name(),
+                    why = %refusal,
+                    "there is no link to a node: one side refuses the other"
+                );
                 *last_refusal = Some(refusal.text);
             }
         }

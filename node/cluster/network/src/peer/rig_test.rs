@@ -138,10 +138,8 @@ pub(super) fn echo() -> PeerHandlers {
 
 /// Starts two nodes. The first has the address of the second.
 pub(super) fn pair(handlers: PeerHandlers) -> (PeerNode, PeerNode) {
-    let (a, b) = (
-        PeerNode::new(1, PeerHandlers::new()),
-        PeerNode::new(2, handlers),
-    );
+    let a = PeerNode::new(1, PeerHandlers::new());
+    let b = PeerNode::new(2, handlers);
     a.add_peer(&b);
     (a, b)
 }
@@ -241,12 +239,11 @@ impl LinkProxy {
                 };
                 state.connection_count.fetch_add(1, Ordering::SeqCst);
                 let cut = state.cut.lock().unwrap().clone();
-                let ((near_in, near_out), (far_in, far_out)) =
-                    (client.into_split(), server.into_split());
-                let (to_server, to_client) = (
-                    forward(near_in, far_out, state.clone()),
-                    forward(far_in, near_out, state.clone()),
-                );
+
+                let (client_in, client_out) = client.into_split();
+                let (server_in, server_out) = server.into_split();
+                let to_server = forward(client_in, server_out, state.clone());
+                let to_client = forward(server_in, client_out, state.clone());
                 tokio::spawn(async move {
                     tokio::select! {
                         () = cut.cancelled() => {}

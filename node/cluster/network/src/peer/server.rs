@@ -220,13 +220,11 @@ impl PeerListener {
 
     /// Serves tunnels like connections to the port. Never returns.
     async fn accept_tunnels(&self) {
-        let (acceptor, service) = (
-            &self.acceptor,
-            Self {
-                is_tunnel: true,
-                ..self.clone()
-            },
-        );
+        let acceptor = &self.acceptor;
+        let service = Self {
+            is_tunnel: true,
+            ..self.clone()
+        };
 
         if let Some(mut opened) = acceptor.tunnels.listen() {
             while let Some(key) = opened.recv().await {
@@ -235,11 +233,9 @@ impl PeerListener {
                     .addresses(key.0)
                     .iter()
                     .find_map(|address| address.parse().ok());
+                let from = from.unwrap_or(tunnels::NO_ADDRESS);
                 service
-                    .on_connection(
-                        acceptor.tunnels.accept(key),
-                        from.unwrap_or(tunnels::NO_ADDRESS),
-                    )
+                    .on_connection(acceptor.tunnels.accept(key), from)
                     .await;
             }
         }
@@ -292,18 +288,17 @@ impl PeerListener {
         let stream = match tokio::time::timeout(self.acceptor.config.hello_timeout, handshake).await
         {
             Ok(Ok((stream, auth))) => {
-                (self.auth, self.from) = (auth, Some(from.ip()));
+                self.auth = auth;
+                self.from = Some(from.ip());
                 stream
             }
             Ok(Err(RefusedDialler::Refused(text))) => {
-                self.acceptor.record_refusal(
-                    from.ip(),
-                    &HelloRefusal {
-                        reason: Reason::Unverified,
-                        text,
-                        recovery_generation: 0,
-                    },
-                );
+                let refusal = HelloRefusal {
+                    reason: Reason::Unverified,
+                    text,
+                    recovery_generation: 0,
+                };
+                self.acceptor.record_refusal(from.ip(), &refusal);
                 return;
             }
             Ok(Err(RefusedDialler::Gone)) | Err(_) => return,
@@ -326,37 +321,49 @@ impl PeerListener {
             increment(&self.acceptor.counters.links_too_many);
             return;
         };
-        let (ending, has_link) = (
-            self.acceptor.closing.child_token(),
-            Arc::<AtomicBool>::default(),
-        );
-        let distrusted = async {
-            match (&secured, &self.auth) {
-                (Some(secured), DiallerAuth::Verified { chain, .. }) => {
-                    secured.no_longer_trusted(chain).await
-                }
-                (Some(secured), DiallerAuth::Open) => {
-                    secured.no_longer_permissive().await;
-                    // A link ends at once, and its node repeats what it must. An invocation cannot
-                    // be repeated.
-                    if !has_link.load(Ordering::Relaxed) {
-                        ending.cancel();
-                        tokio::time::sleep(PLAINTEXT_DRAIN_TIMEOUT).await;
-                    }
-                    return;
-                }
-                (_, DiallerAuth::Open | DiallerAuth::Verified { .. } | DiallerAuth::Refused(_)) => {
-                    std::future::pending().await
-                }
-            }
-            tracing::warn!(%from, "a node has missed changes of the cluster's keys; its connection is closed");
-        };
 
+        let ending = self.acceptor.closing.child_token();
+        let has_link = Arc::<AtomicBool>::default();
+        let distrusted = self.wait_until_distrusted(secured.as_ref(), from, &ending, &has_link);
         tokio::select! {
             biased;
             () = distrusted => {}
             () = self.serve(stream, slot.clone(), &ending, has_link.clone()) => {}
         }
+    }
+
+    /// Resolves when the connection must close, because the peer's certificate is no longer trusted
+    /// or unencrypted connections are no longer permitted.
+    async fn wait_until_distrusted(
+        &self,
+        secured: Option<&SecuredLinks>,
+        from: SocketAddr,
+        ending: &CancellationToken,
+        has_link: &AtomicBool,
+    ) {
+        match (secured, &self.auth) {
+            (Some(secured), DiallerAuth::Verified { chain, .. }) => {
+                secured.no_longer_trusted(chain).await
+            }
+            (Some(secured), DiallerAuth::Open) => {
+                secured.no_longer_permissive().await;
+                // A link ends at once, and its node repeats what it must. An invocation cannot
+                // be repeated.
+                if !has_link.load(Ordering::Relaxed) {
+                    ending.cancel();
+                    tokio::time::sleep(PLAINTEXT_DRAIN_TIMEOUT).await;
+                }
+                return;
+            }
+            (_, DiallerAuth::Open | DiallerAuth::Verified { .. } | DiallerAuth::Refused(_)) => {
+                std::future::pending().await
+            }
+        }
+
+        tracing::warn!(
+            %from,
+            "a node has missed changes of the cluster's keys; its connection is closed"
+        );
     }
 
     async fn belongs_to_other_user(&self, local: io::Result<SocketAddr>, from: SocketAddr) -> bool {
@@ -395,13 +402,8 @@ impl PeerListener {
             DiallerLimits::MEMBER
         };
         let peers = PeerServer::new(self.clone()).max_decoding_message_size(limits.message);
-        let has_switched = self
-            .acceptor
-            .secured
-            .read()
-            .iter()
-            .flatten()
-            .any(SecuredLinks::began_permissive);
+
+        let has_switched = self.began_permissive();
         // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat
         // its invocations.
         let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
@@ -409,12 +411,15 @@ impl PeerListener {
         let service = {
             let traffic = traffic.clone();
             let invocations = self.acceptor.requests.clone();
-            let (caller, ending) = (self.auth.caller(), ending.clone());
+            let caller = self.auth.caller();
+            let ending = ending.clone();
             service_fn(move |mut request: http::Request<Incoming>| {
                 if !is_refused {
                     slot.exempt_from_eviction();
                 }
-                let (mut peers, open) = (peers.clone(), OpenRequest::new(&traffic));
+
+                let mut peers = peers.clone();
+                let open = OpenRequest::new(&traffic);
                 let invocations = invocations
                     .get()
                     .filter(|_| request.uri().path().starts_with(INVOKE_PATH))
@@ -456,8 +461,11 @@ impl PeerListener {
         let connection = http2::server(&self.acceptor.tasks, keep_alive, limits)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
-        let (mut sent_idle_goaway, mut seen) = (false, 0);
-        let (mut closing, mut is_closing) = (std::pin::pin!(ending.cancelled()), false);
+
+        let mut sent_idle_goaway = false;
+        let mut seen = 0;
+        let mut closing = std::pin::pin!(ending.cancelled());
+        let mut is_closing = false;
         loop {
             let ended = tokio::select! {
                 biased;
@@ -493,6 +501,72 @@ impl PeerListener {
             }
         }
     }
+
+    /// Whether this node's encrypted links began in permissive mode.
+    fn began_permissive(&self) -> bool {
+        let secured = self.acceptor.secured.read();
+        secured.iter().flatten().any(SecuredLinks::began_permissive)
+    }
+
+    /// Records a hello from another cluster of the same name, if that is where `peer_hello` is
+    /// from.
+    fn record_if_foreign(&self, local_identity: &NodeIdentity, peer_hello: &Hello) {
+        let acceptor = &self.acceptor;
+        if let Some(from) = self
+            .from
+            .filter(|_| hello::is_foreign(local_identity, peer_hello))
+        {
+            acceptor.foreign.record(match self.auth {
+                DiallerAuth::Open | DiallerAuth::Verified { .. } => ForeignContact::Hello(from),
+                DiallerAuth::Refused(_) => ForeignContact::RefusedHello(from),
+            });
+        }
+    }
+
+    /// Checks that the peer may open a link, and registers its process. Records a refusal.
+    fn check_peer(
+        &self,
+        local_identity: &NodeIdentity,
+        peer_hello: &Hello,
+    ) -> Result<(PeerIntroduction, ProcessLink), HelloRefusal> {
+        let acceptor = &self.acceptor;
+        if let DiallerAuth::Refused(reason) = &self.auth {
+            let refusal = HelloRefusal {
+                reason: Reason::Unverified,
+                text: reason.to_string(),
+                recovery_generation: 0,
+            };
+            // The id in the hello is not proven, so the log names the IP address.
+            let node = self.from.map_or_else(
+                || NodeId(peer_hello.node).to_string(),
+                |from| from.to_string(),
+            );
+            acceptor.record_refusal(node, &refusal);
+            return Err(refusal);
+        }
+
+        let checked = hello::check(local_identity, None, peer_hello).and_then(|introduction| {
+            let from = self.from.map_or_else(String::new, |from| from.to_string());
+            let process_link =
+                acceptor
+                    .processes
+                    .register_link(&introduction.peer, peer_hello.process, from)?;
+            Ok((introduction, process_link))
+        });
+        checked.inspect_err(|refusal| acceptor.record_refusal(NodeId(peer_hello.node), refusal))
+    }
+
+    /// Offers the session as a carrier of tunnels, unless it is a bulk link or a tunnel itself.
+    fn register_carrier(&self, session: &Arc<PeerSession>, lane: PeerLane) -> Option<CarrierLink> {
+        let acceptor = &self.acceptor;
+        (!self.is_tunnel && lane != PeerLane::Bulk).then(|| {
+            let sender = session.clone();
+            acceptor.tunnels.add_carrier(
+                session.peer().node,
+                Box::new(move |packet| sender.send_packet(packet)),
+            )
+        })
+    }
 }
 
 /// Builds a response that makes the dialler retry, as it does after a closed connection.
@@ -524,44 +598,11 @@ impl Peer for PeerListener {
         let peer_hello =
             peer_hello.map_err(|_| Status::deadline_exceeded("no hello in time"))??;
 
-        if let Some(from) = self
-            .from
-            .filter(|_| hello::is_foreign(&local_identity, &peer_hello))
-        {
-            acceptor.foreign.record(match self.auth {
-                DiallerAuth::Open | DiallerAuth::Verified { .. } => ForeignContact::Hello(from),
-                DiallerAuth::Refused(_) => ForeignContact::RefusedHello(from),
-            });
-        }
-        if let DiallerAuth::Refused(reason) = &self.auth {
-            let refusal = HelloRefusal {
-                reason: Reason::Unverified,
-                text: reason.to_string(),
-                recovery_generation: 0,
-            };
-            // The id in the hello is not proven, so the log names the IP address.
-            let node = self.from.map_or_else(
-                || NodeId(peer_hello.node).to_string(),
-                |from| from.to_string(),
-            );
-            acceptor.record_refusal(node, &refusal);
-            return Ok(Response::new(SessionOutbound::refusal(&refusal)));
-        }
-
-        let checked = hello::check(&local_identity, None, &peer_hello).and_then(|introduction| {
-            let from = self.from.map_or_else(String::new, |from| from.to_string());
-            let process_link =
-                acceptor
-                    .processes
-                    .register_link(&introduction.peer, peer_hello.process, from)?;
-            Ok((introduction, process_link))
-        });
+        self.record_if_foreign(&local_identity, &peer_hello);
+        let checked = self.check_peer(&local_identity, &peer_hello);
         let (PeerIntroduction { mut peer, lane, .. }, process_link) = match checked {
             Ok(checked) => checked,
-            Err(refusal) => {
-                acceptor.record_refusal(NodeId(peer_hello.node), &refusal);
-                return Ok(Response::new(SessionOutbound::refusal(&refusal)));
-            }
+            Err(refusal) => return Ok(Response::new(SessionOutbound::refusal(&refusal))),
         };
 
         let busy = |text: &str| {
@@ -606,13 +647,8 @@ impl Peer for PeerListener {
                 content: Some(hello),
             },
         );
-        let carrier = (!self.is_tunnel && lane != PeerLane::Bulk).then(|| {
-            let sender = session.clone();
-            acceptor.tunnels.add_carrier(
-                session.peer().node,
-                Box::new(move |packet| sender.send_packet(packet)),
-            )
-        });
+
+        let carrier = self.register_carrier(&session, lane);
         let reader = FrameReader {
             acceptor: acceptor.clone(),
             session: session.clone(),
@@ -665,12 +701,14 @@ struct FrameReader {
 
 impl FrameReader {
     async fn read(self, mut inbound: Streaming<Frames>) {
-        let (session, counters) = (self.session.clone(), self.acceptor.counters.clone());
+        let session = self.session.clone();
+        let counters = self.acceptor.counters.clone();
         // If this task panics or is aborted, the session must end too. Otherwise handlers would
         // keep working for it.
         let mut guard = SessionReaderGuard(Some(&session));
         let mut gathering = session.gathering();
-        let (peer, lane) = (session.peer().clone(), self.lane.name());
+        let peer = session.peer().clone();
+        let lane = self.lane.name();
         let mut dismissed = std::pin::pin!(self.wait_until_dismissed());
 
         loop {
@@ -689,7 +727,12 @@ impl FrameReader {
                     }
                     if let Err(violation) = session.on_frames(&mut gathering, frames) {
                         increment(&counters.violations);
-                        tracing::warn!(%peer, lane, %violation, "a peer broke the protocol; its link ends");
+                        tracing::warn!(
+                            %peer,
+                            lane,
+                            %violation,
+                            "a peer broke the protocol; its link ends"
+                        );
                         session.on_violation(violation);
                         guard.disarm();
                         return;
@@ -702,7 +745,12 @@ impl FrameReader {
                     return;
                 }
                 Err(status) => {
-                    tracing::debug!(%peer, lane, why = %http2::describe(&status), "an accepted link was lost");
+                    tracing::debug!(
+                        %peer,
+                        lane,
+                        why = %http2::describe(&status),
+                        "an accepted link was lost"
+                    );
                     return;
                 }
             }
@@ -712,10 +760,8 @@ impl FrameReader {
     /// Resolves when this node stops reading from the peer: it stops, or its cluster is no longer
     /// that of the peer.
     async fn wait_until_dismissed(&self) {
-        let (cut, closing) = (
-            self.acceptor.cut.child_token(),
-            self.acceptor.closing.child_token(),
-        );
+        let cut = self.acceptor.cut.child_token();
+        let closing = self.acceptor.closing.child_token();
         let mut identity = self.identity.clone();
         let other_cluster = async {
             loop {
@@ -742,7 +788,8 @@ impl FrameReader {
             () = closing.cancelled() => {
                 let recovery_generation = self.identity.borrow().recovery_generation;
                 let text = "the node is stopping".to_owned();
-                self.session.dismiss(&HelloRefusal { reason: Reason::Busy, text, recovery_generation });
+                let refusal = HelloRefusal { reason: Reason::Busy, text, recovery_generation };
+                self.session.dismiss(&refusal);
                 cut.cancelled().await;
             }
             refusal = other_cluster => {

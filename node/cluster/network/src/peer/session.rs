@@ -192,10 +192,8 @@ impl PeerSession {
                             "the body has {} bytes, and at most {} are allowed",
                             request.length, self.limits.max_body
                         );
-                        responses.push((
-                            call,
-                            Err(PeerFailure::transport(ErrorClass::Rejected, text)),
-                        ));
+                        let failure = PeerFailure::transport(ErrorClass::Rejected, text);
+                        responses.push((call, Err(failure)));
                     }
                     FirstFrame::NoCapacity(_) => {
                         responses.push((call, Err(self.busy("too many large bodies at once"))))

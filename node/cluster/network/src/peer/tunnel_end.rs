@@ -73,7 +73,8 @@ impl TunnelEnd {
 
         self.inbox.extend(packet.body.iter());
         self.acknowledged = packet.read.clamp(self.acknowledged, self.sent);
-        (self.last_received, self.is_accepted) = (now, true);
+        self.last_received = now;
+        self.is_accepted = true;
         self.wake();
         true
     }

@@ -160,11 +160,10 @@ impl PeerTunnels {
 
     /// Starts a search for paths, because a link was lost or its first dial has failed.
     pub fn record_fault(&self) {
-        let (mut table, now) = (self.0.lock(), clock::monotonic());
-        (table.search_until, table.fast_until) = (
-            now.saturating_add(SEARCH_DURATION),
-            now.saturating_add(FAST_SEARCH_DURATION),
-        );
+        let mut table = self.0.lock();
+        let now = clock::monotonic();
+        table.search_until = now.saturating_add(SEARCH_DURATION);
+        table.fast_until = now.saturating_add(FAST_SEARCH_DURATION);
     }
 
     pub fn neighbours(&self) -> Vec<NodeId> {
@@ -251,7 +250,8 @@ impl TunnelTable {
         }
 
         // Each node takes the members after it, so that no member gets the links of all.
-        let (local, neighbours) = (self.carriers.local_node, self.carriers.neighbours(now));
+        let local = self.carriers.local_node;
+        let neighbours = self.carriers.neighbours(now);
         let successors = self
             .members
             .range(local..)

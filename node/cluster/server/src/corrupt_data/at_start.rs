@@ -136,18 +136,14 @@ async fn others_have_everything(
     if node != peers.identity().node {
         return Ok(false);
     }
-    let (cluster, recovery_generation) = (Some(ClusterId(cluster)), membership.recovery_generation);
+
     peers.set_identity(NodeIdentity {
-        cluster,
-        recovery_generation,
+        cluster: Some(ClusterId(cluster)),
+        recovery_generation: membership.recovery_generation,
         ..peers.identity().as_ref().clone()
     });
-    peers.secure(keyring.secure(
-        None,
-        KeySource::Joins {
-            local_token: keyring::read_token(&dir.join(keyring::TOKEN))?,
-        },
-    )?);
+    let token = keyring::read_token(&dir.join(keyring::TOKEN))?;
+    peers.secure(keyring.secure(None, KeySource::Joins { local_token: token })?);
 
     for attempt in 0..MAX_ATTEMPTS {
         if attempt > 0 {
@@ -189,10 +185,8 @@ async fn check_redundancy(membership: &FormerMembership, node: NodeId, peers: &N
     let responses = call_all(Kind::Admin, Vec::new()).await.into_iter();
     let reports = responses
         .filter_map(|(peer, response)| {
-            Some((
-                peer.node,
-                status_report::decode(wire::Report::decode(response).ok()?).ok()?,
-            ))
+            let report = wire::Report::decode(response).ok()?;
+            Some((peer.node, status_report::decode(report).ok()?))
         })
         .collect();
 

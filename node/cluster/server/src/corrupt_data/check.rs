@@ -267,7 +267,10 @@ impl DataCheck {
             );
             // Without this file, the node would restart again and again.
             if let Err(error) = write_line(&self.dir.join(RESET_REFUSED_FILE), "") {
-                tracing::debug!(%error, "the node will soon try again to get its data from the others");
+                tracing::debug!(
+                    %error,
+                    "the node will soon try again to get its data from the others"
+                );
             }
             return;
         }
@@ -295,7 +298,10 @@ impl DataCheck {
             Ok(()) if should_restart => self.shutdown.restart(),
             Ok(()) => {}
             Err(error) => {
-                tracing::error!(%error, "this node keeps its damaged data: it cannot write to its directory");
+                tracing::error!(
+                    %error,
+                    "this node keeps its damaged data: it cannot write to its directory"
+                );
             }
         }
     }
@@ -307,16 +313,19 @@ impl DataCheck {
         if written.as_ref() == Some(&membership) {
             return;
         }
-        let (file, text) = (self.dir.join(MEMBERSHIP_FILE), membership.clone());
-        let done = tokio::task::spawn_blocking(move || write_membership(&file, &text)).await;
-        if let Ok(Err(error)) = &done {
+
+        let file = self.dir.join(MEMBERSHIP_FILE);
+        let content = membership.clone();
+        let result = tokio::task::spawn_blocking(move || write_membership(&file, &content)).await;
+        if let Ok(Err(error)) = &result {
             tracing::debug!(%error, "the place of this node is not written down");
         }
         *written = Some(membership);
     }
 
     fn current_membership(&self) -> FormerMembership {
-        let (state, node) = (self.meta.state(), self.node);
+        let state = self.meta.state();
+        let node = self.node;
         let others = state
             .nodes
             .iter()
@@ -388,7 +397,11 @@ impl DataCheck {
                 "the damaged data of this node is removed: the cluster has all its copies again"
             ),
             Err(error) => {
-                tracing::warn!(%error, at = %aside.display(), "the damaged data of this node cannot be removed")
+                tracing::warn!(
+                    %error,
+                    at = %aside.display(),
+                    "the damaged data of this node cannot be removed"
+                )
             }
         }
     }

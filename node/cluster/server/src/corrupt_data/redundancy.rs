@@ -89,11 +89,11 @@ impl CorruptionRemedy {
         let may_be_intact = |other: NodeId| {
             other != node && !reports.get(&other).is_some_and(StatusReport::is_corrupt)
         };
-        let mut rows = state.placement_rows();
-        if rows.all(|(_, row)| {
+        let all_have_other_replica = state.placement_rows().all(|(_, row)| {
             row.possible_replicas()
                 .any(|placed| may_be_intact(placed.node))
-        }) {
+        });
+        if all_have_other_replica {
             Self::StartOthers
         } else {
             Self::Restore

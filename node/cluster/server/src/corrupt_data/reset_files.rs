@@ -148,15 +148,17 @@ pub fn record_rejoined(
     }
 
     let archive = dir.join(format!("{CORRUPT_STORE_DIR}-{}", former.cluster));
-    tracing::error!(%cluster, at = %archive.display(), "this node has joined another cluster than before: its old data stays");
+    tracing::error!(
+        %cluster,
+        at = %archive.display(),
+        "this node has joined another cluster than before: its old data stays"
+    );
     ignore_missing(std::fs::rename(dir.join(CORRUPT_STORE_DIR), archive))
 }
 
 pub fn write_membership(file: &Path, membership: &FormerMembership) -> io::Result<()> {
-    write_line(
-        file,
-        &serde_json::to_string(membership).map_err(io::Error::other)?,
-    )
+    let json = serde_json::to_string(membership).map_err(io::Error::other)?;
+    write_line(file, &json)
 }
 
 /// Turns "not found" into success, for a file that is to be removed or renamed.

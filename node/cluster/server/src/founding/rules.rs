@@ -74,11 +74,12 @@ impl ClaimEvidence {
         if peer_state.cluster.is_none() || peer_state.cluster == cluster {
             return Self::Nothing;
         }
-        if peer_state
+
+        let is_listed = peer_state
             .nodes
             .values()
-            .any(|record| own.includes(&record.address))
-        {
+            .any(|record| own.includes(&record.address));
+        if is_listed {
             Self::Listed
         } else {
             Self::NotListed
@@ -115,16 +116,10 @@ impl MembershipStage {
         let is_alone = match own.scope {
             MemberScope::Node => state.nodes.keys().all(|other| *other == node),
             MemberScope::Machine => {
-                state
-                    .nodes
-                    .values()
-                    .all(|record| is_same_machine(&record.address, &own.peer))
-                    && state
-                        .nodes
-                        .values()
-                        .filter(|record| record.role == StoredRole::Storage)
-                        .count()
-                        <= 1
+                let records = || state.nodes.values();
+                let storage_nodes = records().filter(|record| record.role == StoredRole::Storage);
+                records().all(|record| is_same_machine(&record.address, &own.peer))
+                    && storage_nodes.count() <= 1
             }
         };
 

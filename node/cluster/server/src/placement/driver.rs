@@ -11,7 +11,8 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster_core::placement::{
-    CatchUpLimits, LivenessConfig, LivenessTracker, MoveLimits, PlacementStep, StepDecision, step,
+    CatchUpLimits, LivenessConfig, LivenessTracker, MoveLimits, ObservedGroup, PlacementStep,
+    StepDecision, step,
 };
 use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord};
 use callboard_raft::GroupStatus;
@@ -77,22 +78,7 @@ impl GroupDriver {
 
                 let now = clock::monotonic();
                 let led_for = now.saturating_since(*leads_since.entry(group).or_insert(now));
-                let successor = self.intact_successor(&status, &skewed);
-                if let GroupId::Partition(partition) = group {
-                    let is_intact = |node| self.gossip.is_live(node) && self.can_own(node, &skewed);
-                    let has_intact_replica =
-                        successor.is_some() || awaits_intact_replica(&status, led_for, is_intact);
-                    self.joined
-                        .owners()
-                        .set_intact_replica(partition, has_intact_replica);
-                }
-                if let Some((node, replica)) = successor {
-                    let leadership = self.leadership.clone();
-                    self.spawn_step(group, &busy, async move {
-                        if let Err(error) = leadership.hand_over(group, node, replica).await {
-                            tracing::debug!(%group, %error, "this node still leads, although its data is damaged");
-                        }
-                    });
+                if self.hand_over_if_corrupt(group, &status, led_for, &skewed, &busy) {
                     continue;
                 }
                 if !is_table_recent(&state, (self.joined.node(), self.node_start), &status) {
@@ -104,15 +90,7 @@ impl GroupDriver {
                     caught_up: self.limits.caught_up,
                     now,
                 };
-                let mut seen = observed(&status, row);
-                if !self.gossip.is_disk_slow(self.joined.node()) {
-                    // An idle replica on a disk that hangs looks current. It must not get a vote.
-                    seen.lag.retain(|node, _| !self.gossip.is_disk_slow(*node));
-                }
-                // A corrupt voter must not get the leadership.
-                seen.lag.retain(|node, _| {
-                    !(seen.voters.contains(node) && self.gossip.is_corrupt(*node))
-                });
+                let seen = self.observe_group(&status, row);
                 let target = |node| {
                     let node_start = state.nodes.get(&node).map_or(0, |record| record.node_start);
                     TransferTarget {
@@ -176,16 +154,13 @@ impl GroupDriver {
 
                     match step {
                         Some(step) => driver.take_step(group, &row, &status, step).await,
-                        None => drop(
-                            driver
-                                .joined
-                                .meta
-                                .propose(MetaCommand::Settled {
-                                    group,
-                                    version: row.version,
-                                })
-                                .await,
-                        ),
+                        None => {
+                            let command = MetaCommand::Settled {
+                                group,
+                                version: row.version,
+                            };
+                            drop(driver.joined.meta.propose(command).await);
+                        }
                     }
                     if let Some(target) = transfer {
                         backoff.lock().record_attempt(target, clock::monotonic());
@@ -197,6 +172,44 @@ impl GroupDriver {
                 return;
             }
         }
+    }
+
+    /// Hands `group` to an intact voter if this node's data is corrupt. Returns whether it has such
+    /// a successor.
+    ///
+    /// It also notifies the partition's owner whether an intact replica can take over.
+    fn hand_over_if_corrupt(
+        &self,
+        group: GroupId,
+        status: &GroupStatus,
+        led_for: Duration,
+        skewed: &BTreeMap<NodeId, i64>,
+        busy: &Arc<Mutex<BTreeSet<GroupId>>>,
+    ) -> bool {
+        let successor = self.intact_successor(status, skewed);
+        if let GroupId::Partition(partition) = group {
+            let is_intact = |node| self.gossip.is_live(node) && self.can_own(node, skewed);
+            let has_intact_replica =
+                successor.is_some() || awaits_intact_replica(status, led_for, is_intact);
+            self.joined
+                .owners()
+                .set_intact_replica(partition, has_intact_replica);
+        }
+
+        let Some((node, replica)) = successor else {
+            return false;
+        };
+        let leadership = self.leadership.clone();
+        self.spawn_step(group, busy, async move {
+            if let Err(error) = leadership.hand_over(group, node, replica).await {
+                tracing::debug!(
+                    %group,
+                    %error,
+                    "this node still leads, although its data is damaged"
+                );
+            }
+        });
+        true
     }
 
     /// Runs `step` in a task, unless the last step of the group has not ended.
@@ -215,6 +228,21 @@ impl GroupDriver {
                     busy.lock().remove(&group);
                 });
         }
+    }
+
+    /// Returns the group as its leader sees it. Replicas that must not get a vote or the leadership
+    /// do not count as caught up.
+    fn observe_group(&self, status: &GroupStatus, row: &PartitionRecord) -> ObservedGroup {
+        let mut seen = observed(status, row);
+        if !self.gossip.is_disk_slow(self.joined.node()) {
+            // An idle replica on a disk that hangs looks current. It must not get a vote.
+            seen.lag.retain(|node, _| !self.gossip.is_disk_slow(*node));
+        }
+
+        // A corrupt voter must not get the leadership.
+        seen.lag
+            .retain(|node, _| !(seen.voters.contains(node) && self.gossip.is_corrupt(*node)));
+        seen
     }
 
     /// Chooses the voter that leads instead of this node, if this node's data is corrupt. `skewed`
@@ -263,19 +291,7 @@ impl GroupDriver {
         step: PlacementStep,
     ) {
         tracing::debug!(%group, ?step, "a step towards the placement table");
-        let replica_on = |node: NodeId| -> Option<ReplicaId> {
-            let member = status
-                .members
-                .iter()
-                .find(|(_, member)| **member == node)
-                .map(|(replica, _)| *replica);
-            member.or_else(|| {
-                row.replicas
-                    .iter()
-                    .find(|placed| placed.node == node)
-                    .map(|placed| placed.replica)
-            })
-        };
+        let replica_on = |node| find_replica(status, row, node);
 
         let result = match &step {
             PlacementStep::AddLearner(node) => {
@@ -336,6 +352,21 @@ impl GroupDriver {
             tracing::debug!(%group, ?step, %error, "a step towards the placement table has failed");
         }
     }
+}
+
+/// Finds the replica on `node`, among the group's members or else in its row.
+fn find_replica(status: &GroupStatus, row: &PartitionRecord, node: NodeId) -> Option<ReplicaId> {
+    let member = status
+        .members
+        .iter()
+        .find(|(_, member)| **member == node)
+        .map(|(replica, _)| *replica);
+    member.or_else(|| {
+        row.replicas
+            .iter()
+            .find(|placed| placed.node == node)
+            .map(|placed| placed.replica)
+    })
 }
 
 /// Whether a corrupt replica that has led for `led_for` waits for an intact one: for a voter that

@@ -88,17 +88,11 @@ impl GroupLeadership {
         let GroupId::Partition(partition) = group else {
             return true;
         };
-        self.joined
-            .links
-            .request(
-                to,
-                &wire::HandoverOffer {
-                    partition: partition.0,
-                },
-                limit,
-            )
-            .await
-            .is_ok()
+
+        let offer = wire::HandoverOffer {
+            partition: partition.0,
+        };
+        self.joined.links.request(to, &offer, limit).await.is_ok()
     }
 
     /// Whether the node can take the group, and is not slow. Only a hand-over that cannot wait goes
@@ -281,6 +275,39 @@ impl GroupLeadership {
 
     /// Hands one group over to the best successor that accepts it, if there is one.
     async fn leave(&self, status: GroupStatus) {
+        let decides_alone = status
+            .voters
+            .iter()
+            .all(|voters| *voters == [status.replica]);
+        let candidates = self.successor_candidates(&status, decides_alone);
+        let Some((replica, node)) = self.choose_successor(&status, &candidates).await else {
+            return;
+        };
+
+        let result = if decides_alone {
+            self.hand_over_only_vote(status.group, node, replica).await
+        } else {
+            self.hand_over(status.group, node, replica).await
+        };
+        if let Err(error) = result
+            && self
+                .joined
+                .groups()
+                .status(status.group)
+                .is_some_and(|status| status.is_leader())
+        {
+            tracing::warn!(
+                group = %status.group,
+                %error,
+                "not handed over: its next owner is elected instead"
+            );
+        }
+    }
+
+    /// Returns the replicas that may take the group over, best first.
+    ///
+    /// `decides_alone` says whether this node has the only vote.
+    fn successor_candidates(&self, status: &GroupStatus, decides_alone: bool) -> Vec<ReplicaId> {
         let lag = |replica: &ReplicaId| status.lag(*replica).unwrap_or(u64::MAX);
         let view = self.view.borrow().clone();
         let is_slow = |replica: &ReplicaId| {
@@ -298,17 +325,14 @@ impl GroupLeadership {
                 .is_some_and(|report| report.data_corrupt)
         };
         let is_eligible = |replica: &ReplicaId| {
-            let keeps_up =
-                has_recent_contact(&status, *replica) && is_keeping_up(&status, *replica);
+            let is_current =
+                has_recent_contact(status, *replica) && is_keeping_up(status, *replica);
             *replica != status.replica
-                && keeps_up
+                && is_current
                 && (!is_slow(replica) || is_slow(&status.replica))
         };
-        let decides_alone = status
-            .voters
-            .iter()
-            .all(|voters| *voters == [status.replica]);
-        let candidates: Vec<ReplicaId> = if decides_alone {
+
+        if decides_alone {
             // A group has one vote or three. Until a third node has a replica, the only vote can
             // move to a node that is to have one.
             let state = self.joined.meta.state();
@@ -347,24 +371,6 @@ impl GroupLeadership {
             let has_intact_voter = voters.first().is_some_and(|replica| !is_corrupt(replica));
             voters.retain(|replica| !has_intact_voter || !is_corrupt(replica));
             voters
-        };
-        let Some((replica, node)) = self.choose_successor(&status, &candidates).await else {
-            return;
-        };
-
-        let result = if decides_alone {
-            self.hand_over_only_vote(status.group, node, replica).await
-        } else {
-            self.hand_over(status.group, node, replica).await
-        };
-        if let Err(error) = result
-            && self
-                .joined
-                .groups()
-                .status(status.group)
-                .is_some_and(|status| status.is_leader())
-        {
-            tracing::warn!(group = %status.group, %error, "not handed over: its next owner is elected instead");
         }
     }
 

@@ -59,54 +59,61 @@ impl PlacementPlanner {
                 .groups()
                 .status(GroupId::Meta)
                 .filter(GroupStatus::is_leader);
-            if let Some(status) = status {
-                let now = clock::monotonic();
-                let stops = |node| {
-                    self.is_stopping(node, &state) || self.is_corrupt_with_sole_votes(node, &state)
-                };
-                let is_replaced =
-                    |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
-                let standing = |liveness: &LivenessTracker, node| match is_replaced(node) {
-                    // It must not count as a node that could come back: groups would wait for it.
-                    true => NodeStanding::Out,
-                    false => liveness.standing_with_stops(node, now, stops),
-                };
-                let voting_members = members(&state, |node| standing(&voter_liveness, node));
-                let target = voters::target(&voting_members, &observed(&status, &state.meta));
-                let meta = target
-                    .and_then(|target| changed_replicas(&state.meta, &target, state.next_replica));
-                let next = match meta {
-                    Some(replicas)
-                        if state.meta.is_settled() || is_stuck(&state.meta, &voting_members) =>
-                    {
-                        Some(MetaCommand::PlaceMeta {
-                            version: state.meta.version + 1,
-                            replicas,
-                        })
-                    }
-                    Some(_) | None => {
-                        let members = members(&state, |node| standing(&liveness, node));
-                        self.next_change(&state, &members)
-                            .or_else(|| next_registry_row(&state, &members))
-                            .or_else(|| {
-                                next_node_removal(&state, |node| {
-                                    liveness.is_lost(node, now) || is_replaced(node)
-                                })
-                            })
-                    }
-                };
-                if let Some(command) = next {
-                    let response = self.joined.meta.propose(command).await;
-                    tracing::debug!(answer = ?response, "the placement table changes");
-                    tokio::task::yield_now().await;
-                    continue;
-                }
+            if let Some(status) = status
+                && let Some(command) =
+                    self.next_command(&state, &status, &liveness, &voter_liveness)
+            {
+                let response = self.joined.meta.propose(command).await;
+                tracing::debug!(answer = ?response, "the placement table changes");
+                tokio::task::yield_now().await;
+                continue;
             }
 
             if !wait_for_change(&self.joined, &mut changes).await {
                 return;
             }
         }
+    }
+
+    /// Chooses the next change of the table. The row of the meta group comes first.
+    fn next_command(
+        &self,
+        state: &MetaState,
+        status: &GroupStatus,
+        liveness: &LivenessTracker,
+        voter_liveness: &LivenessTracker,
+    ) -> Option<MetaCommand> {
+        let now = clock::monotonic();
+        let stops =
+            |node| self.is_stopping(node, state) || self.is_corrupt_with_sole_votes(node, state);
+        let is_replaced = |node| is_replaced(state, node, |other| self.gossip.is_live(other));
+        let standing = |liveness: &LivenessTracker, node| match is_replaced(node) {
+            // It must not count as a node that could come back: groups would wait for it.
+            true => NodeStanding::Out,
+            false => liveness.standing_with_stops(node, now, stops),
+        };
+
+        let voting_members = members(state, |node| standing(voter_liveness, node));
+        let target = voters::target(&voting_members, &observed(status, &state.meta));
+        let meta =
+            target.and_then(|target| changed_replicas(&state.meta, &target, state.next_replica));
+        if let Some(replicas) = meta
+            && (state.meta.is_settled() || is_stuck(&state.meta, &voting_members))
+        {
+            return Some(MetaCommand::PlaceMeta {
+                version: state.meta.version + 1,
+                replicas,
+            });
+        }
+
+        let members = members(state, |node| standing(liveness, node));
+        self.next_change(state, &members)
+            .or_else(|| next_registry_row(state, &members))
+            .or_else(|| {
+                next_node_removal(state, |node| {
+                    liveness.is_lost(node, now) || is_replaced(node)
+                })
+            })
     }
 
     /// Chooses the next split or move of a partition.

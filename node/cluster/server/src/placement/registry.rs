@@ -103,11 +103,9 @@ async fn form_registry_as(joined: &JoinedNode, replica: ReplicaId) {
         tracing::warn!(%error, "the registry's group does not begin yet");
         return tokio::time::sleep(RETRY_DELAY).await;
     }
-    if let Err(error) = joined
-        .meta
-        .propose(MetaCommand::GroupInitialized { partition })
-        .await
-    {
+
+    let command = MetaCommand::GroupInitialized { partition };
+    if let Err(error) = joined.meta.propose(command).await {
         tracing::info!(%error, "the registry's group waits for the meta group");
     }
 

@@ -41,7 +41,11 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
             if let Err(error) = result
                 && !matches!(error, HoldError::AwaitsSplit(_))
             {
-                tracing::warn!(%group, %error, "this node does not hold what the placement table says yet");
+                tracing::warn!(
+                    %group,
+                    %error,
+                    "this node does not hold what the placement table says yet"
+                );
             }
         }
 

@@ -44,7 +44,8 @@ struct SplitStep {
 impl SplitProgress {
     /// Records the current state of the table. Returns a problem if the next step is overdue.
     pub fn observe(&mut self, state: &MetaState, now: Instant) -> Option<Problem> {
-        let (map, target) = (state.partition_map(), state.target_partitions());
+        let map = state.partition_map();
+        let target = state.target_partitions();
         let count = map.count();
         let step = SplitStep {
             partitions: count,
@@ -102,12 +103,12 @@ pub(super) fn next_split(
         .partitions
         .get(&partition)
         .filter(|_| map.count() < state.target_partitions())?;
-    (row.is_stable() && row.replicas.iter().all(|placed| is_fit(placed.node))).then_some(
-        MetaCommand::BeginSplit {
-            partition,
-            version: row.version + 1,
-        },
-    )
+
+    let can_split = row.is_stable() && row.replicas.iter().all(|placed| is_fit(placed.node));
+    can_split.then_some(MetaCommand::BeginSplit {
+        partition,
+        version: row.version + 1,
+    })
 }
 
 /// Reports to the meta group what only the leaders of partitions know, and lists a stalled split,
@@ -182,15 +183,16 @@ async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaC
 /// a recovery, the table may be older than a split. It then goes through the steps again, and finds
 /// the child.
 fn forgotten_split(state: &MetaState, statuses: &[GroupStatus]) -> Option<MetaCommand> {
-    let is_known = |status: &&GroupStatus| matches!(status.group, GroupId::Partition(id) if state.partitions.contains_key(&id));
-    raise_target(
-        state,
-        statuses
-            .iter()
-            .filter(is_known)
-            .filter_map(|status| status.modulus)
-            .max()?,
-    )
+    let is_known = |status: &&GroupStatus| match status.group {
+        GroupId::Partition(id) => state.partitions.contains_key(&id),
+        GroupId::Meta => false,
+    };
+    let max_modulus = statuses
+        .iter()
+        .filter(is_known)
+        .filter_map(|status| status.modulus)
+        .max()?;
+    raise_target(state, max_modulus)
 }
 
 fn is_auto_split_enabled(state: &MetaState) -> bool {

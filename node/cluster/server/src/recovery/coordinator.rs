@@ -48,7 +48,8 @@ pub struct RecoveryCoordinator {
 impl RecoveryCoordinator {
     /// Fetches the reports of all nodes and computes what is lost, without changing anything.
     pub async fn losses(&self) -> Result<RecoveryLosses, Error> {
-        let (local_node, state) = (self.store.node, self.meta.state());
+        let local_node = self.store.node;
+        let state = self.meta.state();
         // Nodes may have joined since this node last received the registry.
         let up_nodes: BTreeSet<NodeId> = {
             let view = self.view.borrow();
@@ -168,7 +169,11 @@ impl RecoveryCoordinator {
         }
         for (node, result) in self.announce(&losses, &begun).await {
             if let Err(error) = result {
-                tracing::warn!(%node, %error, "the node takes part as soon as it meets one of the others");
+                tracing::warn!(
+                    %node,
+                    %error,
+                    "the node takes part as soon as it meets one of the others"
+                );
             }
         }
 

@@ -35,7 +35,9 @@ pub async fn follow_generation(
             () = tasks.stopping() => return,
             () = clock::next_beat(POLL_INTERVAL) => {}
         }
-        let (identity, now) = (peers.identity(), clock::monotonic());
+
+        let identity = peers.identity();
+        let now = clock::monotonic();
         let generation = meta.state().recovery_generation;
         if generation > identity.recovery_generation {
             // Persist it first: after a crash the node must not fall back to the old generation.
@@ -74,7 +76,10 @@ pub async fn follow_generation(
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::error!(%error, "it cannot be read whether this node takes part in a recovery")
+                tracing::error!(
+                    %error,
+                    "it cannot be read whether this node takes part in a recovery"
+                )
             }
         }
 
@@ -82,7 +87,10 @@ pub async fn follow_generation(
             continue;
         }
         if let Err(error) = write_generation(dir, highest_seen).await {
-            tracing::error!(%error, "the generation of the recovered cluster cannot be written down");
+            tracing::error!(
+                %error,
+                "the generation of the recovered cluster cannot be written down"
+            );
         }
         tracing::error!(
             "{}",

@@ -10,7 +10,7 @@ use callboard_proto::calls as wire;
 use callboard_types::{GroupId, HashRange, NodeId, PartitionId, ReplicaId};
 
 use super::error::Error;
-use crate::status_report::StatusReport;
+use crate::status_report::{GroupReport, StatusReport};
 
 /// What is lost, and how a recovery continues without it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,13 +45,12 @@ pub(crate) fn losses(
         .copied()
         .filter(|node| !survivors.contains(node))
         .collect();
-    let (alone, stranded) = (BTreeMap::new(), BTreeMap::new());
     let mut losses = RecoveryLosses {
         recovery_generation: generation,
         lost,
         survivors,
-        alone,
-        stranded,
+        alone: BTreeMap::new(),
+        stranded: BTreeMap::new(),
         gone: BTreeSet::new(),
     };
 
@@ -63,25 +62,11 @@ pub(crate) fn losses(
         .map(|child| (GroupId::Partition(child), None));
     // The keys that the latest replica of each partition has.
     let mut ranges: BTreeMap<PartitionId, HashRange> = BTreeMap::new();
-    for (group, row) in state
+    let with_row = state
         .placement_rows()
-        .map(|(group, row)| (group, Some(row)))
-        .chain(without_row)
-    {
-        let held = reports
-            .iter()
-            .filter_map(|(node, report)| Some((*node, report.group(group)?)));
-        let replicas: Vec<_> = held
-            .map(|(node, report)| {
-                (
-                    RemainingReplica {
-                        node,
-                        last: (report.last_term, report.last_log),
-                    },
-                    report,
-                )
-            })
-            .collect();
+        .map(|(group, row)| (group, Some(row)));
+    for (group, row) in with_row.chain(without_row) {
+        let replicas = surviving_replicas(reports, group);
         let latest = replicas
             .iter()
             .max_by_key(|(candidate, report)| (candidate.last, report.modulus));
@@ -115,11 +100,9 @@ pub(crate) fn losses(
                     let is_due = row.is_some() || is_running_child(state, partition);
                     let survivor = parent
                         .and_then(|parent| losses.alone.get(&GroupId::Partition(parent)).copied());
-                    losses.alone.extend(
-                        survivor
-                            .filter(|_| is_due)
-                            .map(|survivor| (group, survivor)),
-                    );
+                    if is_due && let Some(survivor) = survivor {
+                        losses.alone.insert(group, survivor);
+                    }
                     ranges.insert(partition, range);
                     continue;
                 }
@@ -141,22 +124,9 @@ pub(crate) fn losses(
                 );
             }
             (GroupFate::Alone(node), _) => {
-                // Of the copies with the latest entry, a sound one comes first.
-                let last = replicas.iter().map(|(candidate, _)| candidate.last).max();
-                let mut most_recent = replicas
-                    .iter()
-                    .filter(|(candidate, _)| Some(candidate.last) == last)
-                    .map(|(candidate, _)| candidate.node);
-                let node = most_recent
-                    .find(|node| !reports[node].is_corrupt())
-                    .unwrap_or(node);
-                let replica = replicas
-                    .iter()
-                    .find(|(candidate, _)| candidate.node == node)
-                    .map(|(_, report)| report.replica);
-                losses
-                    .alone
-                    .extend(replica.map(|replica| (group, (node, replica))));
+                if let Some(survivor) = choose_survivor(&replicas, reports, node) {
+                    losses.alone.insert(group, survivor);
+                }
             }
             (GroupFate::Gone, GroupId::Partition(partition)) => drop(losses.gone.insert(partition)),
             (GroupFate::Gone, GroupId::Meta) => {
@@ -171,6 +141,46 @@ pub(crate) fn losses(
         true => Err(Error::Unharmed),
         false => Ok(losses),
     }
+}
+
+/// Returns the replicas of `group` on the nodes that have reported, each with its report.
+fn surviving_replicas(
+    reports: &BTreeMap<NodeId, StatusReport>,
+    group: GroupId,
+) -> Vec<(RemainingReplica, &GroupReport)> {
+    let held = reports
+        .iter()
+        .filter_map(|(node, report)| Some((*node, report.group(group)?)));
+    held.map(|(node, report)| {
+        (
+            RemainingReplica {
+                node,
+                last: (report.last_term, report.last_log),
+            },
+            report,
+        )
+    })
+    .collect()
+}
+
+/// Chooses the replica that continues alone: an intact one with the latest entry, or else the one
+/// on `fallback`.
+fn choose_survivor(
+    replicas: &[(RemainingReplica, &GroupReport)],
+    reports: &BTreeMap<NodeId, StatusReport>,
+    fallback: NodeId,
+) -> Option<(NodeId, ReplicaId)> {
+    let last = replicas.iter().map(|(candidate, _)| candidate.last).max();
+    let mut most_recent = replicas
+        .iter()
+        .filter(|(candidate, _)| Some(candidate.last) == last)
+        .map(|(candidate, _)| candidate.node);
+    let node = most_recent
+        .find(|node| !reports[node].is_corrupt())
+        .unwrap_or(fallback);
+
+    let (_, report) = replicas.iter().find(|(replica, _)| replica.node == node)?;
+    Some((node, report.replica))
 }
 
 fn is_running_child(state: &MetaState, partition: PartitionId) -> bool {
@@ -205,10 +215,8 @@ impl RecoveryLosses {
             }
         };
         // A stranded group has its majority, so no replica has to continue alone.
-        let (alone, stranded) = (
-            self.alone.iter().map(survivor(false)),
-            self.stranded.iter().map(survivor(true)),
-        );
+        let alone = self.alone.iter().map(survivor(false));
+        let stranded = self.stranded.iter().map(survivor(true));
 
         wire::Recovery {
             generation: self.recovery_generation,

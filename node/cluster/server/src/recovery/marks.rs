@@ -29,17 +29,20 @@ pub struct RecoveryMarks {
 
 impl RecoveryMarks {
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
-        let highest_seen = read_line(&dir.join(GENERATION_FILE));
-        let highest_seen = highest_seen
-            .with_context(|| format!("read {}", dir.join(GENERATION_FILE).display()))?;
-        let highest_seen = highest_seen.map(|line| line.parse()).transpose();
+        let generation_file = dir.join(GENERATION_FILE);
+        let context = || format!("read {}", generation_file.display());
+        let line = read_line(&generation_file).with_context(context)?;
+        let recovery = read_marks(dir)
+            .with_context(|| format!("read {}", dir.join(RECOVERY_FILE).display()))?;
+        let highest_seen = line
+            .map(|line| line.parse::<u64>())
+            .transpose()
+            .with_context(context)?;
+
         Ok(Self {
             dir: dir.to_owned(),
-            recovery: read_marks(dir)
-                .with_context(|| format!("read {}", dir.join(RECOVERY_FILE).display()))?,
-            highest_seen: highest_seen
-                .with_context(|| format!("read {}", dir.join(GENERATION_FILE).display()))?
-                .unwrap_or(0),
+            recovery,
+            highest_seen: highest_seen.unwrap_or(0),
         })
     }
 

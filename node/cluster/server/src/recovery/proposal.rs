@@ -108,16 +108,19 @@ impl RecoveryParticipant {
             self.accept_proposal(&recovery)
                 .await
                 .map_err(PeerFailure::busy)?;
-        } else if self
+            return Ok(wire::Nothing {});
+        }
+
+        let has_begun = self
             .begin(recovery.generation)
             .await
-            .map_err(PeerFailure::busy)?
-        {
-            tracing::warn!(by = %from, "nodes are given up for good: this one continues without them");
-            self.restart();
-        } else {
+            .map_err(PeerFailure::busy)?;
+        if !has_begun {
             return Err(PeerFailure::rejected("the recovery was not proposed here"));
         }
+
+        tracing::warn!(by = %from, "nodes are given up for good: this one continues without them");
+        self.restart();
         Ok(wire::Nothing {})
     }
 }

@@ -57,9 +57,12 @@ pub async fn finish(marks: RecoveryMarks, store: OpenedStore, meta: MetaClient, 
     tokio::select! {
         biased;
         () = tasks.stopping() => {}
-        done = work => match done {
+        result = work => match result {
             Ok(()) => tracing::info!(generation, "the recovery is complete"),
-            Err(error) => tracing::error!(%error, "the recovery is not complete: the next start goes on with it"),
+            Err(error) => tracing::error!(
+                %error,
+                "the recovery is not complete: the next start goes on with it"
+            ),
         }
     }
 }

@@ -83,7 +83,10 @@ fn find_dirs_with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
             Ok(true) => drop(found.insert(path)),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(directory = %path.display(), "the data there cannot be read: {error:#}")
+                tracing::warn!(
+                    directory = %path.display(),
+                    "the data there cannot be read: {error:#}"
+                )
             }
         }
     }

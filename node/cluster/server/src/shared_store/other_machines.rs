@@ -57,7 +57,8 @@ impl OtherMachines {
             .nodes
             .iter()
             .any(|(node, record)| is_elsewhere(*node) && is_remote(&record.address));
-        self.since = self.since.filter(|_| found).or(found.then_some(now));
+
+        self.since = found.then(|| self.since.unwrap_or(now));
         self.since
             .is_some_and(|since| now.saturating_since(since) >= MIN_PRESENCE)
     }

@@ -131,7 +131,10 @@ impl StoreNode {
             () = process.shutdown.graceful.cancelled() => {}
             () = process.tasks.failed() => {}
             why = self.member.joined.groups().failed() => {
-                tracing::error!(why, "a group of the shared store has failed: the store is opened again");
+                tracing::error!(
+                    why,
+                    "a group of the shared store has failed: the store is opened again"
+                );
             }
         }
     }

@@ -251,7 +251,9 @@ impl ClusterSurvey {
                 .iter_mut()
                 .find(|line| line.node == self.process_node(store.node))
             {
-                (holder.role, holder.leads, holder.holds) = (store.role, store.leads, store.holds);
+                holder.role = store.role;
+                holder.leads = store.leads;
+                holder.holds = store.holds;
                 holder.has_shared_store = true;
             }
         }
@@ -413,17 +415,13 @@ impl ClusterSurvey {
             let own_report = reports
                 .get(&node)
                 .filter(|report| report.replica == replica);
-            let (role, applied) = (
-                own_report.map(|report| report.role),
-                own_report.map(|report| report.applied),
-            );
             ReplicaLine {
                 node,
                 replica,
                 target_seat: planned,
                 seat: seat_for(node, replica),
-                role,
-                applied,
+                role: own_report.map(|report| report.role),
+                applied: own_report.map(|report| report.applied),
             }
         };
 

@@ -39,7 +39,11 @@ impl PastEventFile {
         let events = match read(&path) {
             Ok(events) => events,
             Err(error) => {
-                tracing::warn!(file = %path.display(), %error, "the problems from before this start are not listed");
+                tracing::warn!(
+                    file = %path.display(),
+                    %error,
+                    "the problems from before this start are not listed"
+                );
                 return Self { path, saved: None };
             }
         };
@@ -88,7 +92,11 @@ impl PastEventFile {
             Ok(()) => self.saved = Some(listed),
             Err(error) => {
                 if NOT_SAVED.record().is_some() {
-                    tracing::warn!(file = %self.path.display(), %error, "a restart would forget the latest problems");
+                    tracing::warn!(
+                        file = %self.path.display(),
+                        %error,
+                        "a restart would forget the latest problems"
+                    );
                 }
             }
         }

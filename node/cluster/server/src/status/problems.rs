@@ -294,14 +294,12 @@ impl ProblemSearch<'_> {
                     "start it again; if it is gone for good, run `callboard remove {}`",
                     line.node
                 );
-                self.add_for_node(
-                    line.node,
-                    Problem::new(
-                        ProblemKind::NodeDown,
-                        format!("node {name} is down"),
-                        advice,
-                    ),
+                let problem = Problem::new(
+                    ProblemKind::NodeDown,
+                    format!("node {name} is down"),
+                    advice,
                 );
+                self.add_for_node(line.node, problem);
             }
         }
 
@@ -314,13 +312,10 @@ impl ProblemSearch<'_> {
                 "node {} is up, but has not sent its report",
                 survey.name(*node)
             );
+            let advice = "check its load, its network and its log";
             self.add_for_node(
                 *node,
-                Problem::new(
-                    ProblemKind::NodeSilent,
-                    description,
-                    "check its load, its network and its log",
-                ),
+                Problem::new(ProblemKind::NodeSilent, description, advice),
             );
         }
 
@@ -349,13 +344,10 @@ impl ProblemSearch<'_> {
                  do not count",
                 survey.name(*node)
             );
+            let advice = "check that disk, and what else uses it";
             self.add_for_node(
                 *node,
-                Problem::new(
-                    ProblemKind::DiskSlow,
-                    description,
-                    "check that disk, and what else uses it",
-                ),
+                Problem::new(ProblemKind::DiskSlow, description, advice),
             );
         }
 
@@ -463,9 +455,10 @@ impl ProblemSearch<'_> {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             let name = || survey.name(*node);
-            for (other, route) in report.routes.iter().filter(|(other, _)| {
+            let routes = report.routes.iter().filter(|(other, _)| {
                 health.running.contains(*other) && !survey.may_be_absent(**other)
-            }) {
+            });
+            for (other, route) in routes {
                 let meanwhile = match route {
                     LinkRoute::Direct => continue,
                     LinkRoute::CallBack => "uses the connections of the other direction".to_owned(),

@@ -138,7 +138,8 @@ impl ClusterSurveyor {
         mut nodes: Vec<NodeId>,
         local_sync_time: fn(&Groups) -> Duration,
     ) -> ClusterSurvey {
-        let (joined, me) = (&self.joined, self.joined.node());
+        let joined = &self.joined;
+        let me = joined.node();
         nodes.retain(|node| *node != me);
 
         let requests =
@@ -226,10 +227,10 @@ impl ClusterSurveyor {
         }
 
         let mut last = self.last_probe.lock().await;
-        if last
-            .ended_at
-            .is_none_or(|ended| clock::monotonic().saturating_since(ended) >= SURVEY_RETRY_DELAY)
-        {
+        let is_stale = last.ended_at.is_none_or(|ended_at| {
+            clock::monotonic().saturating_since(ended_at) >= SURVEY_RETRY_DELAY
+        });
+        if is_stale {
             let targets = storage_nodes(&self.joined.meta.state());
             let survey = self.survey_once(targets, Groups::current_sync).await;
             let (flaw, history) =
@@ -276,8 +277,8 @@ impl ClusterSurveyor {
     /// Checks the health of the cluster until the tasks stop, for the log and the metrics.
     pub async fn monitor_health(self) {
         let checks = async {
-            let (mut majority_warning, mut replica_warning) =
-                (LastingWarning::default(), LastingWarning::default());
+            let mut majority_warning = LastingWarning::default();
+            let mut replica_warning = LastingWarning::default();
 
             tokio::time::sleep(FIRST_CHECK_DELAY).await;
             loop {
@@ -301,7 +302,8 @@ impl ClusterSurveyor {
     /// Runs one health check, and returns two warnings: about lost majorities, and about the nodes
     /// that are running.
     async fn check(&self) -> (Option<String>, Option<String>) {
-        let (has_replicas, view) = (self.has_replicas(), self.view.borrow().clone());
+        let has_replicas = self.has_replicas();
+        let view = self.view.borrow().clone();
         // There may be thousands of nodes without replicas. They ask the others only if gossip
         // shows a lost majority.
         if !has_replicas

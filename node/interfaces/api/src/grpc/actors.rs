@@ -4,6 +4,8 @@
 //! Bytes are stored as in Dapr: state unchanged, and the data of reminders and timers as a JSON
 //! string in base64, as their callbacks contain it.
 
+use std::collections::HashMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -52,40 +54,8 @@ pub async fn invoke(
             format!("invalid actor method: {reason}"),
         )
     })?;
-    let mut headers = HeaderMap::try_with_capacity(request.metadata.len() + RESERVED_HEADERS)
-        .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
 
-    // The metadata of the gRPC call is not passed on to the actor, except for the trace.
-    for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
-        if let Some(value) = metadata.get(&name) {
-            headers.insert(name, value.clone());
-        }
-    }
-    let trace_headers = headers.clone();
-
-    let key_headers = idempotency::KEY_HEADERS;
-    for name in &key_headers {
-        for value in metadata.get_all(name) {
-            headers
-                .try_append(name, value.clone())
-                .map_err(|_| idempotency::invalid_key())?;
-        }
-    }
-    for (name, value) in request.metadata {
-        // Metadata that is not a valid header is dropped, except for the idempotency key: without
-        // it, the call could run twice.
-        let is_idempotency_key = key_headers
-            .iter()
-            .any(|header| name.eq_ignore_ascii_case(header.as_str()));
-        if is_idempotency_key && HeaderValue::try_from(&value).is_err() {
-            return Err(idempotency::invalid_key());
-        }
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
-            && !trace_headers.contains_key(&name)
-        {
-            headers.append(name, value);
-        }
-    }
+    let mut headers = actor_headers(metadata, request.metadata)?;
     // Most clients send JSON without a content type, but HTTP apps need one.
     if !request.data.is_empty() {
         headers
@@ -106,6 +76,50 @@ pub async fn invoke(
     Ok(InvokeActorResponse {
         data: response.into_body(),
     })
+}
+
+/// Builds the headers of an actor call from the metadata of the gRPC call and of its message.
+fn actor_headers(
+    metadata: &HeaderMap,
+    message_metadata: HashMap<String, String>,
+) -> Result<HeaderMap, ApiError> {
+    let mut headers = HeaderMap::try_with_capacity(message_metadata.len() + RESERVED_HEADERS)
+        .map_err(|_| ApiError::new(ApiCode::BadRequest, "the request has too much metadata"))?;
+
+    // The metadata of the gRPC call is not passed on to the actor, except for the trace.
+    for name in [TRACEPARENT, TRACESTATE, BAGGAGE] {
+        if let Some(value) = metadata.get(&name) {
+            headers.insert(name, value.clone());
+        }
+    }
+    let trace_headers = headers.clone();
+
+    let key_headers = idempotency::KEY_HEADERS;
+    for name in &key_headers {
+        for value in metadata.get_all(name) {
+            headers
+                .try_append(name, value.clone())
+                .map_err(|_| idempotency::invalid_key())?;
+        }
+    }
+
+    for (name, value) in message_metadata {
+        // Metadata that is not a valid header is dropped, except for the idempotency key: without
+        // it, the call could run twice.
+        let is_idempotency_key = key_headers
+            .iter()
+            .any(|header| name.eq_ignore_ascii_case(header.as_str()));
+        if is_idempotency_key && HeaderValue::try_from(&value).is_err() {
+            return Err(idempotency::invalid_key());
+        }
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+            && !trace_headers.contains_key(&name)
+        {
+            headers.append(name, value);
+        }
+    }
+
+    Ok(headers)
 }
 
 pub async fn get_state(

@@ -38,10 +38,8 @@ pub async fn invoke(
 
     match api::invoke(node, &name, &request).await {
         (Ok(response), headers) => {
-            let (data, metadata) = (
-                response.data.unwrap_or_default(),
-                response.metadata.into_iter().collect(),
-            );
+            let data = response.data.unwrap_or_default();
+            let metadata = response.metadata.into_iter().collect();
             unary::ok_response(&InvokeBindingResponse { data, metadata }, headers, limit)
         }
         (Err(error), headers) => {

@@ -50,12 +50,13 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
             "the first message must be the initial request",
         ));
     };
-    let (types, entities) = match pool
+
+    let parsed = pool
         .run(API_USER, 0, move |_| {
             (parse_hosted_types(&initial), initial.entities)
         })
-        .await
-    {
+        .await;
+    let (types, entities) = match parsed {
         Ok((Ok(types), entities)) => (types, entities),
         Ok((Err(error), _)) => {
             return unary::status_response(GrpcStatus::new(
@@ -124,7 +125,8 @@ fn parse_hosted_types(initial: &Initial) -> Result<HostedTypes, actor_config::Er
     }
 
     let blocks = initial.entities_config.iter().map(|config| {
-        let (idle, drain) = (config.actor_idle_timeout, config.drain_ongoing_call_timeout);
+        let idle = config.actor_idle_timeout;
+        let drain = config.drain_ongoing_call_timeout;
         Value::Object(settings_json(
             &config.entities,
             idle,

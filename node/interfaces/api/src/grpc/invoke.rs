@@ -74,10 +74,11 @@ async fn call(
         Ok(slot) => slot,
         Err(overloaded) => return unary::error_response(overloaded),
     };
-    let response = match invoker
+
+    let result = invoker
         .invoke(&invocation.id, RequestedMethod::Name(&method), request)
-        .await
-    {
+        .await;
+    let response = match result {
         Ok(response) => response,
         Err(error) => return unary::error_response(error),
     };

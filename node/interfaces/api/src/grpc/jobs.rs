@@ -38,14 +38,14 @@ pub async fn schedule(
             "Job is empty".to_owned(),
         ));
     };
-    let (overwrite, policy) = (request.overwrite, decode_failure_policy(failure_policy)?);
+
     let job = JobRequest {
         schedule,
         repeats,
         due_time,
         ttl,
-        overwrite,
-        policy,
+        overwrite: request.overwrite,
+        policy: decode_failure_policy(failure_policy)?,
     };
     api::schedule(node, &name, job, data).await?;
     Ok(ScheduleJobResponse {})
@@ -87,7 +87,8 @@ pub async fn list(
 }
 
 fn job_message((name, job): api::NamedJob) -> Job {
-    let (repeats, spec) = (api::repeats(&job), job.spec);
+    let repeats = api::repeats(&job);
+    let spec = job.spec;
     let policy = match spec.policy {
         FailurePolicy::Drop => Policy::Drop(JobFailurePolicyDrop {}),
         FailurePolicy::Constant {

@@ -27,13 +27,7 @@ pub async fn set(node: &NodeContext, request: SetMetadataRequest) -> Result<(), 
 }
 
 fn metadata_message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
-    let (app, runtime) = (&metadata.app_connection_properties, &metadata.actor_runtime);
-    let owned = |texts: &[&str]| {
-        texts
-            .iter()
-            .map(|text| (*text).to_owned())
-            .collect::<Vec<String>>()
-    };
+    let runtime = &metadata.actor_runtime;
     let components = metadata
         .components
         .iter()
@@ -41,7 +35,7 @@ fn metadata_message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
             name: component.name.to_owned(),
             r#type: component.kind.to_owned(),
             version: component.version.to_owned(),
-            capabilities: owned(component.capabilities),
+            capabilities: to_strings(component.capabilities),
         });
     let status = if runtime.host_ready {
         ActorRuntimeStatus::Running
@@ -75,23 +69,9 @@ fn metadata_message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
                 name: endpoint.name.to_owned(),
             })
             .collect(),
-        app_connection_properties: Some(AppConnectionProperties {
-            port: app.port.into(),
-            protocol: app.protocol.to_owned(),
-            channel_address: app.channel_address.to_owned(),
-            max_concurrency: saturating_i32(app.max_concurrency),
-            health: app
-                .health
-                .as_ref()
-                .map(|health| AppConnectionHealthProperties {
-                    health_check_path: health.health_check_path.unwrap_or_default().to_owned(),
-                    health_probe_interval: health.health_probe_interval.clone(),
-                    health_probe_timeout: health.health_probe_timeout.clone(),
-                    health_threshold: i32::try_from(health.health_threshold).unwrap_or(i32::MAX),
-                }),
-        }),
+        app_connection_properties: Some(app_connection_message(metadata)),
         runtime_version: metadata.runtime_version.to_owned(),
-        enabled_features: owned(&metadata.enabled_features),
+        enabled_features: to_strings(&metadata.enabled_features),
         actor_runtime: Some(ActorRuntime {
             runtime_status: status.into(),
             active_actors: active_actor_counts(&runtime.active_actors),
@@ -113,6 +93,29 @@ fn metadata_message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
             .collect(),
         ..GetMetadataResponse::default()
     }
+}
+
+fn app_connection_message(metadata: &NodeMetadata<'_>) -> AppConnectionProperties {
+    let app = &metadata.app_connection_properties;
+    AppConnectionProperties {
+        port: app.port.into(),
+        protocol: app.protocol.to_owned(),
+        channel_address: app.channel_address.to_owned(),
+        max_concurrency: saturating_i32(app.max_concurrency),
+        health: app
+            .health
+            .as_ref()
+            .map(|health| AppConnectionHealthProperties {
+                health_check_path: health.health_check_path.unwrap_or_default().to_owned(),
+                health_probe_interval: health.health_probe_interval.clone(),
+                health_probe_timeout: health.health_probe_timeout.clone(),
+                health_threshold: i32::try_from(health.health_threshold).unwrap_or(i32::MAX),
+            }),
+    }
+}
+
+fn to_strings(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(|text| (*text).to_owned()).collect()
 }
 
 fn subscription_message(info: &SubscriptionInfo<'_>) -> PubsubSubscription {

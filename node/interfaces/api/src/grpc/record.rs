@@ -38,10 +38,9 @@ impl RpcRecord {
 
 impl Drop for RpcRecord {
     fn drop(&mut self) {
-        let (status, elapsed) = (
-            self.status.unwrap_or(Code::Cancelled),
-            clock::monotonic().saturating_since(self.started),
-        );
+        let status = self.status.unwrap_or(Code::Cancelled);
+        let elapsed = clock::monotonic().saturating_since(self.started);
+
         self.metrics.record_grpc(
             self.label,
             self.uri.path(),

@@ -36,9 +36,17 @@ pub async fn get_bulk(
         store_name,
         keys,
         parallelism,
-        metadata: requested,
+        metadata,
     } = request;
-    let item = |BulkItem { key, result: found }| match found {
+
+    let items = api::get_bulk(node, &store_name, keys, parallelism.into(), &metadata).await?;
+    Ok(GetBulkStateResponse {
+        items: items.into_iter().map(bulk_state_item).collect(),
+    })
+}
+
+fn bulk_state_item(BulkItem { key, found }: BulkItem) -> BulkStateItem {
+    match found {
         Ok(Some(found)) => {
             let metadata = expiry_metadata(&found);
             BulkStateItem {
@@ -58,12 +66,7 @@ pub async fn get_bulk(
             error,
             ..BulkStateItem::default()
         },
-    };
-
-    let items = api::get_bulk(node, &store_name, keys, parallelism.into(), &requested).await?;
-    Ok(GetBulkStateResponse {
-        items: items.into_iter().map(item).collect(),
-    })
+    }
 }
 
 fn expiry_metadata(found: &FoundValue) -> RequestMetadata {
@@ -86,18 +89,15 @@ pub async fn delete(node: &NodeContext, request: DeleteStateRequest) -> Result<(
         options,
         metadata,
     } = request;
-    api::delete(
-        node,
-        &store_name,
-        StateItem {
-            key,
-            etag,
-            options,
-            metadata,
-            ..StateItem::default()
-        },
-    )
-    .await
+    let item = StateItem {
+        key,
+        etag,
+        options,
+        metadata,
+        ..StateItem::default()
+    };
+
+    api::delete(node, &store_name, item).await
 }
 
 pub async fn delete_bulk(

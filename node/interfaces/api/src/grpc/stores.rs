@@ -38,7 +38,8 @@ macro_rules! requests {
     };
 }
 
-requests!("state": GetStateRequest, GetBulkStateRequest, SaveStateRequest, DeleteStateRequest, DeleteBulkStateRequest);
+requests!("state": GetStateRequest, GetBulkStateRequest, SaveStateRequest);
+requests!("state": DeleteStateRequest, DeleteBulkStateRequest);
 requests!("state": ExecuteStateTransactionRequest, QueryStateRequest);
 requests!("secrets": GetSecretRequest, GetBulkSecretRequest);
 

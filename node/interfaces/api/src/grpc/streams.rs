@@ -40,7 +40,10 @@ pub async fn first_message<M>(
         biased;
         first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, read) => match first {
             Ok(first) => first.map_err(GrpcStatus::from),
-            Err(_) => Err(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
+            Err(_) => Err(GrpcStatus::new(
+                Code::DeadlineExceeded,
+                "the initial request did not come",
+            )),
         },
         () = shutdown => Err(ended_by_node()),
     }

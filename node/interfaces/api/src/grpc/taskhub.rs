@@ -181,14 +181,10 @@ fn stream_work_items(
     let items = node.workflows.workers().open(&request, user_agent, client);
     let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
     let items = items.take_until(node.subscriptions.closed.clone().cancelled_owned());
+
     // The worker of the SDK for JavaScript connects again only after the status OK.
-    Ok(streams::response(
-        None,
-        items
-            .map(Ok)
-            .chain(stream::iter([Err(GrpcStatus::new(Code::Ok, ""))]))
-            .boxed(),
-    ))
+    let end = stream::iter([Err(GrpcStatus::new(Code::Ok, ""))]);
+    Ok(streams::response(None, items.map(Ok).chain(end).boxed()))
 }
 
 async fn start(
@@ -231,12 +227,9 @@ async fn wait(
 ) -> Result<wire::GetInstanceResponse, ApiError> {
     let instance =
         CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
-    match node
-        .subscriptions
-        .closed
-        .run_until_cancelled(Box::pin(instance.wait(status, payloads(&request))))
-        .await
-    {
+    let waiting = Box::pin(instance.wait(status, payloads(&request)));
+
+    match node.subscriptions.closed.run_until_cancelled(waiting).await {
         Some(Err(purged)) if purged.is_not_found() => Ok(wire::GetInstanceResponse::default()),
         Some(state) => Ok(wire::GetInstanceResponse {
             exists: true,

@@ -11,8 +11,8 @@ use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, T
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
 use callboard_http::grpc::{Code, GrpcStatus};
-use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType as Said;
-use callboard_proto::dapr::runtime::subscribe_topic_events_response_alpha1::SubscribeTopicEventsResponseType as Sent;
+use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType as RequestType;
+use callboard_proto::dapr::runtime::subscribe_topic_events_response_alpha1::SubscribeTopicEventsResponseType as ResponseType;
 use callboard_proto::dapr::runtime::{
     SubscribeTopicEventsRequestAlpha1 as FromApp,
     SubscribeTopicEventsRequestInitialAlpha1 as Initial,
@@ -39,50 +39,25 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
         Ok(first) => first.and_then(|first| first.subscribe_topic_events_request_type),
         Err(status) => return unary::status_response(status),
     };
-    let subscription = match first {
-        Some(Said::InitialRequest(initial)) => {
-            match pool
-                .run(API_USER, REQUEST_STEPS, |budget| {
-                    compile_subscription(initial, budget)
-                })
-                .await
-            {
-                Ok(subscription) => subscription,
-                Err(busy) => return unary::error_response(busy.into()),
-            }
-        }
-        Some(Said::EventProcessed(_)) | None => Err(GrpcStatus::new(
+    let Some(RequestType::InitialRequest(initial)) = first else {
+        return unary::status_response(GrpcStatus::new(
             Code::Unknown,
             "initial request is required",
-        )),
+        ));
     };
-    let subscription = match subscription {
-        Ok(subscription) => subscription,
-        Err(status) => return unary::status_response(status),
+
+    let compiled = pool
+        .run(API_USER, REQUEST_STEPS, |budget| {
+            compile_subscription(initial, budget)
+        })
+        .await;
+    let subscription = match compiled {
+        Ok(Ok(subscription)) => subscription,
+        Ok(Err(status)) => return unary::status_response(status),
+        Err(busy) => return unary::error_response(busy.into()),
     };
-    let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
-    let mut component = node.resources.current().pubsub(pubsub).cloned();
-    if let Some(file) = component.take() {
-        // If the cluster does not answer, the stream opens and waits. The subscriber checks the
-        // scopes again.
-        let resolved = node.subscriber.aliases().resolve(&file).await;
-        component = Some(resolved.unwrap_or(file));
-    }
-    match component {
-        None => return unary::error_response(publish::not_found(pubsub)),
-        Some(component) if !component.may_subscribe(topic) => {
-            let why =
-                format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");
-            return unary::status_response(GrpcStatus::new(Code::PermissionDenied, why));
-        }
-        Some(component) => {
-            if let Err(why) = subscription.terms(&component) {
-                return unary::status_response(GrpcStatus::new(
-                    Code::InvalidArgument,
-                    why.to_string(),
-                ));
-            }
-        }
+    if let Some(refusal) = refusal_for(node, &subscription).await {
+        return refusal;
     }
 
     let (stream, events) = match node.subscriber.open_stream(subscription).await {
@@ -113,15 +88,49 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     let message = |response_type| ToApp {
         subscribe_topic_events_response_type: Some(response_type),
     };
-    let events =
-        ReceiverStream::new(events).map(move |event| Ok(message(Sent::EventMessage(event))));
+    let events = ReceiverStream::new(events)
+        .map(move |event| Ok(message(ResponseType::EventMessage(event))));
     let last = status_receiver
         .map(|status| Err(status.unwrap_or_else(|_| streams::ended_by_node())))
         .into_stream();
     streams::response(
-        Some(message(Sent::InitialResponse(Welcome {}))),
+        Some(message(ResponseType::InitialResponse(Welcome {}))),
         events.chain(last),
     )
+}
+
+/// Checks a subscription against its pub/sub Component, and returns the response that refuses it,
+/// if any.
+async fn refusal_for(
+    node: &NodeContext,
+    subscription: &TopicSubscription,
+) -> Option<Response<Body>> {
+    let pubsub = &subscription.pubsub;
+    let topic = &subscription.topic;
+    let Some(declared) = node.resources.current().pubsub(pubsub).cloned() else {
+        return Some(unary::error_response(publish::not_found(pubsub)));
+    };
+
+    // If the cluster does not respond, the stream opens and waits. The subscriber checks the scopes
+    // again.
+    let resolved = node.subscriber.aliases().resolve(&declared).await;
+    let component = resolved.unwrap_or(declared);
+
+    if !component.may_subscribe(topic) {
+        let message =
+            format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");
+        return Some(unary::status_response(GrpcStatus::new(
+            Code::PermissionDenied,
+            message,
+        )));
+    }
+    if let Err(error) = subscription.terms(&component) {
+        return Some(unary::status_response(GrpcStatus::new(
+            Code::InvalidArgument,
+            error.to_string(),
+        )));
+    }
+    None
 }
 
 fn compile_subscription(
@@ -162,8 +171,8 @@ async fn receive_acks(
     loop {
         match messages.next::<FromApp>(pool, API_USER).await {
             Ok(Some(message)) => match message.subscribe_topic_events_request_type {
-                Some(Said::EventProcessed(response)) => stream.handle_response(&response),
-                Some(Said::InitialRequest(_)) => {
+                Some(RequestType::EventProcessed(response)) => stream.handle_response(&response),
+                Some(RequestType::InitialRequest(_)) => {
                     return GrpcStatus::new(Code::Unknown, "duplicate initial request received");
                 }
                 None => {}

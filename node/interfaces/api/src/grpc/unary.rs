@@ -68,10 +68,8 @@ pub fn error_response(error: ApiError) -> Response<Body> {
         details.push(ErrorDetail::Reason(error.code.as_str(), Vec::new()).to_any());
     }
     if let Some(after) = error.retry_after {
-        let (seconds, nanos) = (
-            i64::try_from(after.as_secs()).unwrap_or(i64::MAX),
-            after.subsec_nanos() as i32,
-        );
+        let seconds = i64::try_from(after.as_secs()).unwrap_or(i64::MAX);
+        let nanos = after.subsec_nanos() as i32;
         details.push(pack_any(
             "RetryInfo",
             &rpc::RetryInfo {

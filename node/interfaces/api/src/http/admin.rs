@@ -310,9 +310,10 @@ impl PublicReadiness {
         };
 
         let mut last = self.0.lock().await;
-        let (checked_at, result) = match last.take().filter(|(checked_at, _)| {
+        let cached = last.take().filter(|(checked_at, _)| {
             clock::monotonic().saturating_since(*checked_at) < READINESS_TTL
-        }) {
+        });
+        let (checked_at, result) = match cached {
             Some(recent) => recent,
             None => {
                 let result = operate::ready(node, request).await;

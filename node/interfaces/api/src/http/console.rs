@@ -51,11 +51,10 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
     if head.uri.path() != "/" || head.method != Method::GET || target::names_app(&head.headers) {
         return None;
     }
-    head.headers
-        .get(ACCEPT)?
-        .to_str()
-        .ok()
-        .filter(|accepted| accepted.contains("text/html"))?;
+    let accepted = head.headers.get(ACCEPT)?.to_str().ok()?;
+    if !accepted.contains("text/html") {
+        return None;
+    }
 
     let authority: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
     let scheme = match head.extensions.get::<ConnectionTransport>() {

@@ -51,8 +51,8 @@ async fn try_handle(
         }
         JobCall::Get => {
             let job = api::get(node, &name).await?;
-            let is_large = job
-                .1
+            let (_, stored) = &job;
+            let is_large = stored
                 .spec
                 .data
                 .as_ref()

@@ -97,16 +97,7 @@ impl ApiMiddleware {
 
         // An alias changes the path, so this comes before the route and the rights are decided.
         let run = pipeline::begin(&self.admission, &mut head, client);
-        let routed = match route::route(&head.method, head.uri.path()) {
-            // An app may use these paths itself.
-            Ok(ApiRoute::Admin(_) | ApiRoute::Registry | ApiRoute::Ingress(_))
-                if target::names_app(&head.headers) =>
-            {
-                Ok(ApiRoute::Invoke)
-            }
-            routed => routed,
-        };
-        let routed = self.filter_offered(routed);
+        let routed = self.find_route(&head);
 
         // An import may contain values that were stored under a larger limit. An upload may be a
         // whole bundle.
@@ -117,11 +108,6 @@ impl ApiMiddleware {
             self.max_body
         };
         let (body, memory) = Body::received(incoming, head.version, max_body);
-        let (method, uri, asked) = (
-            head.method.clone(),
-            head.uri.clone(),
-            body.known_length().unwrap_or(0),
-        );
 
         let label = label(&routed);
         let slot = self.admission.admit(label);
@@ -131,27 +117,21 @@ impl ApiMiddleware {
                 true => spans::operation(&routed),
                 false => format!("{} {}", head.method, head.uri.path()),
             });
-        let link = match routed {
-            Ok(ApiRoute::Invoke) if head.method == Method::OPTIONS && !calls_app(&head) => {
-                LinkUse::Allowed
-            }
-            // These requests run an app's code, whatever their method is.
-            Ok(ApiRoute::Invoke | ApiRoute::Actor(_)) => LinkUse::Refused,
-            _ => LinkUse::Allowed,
-        };
         let record = HttpRequestRecord {
             metrics: self.admission.metrics.clone(),
             label,
-            method,
-            uri,
+            method: head.method.clone(),
+            uri: head.uri.clone(),
             // This status is recorded if the client disconnects before there is a response.
             status: StatusCode::INTERNAL_SERVER_ERROR,
             code: None,
-            request_bytes: asked,
+            request_bytes: body.known_length().unwrap_or(0),
             response_bytes: 0,
             started,
             log,
         };
+
+        let link = link_use(&routed, &head);
         let refusal = match (&slot, self.sites.refusal(client, &head, link)) {
             (None, _) => Some(overloaded().into_response()),
             (Some(_), Some(refusal)) => Some(text(StatusCode::FORBIDDEN, refusal)),
@@ -172,6 +152,20 @@ impl ApiMiddleware {
             None => self.check_admitted(&mut exchange, &mut request, client, &routed),
         };
         (exchange, checked.map(|()| (routed, request, run)))
+    }
+
+    /// Returns the route of a request, among those that the configuration offers.
+    fn find_route(&self, head: &Parts) -> Result<ApiRoute, RouteError> {
+        let routed = match route::route(&head.method, head.uri.path()) {
+            // An app may use these paths itself.
+            Ok(ApiRoute::Admin(_) | ApiRoute::Registry | ApiRoute::Ingress(_))
+                if target::names_app(&head.headers) =>
+            {
+                Ok(ApiRoute::Invoke)
+            }
+            routed => routed,
+        };
+        self.filter_offered(routed)
     }
 
     /// Serves a request of the console, which may use only the cluster API. It passes the same
@@ -242,7 +236,14 @@ impl ApiMiddleware {
         if is_audited {
             let token = role.map_or("none", OperatorRole::name);
             let request_line = format!("{} {}", request.method(), request.uri());
-            tracing::info!(target: "audit", token, user, %client, request = request_line, "an operator asks for a change");
+            tracing::info!(
+                target: "audit",
+                token,
+                user,
+                %client,
+                request = request_line,
+                "an operator asks for a change"
+            );
         }
 
         if let Some(role) = role {
@@ -437,6 +438,18 @@ fn accept_trace(
         Ok(None)
     } else {
         trace_context::accept(headers, rand::random, export::should_sample).map(Some)
+    }
+}
+
+/// Decides whether a link on another site may lead to this request.
+fn link_use(routed: &Result<ApiRoute, RouteError>, head: &Parts) -> LinkUse {
+    match routed {
+        Ok(ApiRoute::Invoke) if head.method == Method::OPTIONS && !calls_app(head) => {
+            LinkUse::Allowed
+        }
+        // These requests run an app's code, whatever their method is.
+        Ok(ApiRoute::Invoke | ApiRoute::Actor(_)) => LinkUse::Refused,
+        _ => LinkUse::Allowed,
     }
 }
 

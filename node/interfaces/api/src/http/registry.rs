@@ -60,13 +60,6 @@ impl RegistryApi {
         middleware: &ApiMiddleware,
         config: &Config,
     ) -> Self {
-        let ApiMiddleware {
-            admission,
-            sites,
-            cors,
-            ..
-        } = middleware;
-        let (admission, sites, cors) = (admission.clone(), sites.clone(), cors.clone());
         let clients = FairShares::new(config.limits.requests);
         let audience = if config.is_sidecar() {
             RegistryAudience::OwnApp
@@ -76,9 +69,9 @@ impl RegistryApi {
 
         Self {
             registry,
-            admission,
-            sites,
-            cors,
+            admission: middleware.admission.clone(),
+            sites: middleware.sites.clone(),
+            cors: middleware.cors.clone(),
             clients,
             audience,
             engine: None,
@@ -112,12 +105,8 @@ impl RegistryApi {
     /// Admits a request, or returns `None` if the node or this client has too many in progress.
     fn admit(&self, headers: &HeaderMap) -> Option<OpenCount> {
         let slot = self.admission.admit(Label::Registry)?;
-        Some(
-            slot.holding(
-                self.clients
-                    .try_acquire(self.registry.client_key(self.client, headers))?,
-            ),
-        )
+        let client = self.registry.client_key(self.client, headers);
+        Some(slot.holding(self.clients.try_acquire(client)?))
     }
 }
 
@@ -127,10 +116,9 @@ impl RequestHandler for RegistryApi {
         let slot = self.admit(request.headers());
         let (head, body) = request.into_parts();
         let (body, _until_response) = Body::received(body, head.version, MAX_BODY);
-        let response = match (
-            &slot,
-            self.sites.refusal(self.client, &head, LinkUse::Allowed),
-        ) {
+
+        let site_refusal = self.sites.refusal(self.client, &head, LinkUse::Allowed);
+        let response = match (&slot, site_refusal) {
             (None, _) => overloaded().into_response(),
             (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal),
             (Some(_), None) if head.uri.path() == "/metrics" => self.admission.metrics.all.page(),
@@ -229,10 +217,8 @@ pub async fn handle(
     } else {
         std::mem::take(&mut head.headers)
     };
-    let (client, takes_gzip) = (
-        registry.client_key(client, &headers),
-        accepts_gzip(&headers),
-    );
+    let client = registry.client_key(client, &headers);
+    let takes_gzip = accepts_gzip(&headers);
 
     let now = clock::wall().as_secs();
     let mut registry_request = RegistryRequest {
@@ -271,12 +257,14 @@ pub async fn handle(
     };
 
     if takes_gzip && response.body.len() > MAX_INLINE_GZIP_BYTES {
-        let (mut headers, body) = (response.headers.clone(), response.body.clone());
+        let mut headers = response.headers.clone();
+        let body = response.body.clone();
         // If the thread fails, the response stays plain.
         if let Ok((body, headers)) =
             tokio::task::spawn_blocking(move || (gzip(&mut headers, body), headers)).await
         {
-            (response.body, response.headers) = (HeldResponse::hold(body, None), headers);
+            response.body = HeldResponse::hold(body, None);
+            response.headers = headers;
         }
     } else if takes_gzip {
         response.body = HeldResponse::hold(gzip(&mut response.headers, response.body), None);

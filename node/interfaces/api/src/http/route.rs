@@ -588,14 +588,11 @@ fn match_state_query(method: &Method, rest: &str) -> Result<Option<ApiRoute>, Ro
     };
 
     let store = unescape("storeName", store)?.into_owned();
-    Ok(
-        (RouteVerb::from_method(method) == RouteVerb::Write).then_some(ApiRoute::State(
-            StateRoute {
-                store,
-                call: StateCall::Query,
-            },
-        )),
-    )
+    let route = ApiRoute::State(StateRoute {
+        store,
+        call: StateCall::Query,
+    });
+    Ok((RouteVerb::from_method(method) == RouteVerb::Write).then_some(route))
 }
 
 fn match_state(method: &Method, rest: &str) -> Result<Option<StateRoute>, RouteError> {

@@ -19,7 +19,8 @@ pub fn begin(
 ) -> Span {
     let mut span = Span::request(trace, || span_name(routed, request));
     if span.is_recorded() {
-        let (method, path) = (request.method(), request.uri().path());
+        let method = request.method();
+        let path = request.uri().path();
         span.set_attribute("dapr.protocol", "http");
         span.set_attribute("dapr.api", format_args!("{method} {path}"));
         span.set_attribute("http.request.method", method);

@@ -74,13 +74,7 @@ async fn try_handle(
             } = items::parse_bulk_get(&body).map_err(ApiError::malformed)?;
             let items =
                 api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?;
-            let values = items
-                .iter()
-                .filter_map(|item| item.result.as_ref().ok()?.as_ref());
-            if values.map(|value| value.data.len()).sum::<usize>() > LARGE_BODY {
-                return begin_in_pool(node, |_| async { encode_bulk_items(items) }).await;
-            }
-            return encode_bulk_items(items);
+            return bulk_response(node, items).await;
         }
         StateCall::Save => {
             api::check_store_exists(node, &store)?;
@@ -95,19 +89,14 @@ async fn try_handle(
         StateCall::Delete { key } => {
             let options = items::parse_options(query.get("concurrency"), query.get("consistency"));
             let options = Some(options.map_err(ApiError::malformed)?);
-            let (etag, metadata) = (etag(&head.headers), with_query(RequestMetadata::new()));
-            api::delete(
-                node,
-                &store,
-                StateItem {
-                    key,
-                    etag,
-                    metadata,
-                    options,
-                    ..StateItem::default()
-                },
-            )
-            .await?;
+            let item = StateItem {
+                key,
+                etag: etag(&head.headers),
+                metadata: with_query(RequestMetadata::new()),
+                options,
+                ..StateItem::default()
+            };
+            api::delete(node, &store, item).await?;
         }
         StateCall::Transact => {
             api::check_store_exists(node, &store)?;
@@ -136,6 +125,20 @@ async fn try_handle(
         StateCall::Query => return Err(api::query(node, &store)),
     }
     Ok(no_content())
+}
+
+/// Builds the response to a bulk read, in the compute pool if the values are large.
+async fn bulk_response(
+    node: &NodeContext,
+    items: Vec<BulkItem>,
+) -> Result<Response<Body>, ApiError> {
+    let values = items
+        .iter()
+        .filter_map(|item| item.result.as_ref().ok()?.as_ref());
+    if values.map(|value| value.data.len()).sum::<usize>() > LARGE_BODY {
+        return begin_in_pool(node, |_| async { encode_bulk_items(items) }).await;
+    }
+    encode_bulk_items(items)
 }
 
 fn etag(headers: &HeaderMap) -> Option<Etag> {

@@ -82,7 +82,9 @@ pub async fn get(
     store: &str,
     keys: Vec<String>,
 ) -> Result<ConfigurationItems, ApiError> {
-    let (component, started_at) = (find_store(node, store)?, clock::monotonic());
+    let component = find_store(node, store)?;
+
+    let started_at = clock::monotonic();
     let items = read_all(node, &component, &keys).await;
     node.components.record(
         ComponentKind::Configuration,
@@ -127,7 +129,9 @@ async fn read_all(
     component: &StateComponent,
     keys: &[String],
 ) -> Result<ConfigurationItems, ApiError> {
-    let (mut items, mut bytes, mut after) = (ConfigurationItems::new(), 0, None::<String>);
+    let mut items = ConfigurationItems::new();
+    let mut bytes = 0;
+    let mut after: Option<String> = None;
     loop {
         let page = read_page(node, component, keys, after.as_deref()).await?;
         after = page.next_cursor().cloned();
@@ -278,19 +282,18 @@ impl ConfigurationWatch {
         keys: Vec<String>,
     ) -> Result<Self, ApiError> {
         let component = find_store(node, &store)?;
-        let (id, started_at) = (uuid::Uuid::new_v4().to_string(), clock::monotonic());
-        let (seen, found, ended) = (BTreeMap::new(), VecDeque::new(), CancellationToken::new());
-        let refused = RefusedItems::default();
+        let id = uuid::Uuid::new_v4().to_string();
+        let started_at = clock::monotonic();
         let mut watch = Self {
             node: node.clone(),
             id,
             store,
             keys,
-            known_etags: seen,
+            known_etags: BTreeMap::new(),
             cursor: None,
-            pending_changes: found,
-            refused,
-            ended,
+            pending_changes: VecDeque::new(),
+            refused: RefusedItems::default(),
+            ended: CancellationToken::new(),
         };
 
         let result = watch.load_etags().await;
@@ -359,7 +362,11 @@ impl ConfigurationWatch {
                     );
                     return None;
                 }
-                tracing::debug!(store, error = %error.message, "cannot compare configuration items");
+                tracing::debug!(
+                    store,
+                    error = %error.message,
+                    "cannot compare configuration items"
+                );
                 self.cursor = None;
             }
         }
@@ -526,8 +533,8 @@ async fn notify_app(
 ) {
     let body = json!({"id": watch.id, "items": {key: to_json(item)}}).to_string();
     let mut request = Request::new(Body::full(body));
-    (*request.method_mut(), *request.uri_mut()) =
-        (Method::POST, path::configuration(&watch.store, key));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = path::configuration(&watch.store, key);
     request
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -63,11 +63,9 @@ pub async fn schedule(
         )
     };
 
-    let (due_time, period, ttl) = (
-        due_time.unwrap_or_default(),
-        schedule.unwrap_or_default(),
-        ttl.unwrap_or_default(),
-    );
+    let due_time = due_time.unwrap_or_default();
+    let period = schedule.unwrap_or_default();
+    let ttl = ttl.unwrap_or_default();
     let now = clock::wall();
     let job_schedule = JobSchedule::new(&due_time, &period, repeats.map(u64::from), &ttl, now)
         .map_err(|reason| {

@@ -102,18 +102,18 @@ pub async fn lock(
     };
 
     // The revision of the lock, if this request has written it and must write it again.
-    let (mut written_revision, mut writes) = (None, 0);
+    let mut written_revision = None;
+    let mut writes = 0;
     for _ in 0..MAX_WRITES {
         let revision = match kind {
             LockRequestKind::Take => written_revision.take(),
-            LockRequestKind::Prolong => match lock
-                .revision()
-                .await
-                .map_err(|error| acquire_error(writes, &error))?
-            {
-                Some(revision) => Some(revision),
-                None => return Ok(LockResponse::Refused),
-            },
+            LockRequestKind::Prolong => {
+                let stored = lock.revision().await;
+                match stored.map_err(|error| acquire_error(writes, &error))? {
+                    Some(revision) => Some(revision),
+                    None => return Ok(LockResponse::Refused),
+                }
+            }
         };
 
         let started_at = clock::monotonic();
@@ -187,7 +187,8 @@ impl RequestedLock<'_> {
 
     /// Writes the lock if the stored one has this revision; with `None`, if the lock is free.
     async fn write(&self, revision: Option<u64>) -> Result<(), Error> {
-        let (now, key) = (clock::wall(), self.resource.to_owned());
+        let now = clock::wall();
+        let key = self.resource.to_owned();
         let lock = ActorOp::Upsert {
             key: key.clone(),
             value: Bytes::copy_from_slice(self.owner.as_bytes()),
@@ -219,12 +220,8 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
     let to_error = |error: &Error| to_api_error(ApiCode::Unlock, "failed to release lock", error);
 
     for _ in 0..MAX_UNLOCK_ATTEMPTS {
-        let Some(lock) = node
-            .actors
-            .state(&bucket, resource_id)
-            .await
-            .map_err(|error| to_error(&error))?
-        else {
+        let stored = node.actors.state(&bucket, resource_id).await;
+        let Some(lock) = stored.map_err(|error| to_error(&error))? else {
             return Ok(Status::LockDoesNotExist);
         };
         if lock.value != lock_owner.as_bytes() {
@@ -236,15 +233,8 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
             key: key.clone(),
             revision: Some(lock.revision),
         };
-        match node
-            .actors
-            .write(
-                &bucket,
-                vec![expect_unchanged, ActorOp::Delete { key }],
-                clock::wall(),
-            )
-            .await
-        {
+        let ops = vec![expect_unchanged, ActorOp::Delete { key }];
+        match node.actors.write(&bucket, ops, clock::wall()).await {
             Ok(()) => return Ok(Status::Success),
             Err(error) if is_conflict(&error) => {}
             Err(error) => return Err(to_error(&error)),

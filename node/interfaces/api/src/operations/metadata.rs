@@ -287,25 +287,23 @@ pub fn non_state_components(resources: &Resources) -> impl Iterator<Item = Compo
         .secrets
         .names()
         .map(|(name, kind): (_, &str)| (name, kind));
-    let secrets = secrets.chain(
-        resources
-            .middleware
-            .iter()
-            .map(|(name, one)| (name.as_str(), one.kind.as_str())),
-    );
-    let secrets = secrets.chain(
-        resources
-            .bindings
-            .iter()
-            .map(|one| (one.name.as_str(), one.kind.as_str())),
-    );
-    let secrets = secrets.chain(
-        resources
-            .defined_pubsubs()
-            .map(|one| (one.name.as_str(), one.kind.as_str())),
-    );
+    let middleware = resources
+        .middleware
+        .iter()
+        .map(|(name, middleware)| (name.as_str(), middleware.kind.as_str()));
+    let bindings = resources
+        .bindings
+        .iter()
+        .map(|binding| (binding.name.as_str(), binding.kind.as_str()));
+    let pubsubs = resources
+        .defined_pubsubs()
+        .map(|pubsub| (pubsub.name.as_str(), pubsub.kind.as_str()));
     let stores = resources.locks.iter().chain(&resources.configurations);
+
     secrets
+        .chain(middleware)
+        .chain(bindings)
+        .chain(pubsubs)
         .chain(stores.map(|store| (store.name.as_str(), store.kind.as_str())))
         .map(|(name, kind)| ComponentInfo {
             name,
@@ -417,11 +415,10 @@ pub fn set(
 
 /// Builds the current metadata, and passes it to `render`.
 pub fn with_current<T>(node: &NodeContext, render: impl FnOnce(NodeMetadata<'_>) -> T) -> T {
-    let (app, resources, extended) = (
-        node.app().watch().borrow().clone(),
-        node.resources.current(),
-        node.extended_metadata.read(),
-    );
+    let app = node.app().watch().borrow().clone();
+    let resources = node.resources.current();
+    let extended = node.extended_metadata.read();
+
     let sources = MetadataSources {
         config: &node.config,
         phase: *node.phase.borrow(),

@@ -282,11 +282,10 @@ impl<'a> PublishCall<'a> {
             .max_body
             .saturating_mul(MAX_GROWTH_FACTOR)
             .max(MIN_EVENT_BYTES);
-        let (mut ids, mut events, mut bytes) = (
-            Vec::with_capacity(entries.len()),
-            Vec::with_capacity(entries.len()),
-            0_u64,
-        );
+
+        let mut ids = Vec::with_capacity(entries.len());
+        let mut events = Vec::with_capacity(entries.len());
+        let mut bytes = 0_u64;
         for PublishEntry {
             id,
             data,
@@ -383,7 +382,9 @@ impl<'a> PublishCall<'a> {
         events: Vec<OutgoingEvent>,
         key: Option<&IdempotencyKey>,
     ) -> Vec<UnstoredEvents> {
-        let (node, component, count) = (self.node, &*self.component, events.len());
+        let node = self.node;
+        let component = &*self.component;
+        let count = events.len();
         let fail_all = |error: ApiError| {
             vec![UnstoredEvents {
                 indexes: (0..count).collect(),
@@ -482,12 +483,15 @@ impl<'a> PublishCall<'a> {
     ) -> Result<Vec<OutgoingEvent>, ApiError> {
         let trace = self.trace();
         let origin = self.origin(&trace);
-        let event = |(key, data, metadata): (&str, Bytes, EventMetadata)| -> Result<OutgoingEvent, ApiError> {
-            let mut event = origin.outbox_event(new_id(), &data, &metadata).map_err(|error| self.envelope_error(&error))?;
+
+        let to_event = |(key, data, metadata): (&str, Bytes, EventMetadata)| {
+            let mut event = origin
+                .outbox_event(new_id(), &data, &metadata)
+                .map_err(|error| self.envelope_error(&error))?;
             event.key.get_or_insert_with(|| key.to_owned());
-            Ok(event)
+            Ok::<_, ApiError>(event)
         };
-        contents.into_iter().map(event).collect()
+        contents.into_iter().map(to_event).collect()
     }
 
     /// Builds the operation that publishes the events in a command of this actor or bucket.
@@ -625,14 +629,16 @@ impl RepeatableCall for PublishAttempts<'_> {
     }
 
     fn outcome(response: &Self::Response) -> AttemptOutcome {
-        if response.is_empty() {
-            AttemptOutcome::Succeeded
-        } else if response.iter().any(|failure| {
+        let is_refused = response.iter().any(|failure| {
             matches!(
                 failure.error.status,
                 StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
             )
-        }) {
+        });
+
+        if response.is_empty() {
+            AttemptOutcome::Succeeded
+        } else if is_refused {
             AttemptOutcome::Refused
         } else {
             AttemptOutcome::Failed(FailureKind::NoResponse)

@@ -19,7 +19,8 @@ pub async fn get(
     name: &str,
     namespace: Option<&str>,
 ) -> Result<SecretTexts, ApiError> {
-    let (resources, started_at) = (node.resources.current(), clock::monotonic());
+    let resources = node.resources.current();
+    let started_at = clock::monotonic();
     check_store(&resources, store)?;
 
     let result = read(&resources, store, name, namespace).await;
@@ -66,7 +67,8 @@ pub async fn get_all(
     store: &str,
     namespace: Option<&str>,
 ) -> Result<Vec<(String, SecretTexts)>, ApiError> {
-    let (resources, started_at) = (node.resources.current(), clock::monotonic());
+    let resources = node.resources.current();
+    let started_at = clock::monotonic();
     check_store(&resources, store)?;
 
     let variables = std::env::vars_os()

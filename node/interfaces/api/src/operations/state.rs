@@ -77,7 +77,9 @@ pub async fn get(
     key: &str,
     metadata: &RequestMetadata,
 ) -> Result<Option<FoundValue>, ApiError> {
-    let (store, started_at) = (&errors::find_store(node, store)?, clock::monotonic());
+    let store = &errors::find_store(node, store)?;
+
+    let started_at = clock::monotonic();
     let result = read(node, store, key, metadata).await;
     node.components.record(
         ComponentKind::State,
@@ -119,7 +121,9 @@ pub async fn get_bulk(
     parallelism: i64,
     metadata: &RequestMetadata,
 ) -> Result<Vec<BulkItem>, ApiError> {
-    let (store, started_at) = (&errors::find_store(node, store)?, clock::monotonic());
+    let store = &errors::find_store(node, store)?;
+
+    let started_at = clock::monotonic();
     let result = read_bulk(node, store, keys, parallelism, metadata).await;
     node.components.record(
         ComponentKind::State,
@@ -164,7 +168,9 @@ async fn read_bulk(
             "left out: the answer would have more than {MAX_RESPONSE_BYTES} bytes"
         ))
     };
-    let (mut results, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+
+    let mut results = Vec::with_capacity(keys.len());
+    let mut bytes = 0;
     for keys in keys.chunks(concurrency) {
         for value in join_all(keys.iter().map(&read)).await {
             let value = value?;
@@ -180,7 +186,7 @@ async fn read_bulk(
         }
     }
 
-    if results.iter().any(|results| matches!(results, Ok(None)))
+    if results.iter().any(|result| matches!(result, Ok(None)))
         && explicit_partition_key(metadata).is_none()
     {
         Box::pin(layout::check_missing(node, store, StoreOperation::GetBulk)).await?;
@@ -190,10 +196,7 @@ async fn read_bulk(
     Ok(keys
         .into_iter()
         .zip(results)
-        .map(|(key, results)| BulkItem {
-            key,
-            result: results,
-        })
+        .map(|(key, result)| BulkItem { key, result })
         .collect())
 }
 
@@ -279,17 +282,9 @@ pub async fn transact(
     if operations.len() > limits::MAX_OPS {
         return Err(errors::too_many_operations(component, operations.len()));
     }
+
     let _copies = hold_copies(metadata.iter(), operations.len())?;
-    for item in operations
-        .iter_mut()
-        .map(|operation| operation.request.get_or_insert_default())
-    {
-        for (name, value) in metadata {
-            item.metadata
-                .entry(name.clone())
-                .or_insert_with(|| value.clone());
-        }
-    }
+    inherit_metadata(&mut operations, metadata);
 
     let events = match &component.outbox {
         Some(settings) => Some(Box::new(
@@ -303,6 +298,40 @@ pub async fn transact(
         )),
         None => None,
     };
+    let changes = transaction_changes(component, store, operations)?;
+
+    commit_changes(
+        node,
+        store,
+        StoreOperation::Transact,
+        changes,
+        events.as_deref(),
+    )
+    .await?;
+    if let Some(events) = events {
+        Box::pin(events.after_commit()).await;
+    }
+    Ok(())
+}
+
+/// Copies each entry of `metadata` to the operations that do not have it.
+fn inherit_metadata(operations: &mut [TransactionalStateOperation], metadata: &RequestMetadata) {
+    for operation in operations {
+        let item = operation.request.get_or_insert_default();
+        for (name, value) in metadata {
+            item.metadata
+                .entry(name.clone())
+                .or_insert_with(|| value.clone());
+        }
+    }
+}
+
+/// Converts the operations of a transaction into changes, which must all be in one bucket.
+fn transaction_changes(
+    component: &StateComponent,
+    store: &str,
+    operations: Vec<TransactionalStateOperation>,
+) -> Result<Vec<StateChange>, ApiError> {
     let mut buckets = Vec::new();
     let mut changes = Vec::with_capacity(operations.len());
     for operation in operations {
@@ -320,6 +349,7 @@ pub async fn transact(
             }
         });
     }
+
     buckets.dedup();
     if buckets.len() > 1 {
         let reason = match component.partition_by {
@@ -333,19 +363,7 @@ pub async fn transact(
             "the operations of a transaction have one {PARTITION_KEY}{reason}"
         )));
     }
-
-    commit_changes(
-        node,
-        store,
-        StoreOperation::Transact,
-        changes,
-        events.as_deref(),
-    )
-    .await?;
-    if let Some(events) = events {
-        Box::pin(events.after_commit()).await;
-    }
-    Ok(())
+    Ok(changes)
 }
 
 /// Returns the error for queries, which no store supports.
@@ -363,7 +381,9 @@ async fn commit_changes(
     changes: impl IntoIterator<Item = StateChange>,
     events: Option<&OutboxEvents<'_>>,
 ) -> Result<(), ApiError> {
-    let (store, started_at) = (&errors::find_store(node, store)?, clock::monotonic());
+    let store = &errors::find_store(node, store)?;
+
+    let started_at = clock::monotonic();
     // Boxed, because the future is large.
     let result = Box::pin(write(node, store, operation, changes, events)).await;
     node.components.record(
@@ -394,12 +414,13 @@ async fn write(
             .or_default();
         bucket
             .add(store, change, now)
-            .map_err(|unfit| operation.invalid_request(store, unfit))?;
+            .map_err(|error| operation.invalid_request(store, error))?;
     }
 
     let mut commands = Vec::with_capacity(buckets.len());
     for (partition_key, changes) in buckets {
-        let (bucket, mut ops) = (bucket_key(node, store, &partition_key)?, changes.into_ops());
+        let bucket = bucket_key(node, store, &partition_key)?;
+        let mut ops = changes.into_ops();
         ops.extend(events.and_then(|events| events.publish_op(&bucket)));
         callboard_machine::partition::check_ops(&ops)
             .map_err(|exceeded| operation.to_api_error(store, &Error::Owner(exceeded.into())))?;
@@ -479,7 +500,9 @@ fn decode_value(
     value: Option<StateValue>,
 ) -> Result<Option<FoundValue>, String> {
     let Some(value) = value else { return Ok(None) };
-    let (expires, etag) = (expiry(&value), value.revision.to_string());
+
+    let expires = expiry(&value);
+    let etag = value.revision.to_string();
     let data = match &store.encryption {
         Some(encryption) => encryption
             .open(&value.value)

@@ -43,7 +43,8 @@ pub struct ScalingBenchArgs {
     #[arg(long, value_name = "N", default_value_t = 64_000)]
     pub join_rows: u32,
     /// Number of gateways to compare with 10; each needs about 100 MB of memory
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(11..=1_000))]
+    #[arg(long, value_name = "N", default_value_t = 100,
+          value_parser = clap::value_parser!(u16).range(11..=1_000))]
     pub gateways: u16,
     /// Wait before idle traffic is counted; the links of a gateway's start stay open for a minute
     #[arg(long, value_name = "TIME", default_value = "70s", value_parser = parse_go_duration)]

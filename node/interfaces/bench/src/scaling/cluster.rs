@@ -105,12 +105,12 @@ impl<'a> RelayedCluster<'a> {
 
     /// Sets a flag for nodes started later, unless the user has already set it.
     pub fn set_default_flag(&mut self, flag: &str, value: &str) {
-        if !self
+        let is_set = self
             .args
             .node_flags
             .iter()
-            .any(|given| given.split('=').next() == Some(flag))
-        {
+            .any(|arg| arg.split('=').next() == Some(flag));
+        if !is_set {
             self.args.node_flags.push(format!("{flag}={value}"));
         }
     }

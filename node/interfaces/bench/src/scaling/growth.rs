@@ -130,7 +130,9 @@ pub async fn split_wait(
             .as_u64()
             .context("no number of partitions")
     };
-    let (before, baseline) = (partition_count().await?, load().await?);
+
+    let before = partition_count().await?;
+    let baseline = load().await?;
 
     let split = async {
         // Start the split after the warm-up has ended.
@@ -161,7 +163,8 @@ pub async fn bandwidth_limited_turns(
     mut cluster: RelayedCluster<'_>,
 ) -> anyhow::Result<ScalingCell> {
     let few = limited_rate(args, &mut cluster, FEW_NODES).await?;
-    let (mut many, mut curve) = (few, vec![few.to_string()]);
+    let mut many = few;
+    let mut curve = vec![few.to_string()];
     for nodes in (FEW_NODES..=MANY_NODES).step_by(2).skip(1) {
         many = limited_rate(args, &mut cluster, nodes).await?;
         curve.push(many.to_string());

@@ -126,7 +126,10 @@ async fn write_rows(node: &RelayedNode, rows: u32) -> anyhow::Result<()> {
     let row = |number: u32| {
         // Random values do not get smaller if a link compresses them. In JSON, a value has two
         // quotes.
-        json!({ "key": format!("{number:0KEY_BYTES$}"), "value": app::random_text(VALUE_BYTES - 2) })
+        json!({
+            "key": format!("{number:0KEY_BYTES$}"),
+            "value": app::random_text(VALUE_BYTES - 2),
+        })
     };
     let request = |first: u32| {
         save_request(

@@ -64,11 +64,8 @@ pub async fn turn_after_idle(
     let mut latencies = LatencyRecorder::default();
     for _ in 0..=args.duration.as_secs() / IDLE_TIME.as_secs() {
         tokio::time::sleep(IDLE_TIME).await;
-        latencies.merge(
-            &send_once([owner.target.dapr].into(), Arc::clone(&turn), 1)
-                .await?
-                .latencies,
-        );
+        let outcome = send_once([owner.target.dapr].into(), Arc::clone(&turn), 1).await?;
+        latencies.merge(&outcome.latencies);
     }
     Ok(latency_cell(args, &latencies))
 }

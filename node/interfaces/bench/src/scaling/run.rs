@@ -77,11 +77,12 @@ async fn measure_rows(
     binaries: &[PathBuf],
     deployments: &mut Vec<BenchDeployment>,
 ) -> Vec<Vec<String>> {
-    let mut lines = Vec::new();
-    for row in ScalingRow::value_variants()
+    let selected_rows = ScalingRow::value_variants()
         .iter()
-        .filter(|row| args.rows.is_empty() || args.rows.contains(row))
-    {
+        .filter(|row| args.rows.is_empty() || args.rows.contains(row));
+
+    let mut lines = Vec::new();
+    for row in selected_rows {
         let title = title(*row, args);
         let mut line = vec![title.clone()];
         for binary in binaries {

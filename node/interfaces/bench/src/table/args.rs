@@ -32,7 +32,8 @@ pub struct TableBenchArgs {
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub rows: Vec<BenchRow>,
     /// Number of rounds; the table shows the medians
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 3,
+          value_parser = clap::value_parser!(u8).range(1..))]
     pub rounds: u8,
     /// Duration of one row of one binary in one round
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_go_duration)]

@@ -22,17 +22,6 @@ const COLOURS: [&str; 4] = ["#3b82f6", "#d97706", "#16a34a", "#a855f7"];
 
 /// Renders the chart as an SVG document.
 pub fn svg(results: &TableResults) -> String {
-    let bars = |row: BenchRow| -> Vec<(usize, f64, f64)> {
-        let of = |binary, figure| results.median(row, binary, figure);
-        let bar = |binary| {
-            Some((
-                binary,
-                of(binary, BenchFigure::H)?,
-                of(binary, BenchFigure::Rate)?,
-            ))
-        };
-        (0..results.binaries.len()).filter_map(bar).collect()
-    };
     let is_drawn = |row: &BenchRow| {
         !matches!(
             row,
@@ -44,7 +33,7 @@ pub fn svg(results: &TableResults) -> String {
         .iter()
         .copied()
         .filter(is_drawn)
-        .map(|row| (row, bars(row)))
+        .map(|row| (row, row_bars(results, row)))
         .collect();
     let max_h = rows
         .iter()
@@ -92,10 +81,22 @@ pub fn svg(results: &TableResults) -> String {
     }
 
     format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{y}' viewBox='0 0 {WIDTH} {y}' \
+        "<svg xmlns='http://www.w3.org/2000/svg' width='{WIDTH}' height='{y}' \
+         viewBox='0 0 {WIDTH} {y}' \
          font-family='Helvetica, Arial, sans-serif' font-size='13' fill='{GREY}'>\n{}\n</svg>\n",
         parts.join("\n")
     )
+}
+
+/// Returns the index, the CPU time in H and the rate of each binary that was measured in `row`.
+fn row_bars(results: &TableResults, row: BenchRow) -> Vec<(usize, f64, f64)> {
+    (0..results.binaries.len())
+        .filter_map(|binary| {
+            let h = results.median(row, binary, BenchFigure::H)?;
+            let rate = results.median(row, binary, BenchFigure::Rate)?;
+            Some((binary, h, rate))
+        })
+        .collect()
 }
 
 fn bar(top: usize, length: f64, colour: &str) -> String {

@@ -54,8 +54,8 @@ const fn displayed_figures(row: BenchRow) -> (&'static [BenchFigure], usize) {
 }
 
 fn format_cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
-    let values: Vec<_> = displayed_figures(row)
-        .0
+    let (figures, _) = displayed_figures(row);
+    let values: Vec<_> = figures
         .iter()
         .map(|figure| (*figure, results.median(row, binary, *figure)))
         .collect();

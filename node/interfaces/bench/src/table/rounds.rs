@@ -68,7 +68,8 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     writeln!(
         std::io::stdout().lock(),
         "{}\n{machine}. {actors} actors, {CONNECTIONS} connections, medians of {rounds} × {:?}.\n\
-         H: processor time per request, in units of the plain proxy's. cs: context switches per request.",
+         H: processor time per request, in units of the plain proxy's. \
+         cs: context switches per request.",
         markdown::table(&results),
         args.duration
     )?;
@@ -156,7 +157,8 @@ async fn run_idle_rounds(
     tokio::time::sleep(QUIESCE_TIME).await;
 
     for nodes in (0..args.rounds).flat_map(|_| binaries) {
-        let (started, count) = (Instant::now(), nodes.processes.len() as f64);
+        let started = Instant::now();
+        let count = nodes.processes.len() as f64;
         let ((), cpu_usage) =
             usage::during(&nodes.processes, tokio::time::sleep(args.duration)).await;
         let (cpu_usage, memory) = cpu_usage
@@ -196,7 +198,43 @@ async fn run_load_rounds(
             activate_actors(nodes).await?;
         }
     }
+
+    let mut runs = plan_round(rows, servers, results)?;
+    for _ in 0..args.rounds {
+        run_round(args, servers, &mut runs, results).await?;
+
+        // A run may leave work for the disk. So the binaries change their order in each round.
+        runs.chunk_by_mut(|a, b| a.row == b.row)
+            .for_each(|row| row.rotate_left(1));
+    }
+    Ok(())
+}
+
+/// The run of one row for one binary, which every round repeats.
+struct PlannedRun {
+    row: BenchRow,
+    /// The index of the binary.
+    binary: usize,
+    arrival: ArrivalModel,
+    workload: ServerWorkload,
+}
+
+/// Lists the runs of a round. nginx comes first, because the others are compared with its rate.
+fn plan_round(
+    rows: &[BenchRow],
+    servers: &SetupServers,
+    results: &TableResults,
+) -> anyhow::Result<Vec<PlannedRun>> {
     let mut runs = Vec::new();
+    if let Some(nginx) = &servers.nginx {
+        runs.push(PlannedRun {
+            row: BenchRow::Nginx,
+            binary: 0,
+            arrival: ArrivalModel::Closed,
+            workload: nginx.clone(),
+        });
+    }
+
     for row in rows {
         let arrival = match row.prerequisite() {
             Some(full_rate_row) => ArrivalModel::Open(
@@ -212,54 +250,62 @@ async fn run_load_rounds(
                 || nodes.ingress.clone(),
                 |scenario| nodes.workload(scenario),
             );
-            runs.push((
-                *row,
-                nodes.binary,
+            runs.push(PlannedRun {
+                row: *row,
+                binary: nodes.binary,
                 arrival,
-                workload.context("the node cannot run this row")?,
-            ));
+                workload: workload.context("the node cannot run this row")?,
+            });
         }
     }
-    runs.splice(
-        ..0,
-        servers
-            .nginx
-            .clone()
-            .map(|nginx| (BenchRow::Nginx, 0, ArrivalModel::Closed, nginx)),
-    );
-    for _ in 0..args.rounds {
-        // The proxy is much faster than a node, and has enough requests in half of the time.
-        let mut proxy = run_once(
-            BenchRow::Proxy,
-            &mut servers.proxy,
-            ArrivalModel::Closed,
-            args.duration / 2,
-        )
-        .await?;
-        let (h, mut nginx_rate) = (proxy[&BenchFigure::Micros], None);
-        proxy.insert(BenchFigure::H, 1.0);
-        results.add(BenchRow::Proxy, 0, proxy);
-        for (row, binary, arrival, workload) in &mut runs {
-            let name = if row.is_reference() {
-                String::new()
-            } else {
-                format!(", {}", results.binaries[*binary])
-            };
-            let name = format!("{}{name}", row.title());
+    Ok(runs)
+}
 
-            let mut figures = run_once(*row, workload, *arrival, args.duration)
-                .await
-                .with_context(|| name.clone())?;
-            let (rate, micros) = (figures[&BenchFigure::Rate], figures[&BenchFigure::Micros]);
-            eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {h:.1} µs");
-            nginx_rate = nginx_rate.or((*row == BenchRow::Nginx).then_some(rate));
-            figures.insert(BenchFigure::H, micros / h);
-            figures.extend(nginx_rate.map(|nginx| (BenchFigure::NginxRatio, rate / nginx)));
-            results.add(*row, *binary, figures);
-        }
-        // A run may leave work for the disk. So the binaries change their order in each round.
-        runs.chunk_by_mut(|one, other| one.0 == other.0)
-            .for_each(|row| row.rotate_left(1));
+/// Measures the plain proxy to get this round's H, and then each of `runs`.
+async fn run_round(
+    args: &TableBenchArgs,
+    servers: &mut SetupServers,
+    runs: &mut [PlannedRun],
+    results: &mut TableResults,
+) -> anyhow::Result<()> {
+    // The proxy is much faster than a node, and has enough requests in half of the time.
+    let mut proxy = run_once(
+        BenchRow::Proxy,
+        &mut servers.proxy,
+        ArrivalModel::Closed,
+        args.duration / 2,
+    )
+    .await?;
+    let h = proxy[&BenchFigure::Micros];
+    proxy.insert(BenchFigure::H, 1.0);
+    results.add(BenchRow::Proxy, 0, proxy);
+
+    let mut nginx_rate = None;
+    for PlannedRun {
+        row,
+        binary,
+        arrival,
+        workload,
+    } in runs
+    {
+        let name = if row.is_reference() {
+            String::new()
+        } else {
+            format!(", {}", results.binaries[*binary])
+        };
+        let name = format!("{}{name}", row.title());
+
+        let mut figures = run_once(*row, workload, *arrival, args.duration)
+            .await
+            .with_context(|| name.clone())?;
+        let rate = figures[&BenchFigure::Rate];
+        let micros = figures[&BenchFigure::Micros];
+        eprintln!("{name}: {rate:.0}/s, {micros:.1} µs; H is {h:.1} µs");
+
+        nginx_rate = nginx_rate.or((*row == BenchRow::Nginx).then_some(rate));
+        figures.insert(BenchFigure::H, micros / h);
+        figures.extend(nginx_rate.map(|nginx| (BenchFigure::NginxRatio, rate / nginx)));
+        results.add(*row, *binary, figures);
     }
     Ok(())
 }
@@ -292,7 +338,9 @@ async fn activate_actors(nodes: &BinaryNodes) -> anyhow::Result<()> {
     let LoadOutcome {
         latencies, refused, ..
     } = load::run_on_threads(plan, 1).await?;
-    let (active, all) = (latencies.len(), workload.requests.len() as u64);
+
+    let active = latencies.len();
+    let all = workload.requests.len() as u64;
     ensure!(
         active == all,
         "only {active} of {all} actors were activated; refused, by status: {refused:?}"
@@ -334,19 +382,16 @@ async fn run_once(
     };
     let (outcome, cpu_usage) =
         usage::during(&workload.processes, load::run_on_threads(plan, 1)).await;
-    let (outcome, cpu_usage) = (
-        outcome?,
-        cpu_usage.context("read the processor time: a server has stopped")?,
-    );
+    let outcome = outcome?;
+    let cpu_usage = cpu_usage.context("read the processor time: a server has stopped")?;
     ensure!(
         outcome.throughput() > 0.0,
         "no request succeeded; refused, by status: {:?}",
         outcome.refused
     );
-    let (requests, latency) = (
-        outcome.latencies.len() as f64 + warm_up_requests,
-        outcome.latencies.summary(),
-    );
+
+    let requests = outcome.latencies.len() as f64 + warm_up_requests;
+    let latency = outcome.latencies.summary();
     advance(workload, requests as usize / connections);
     Ok(RunMeasurements::from([
         (BenchFigure::Rate, outcome.throughput()),

@@ -198,12 +198,11 @@ impl ServerWorkload {
 
 /// Returns whether `callboard run` knows the flag. It rejects an unknown flag even with `--help`.
 async fn supports_flag(binary: &Path, flag: &str) -> anyhow::Result<bool> {
-    Ok(tokio::process::Command::new(binary)
+    let output = tokio::process::Command::new(binary)
         .args(["run", flag, "--help"])
         .output()
-        .await?
-        .status
-        .success())
+        .await?;
+    Ok(output.status.success())
 }
 
 /// Starts the plain proxy. Its requests have the same body as the calls of actors.

@@ -129,20 +129,11 @@ pub async fn run(
     let is_by_key = args.keys.partition_by_key;
     let mut input = ImportInput::read(&source, DaprKeys::new(args.keys)?)?;
     if !args.dry_run && !args.again && mode == LoadMode::Keep {
-        input
-            .keys
-            .skip_imported(history::earlier_imports(&context.client()?, &input.names).await?);
+        let earlier = history::earlier_imports(&context.client()?, &input.names).await?;
+        input.keys.skip_imported(earlier);
     }
 
-    let mut survey = input.survey()?;
-    if input.keys.may_collide() {
-        survey = input.survey()?;
-    }
-    survey.print(out)?;
-    ensure!(
-        args.skip_unreadable || !survey.has_errors(),
-        "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
-    );
+    let survey = check_rows(&mut input, args.skip_unreadable, out)?;
     let has_store = input
         .keys
         .layouts()
@@ -168,12 +159,8 @@ pub async fn run(
     let mut totals = None;
     if !survey.is_empty() {
         let loader = RowLoader::new(context.client()?, mode);
-        totals = Some(
-            input
-                .load(loader)
-                .await
-                .context("the import has stopped; run the same command again")?,
-        );
+        let loaded = input.load(loader).await;
+        totals = Some(loaded.context("the import has stopped; run the same command again")?);
     }
 
     // The mark also ends the warning about `state.redis`, so a store without rows of its own gets
@@ -184,6 +171,36 @@ pub async fn run(
         record_in_local_nodes(context, &scope.namespace, store)?;
     }
 
+    print_result(totals.as_ref(), &survey, out)?;
+    Ok(0)
+}
+
+/// Surveys all rows and prints the survey. Fails on unreadable rows unless they are to be skipped.
+fn check_rows(
+    input: &mut ImportInput,
+    skip_unreadable: bool,
+    out: &mut impl Write,
+) -> anyhow::Result<ImportSurvey> {
+    let mut survey = input.survey()?;
+    if input.keys.may_collide() {
+        // Only a second pass detects a collision with a later row.
+        survey = input.survey()?;
+    }
+
+    survey.print(out)?;
+    ensure!(
+        skip_unreadable || !survey.has_errors(),
+        "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
+    );
+    Ok(survey)
+}
+
+/// Prints what was imported. `totals` is `None` if earlier imports covered every row.
+fn print_result(
+    totals: Option<&LoadTotals>,
+    survey: &ImportSurvey,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
     match totals {
         Some(totals) => totals.print(out)?,
         None => writeln!(
@@ -191,6 +208,7 @@ pub async fn run(
             "The cluster has imported this source already, so nothing is changed."
         )?,
     }
+
     if survey.has_imported_rows() {
         writeln!(
             out,
@@ -199,7 +217,7 @@ pub async fn run(
         )?;
         writeln!(out, "--overwrite also replaces what differs.")?;
     }
-    Ok(0)
+    Ok(())
 }
 
 /// All lines of a source.
@@ -216,7 +234,8 @@ impl ImportInput {
     /// Reads the whole source. This blocks; the command has nothing else to do meanwhile.
     fn read(source: &ForeignSource, mut keys: DaprKeys) -> anyhow::Result<Self> {
         let mut copy = BufWriter::new(tempfile::tempfile().context("make a temporary file")?);
-        let (mut count, mut progress) = (0, ProgressLine::new());
+        let mut count = 0;
+        let mut progress = ProgressLine::new();
         let mut rows_digest = 0_u128;
         let mut add = |line: &[u8], total: u64| -> anyhow::Result<()> {
             rows_digest = rows_digest.wrapping_add(index_line(&mut keys, line)?);
@@ -255,8 +274,10 @@ impl ImportInput {
     /// Checks and counts all rows without importing any.
     fn survey(&mut self) -> anyhow::Result<ImportSurvey> {
         self.lines.rewind()?;
-        let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
-        let (mut survey, mut progress) = (ImportSurvey::default(), ProgressLine::new());
+        let mut lines = BufReader::new(&self.lines);
+        let mut line = Vec::new();
+        let mut survey = ImportSurvey::default();
+        let mut progress = ProgressLine::new();
 
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
@@ -273,7 +294,8 @@ impl ImportInput {
     /// importable rows.
     async fn load(&mut self, mut loader: RowLoader) -> anyhow::Result<LoadTotals> {
         self.lines.rewind()?;
-        let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
+        let mut lines = BufReader::new(&self.lines);
+        let mut line = Vec::new();
         let mut progress = ProgressLine::new();
 
         let by_key_layouts = self
@@ -298,12 +320,8 @@ impl ImportInput {
 
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
-            for record in self
-                .keys
-                .convert_line(&line, clock::wall())
-                .into_iter()
-                .flatten()
-            {
+            let rows = self.keys.convert_line(&line, clock::wall());
+            for record in rows.into_iter().flatten() {
                 loader.push(record).await?;
             }
             show_progress(&mut progress, "Importing", number, self.count);
@@ -356,7 +374,8 @@ fn read_lines(
     mut reader: impl BufRead,
     mut add: impl FnMut(&[u8]) -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
-    let (mut hasher, mut line) = (digest::Context::new(&SHA256), Vec::new());
+    let mut hasher = digest::Context::new(&SHA256);
+    let mut line = Vec::new();
     while next_line(&mut reader, &mut line)? {
         hasher.update(&line);
         add(&line)?;

@@ -180,10 +180,8 @@ impl StoreCopy {
 /// There, large files can be hard-linked and need no extra space. If the parent directory is not
 /// writable, the system's temporary directory is used.
 fn copy_store(path: &Path) -> io::Result<TempDir> {
-    let (parent, name) = (
-        path.parent().unwrap_or(path),
-        path.file_name().unwrap_or_default().to_string_lossy(),
-    );
+    let parent = path.parent().unwrap_or(path);
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
     let name = format!("@import-{name}");
     // A killed import may have left this directory.
     let _ = fs::remove_dir_all(parent.join(&name));

@@ -96,16 +96,11 @@ impl ImportClient {
     }
 
     async fn load_one(&self, actor: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
-        parse_response(
-            self.send(
-                ImportActor {
-                    overwrite,
-                    run: self.run,
-                },
-                actor.encode(),
-            )
-            .await,
-        )
+        let request = ImportActor {
+            overwrite,
+            run: self.run,
+        };
+        parse_response(self.send(request, actor.encode()).await)
     }
 }
 

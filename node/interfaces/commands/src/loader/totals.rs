@@ -38,7 +38,8 @@ impl LoadTotals {
                 [counts.written, counts.same, counts.kept].map(|number| number.to_string());
             std::iter::once(name.to_owned()).chain(numbers).collect()
         };
-        let (actors, stores) = (self.actor_rows, self.store_rows);
+        let actors = self.actor_rows;
+        let stores = self.store_rows;
         let rows = [
             row("keys of actors", actors.state),
             row("reminders", actors.reminders),
@@ -49,7 +50,8 @@ impl LoadTotals {
         if actors.state.kept + actors.reminders.kept + stores.state.kept > 0 {
             writeln!(
                 out,
-                "\nThe cluster has something else under the names of those it kept. --overwrite replaces it."
+                "\nThe cluster has something else under the names of those it kept. --overwrite \
+                 replaces it."
             )?;
         }
         Ok(())

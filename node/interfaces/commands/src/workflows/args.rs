@@ -73,7 +73,13 @@ pub enum WorkflowChangeArgs {
         #[arg(long, short, value_name = "ID")]
         instance_id: Option<String>,
         /// The input of the workflow
-        #[arg(long, short = 'x', value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
+        #[arg(
+            long,
+            short = 'x',
+            value_name = "JSON",
+            value_parser = parse_payload,
+            allow_negative_numbers = true
+        )]
         input: Option<String>,
         /// A time such as 2025-01-31T08:00:00Z, or a duration after now such as 90m
         #[arg(long, short, value_name = "TIME")]
@@ -86,7 +92,13 @@ pub enum WorkflowChangeArgs {
         #[arg(value_name = "ID/EVENT")]
         target: String,
         /// The payload of the event
-        #[arg(long, short = 'x', value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
+        #[arg(
+            long,
+            short = 'x',
+            value_name = "JSON",
+            value_parser = parse_payload,
+            allow_negative_numbers = true
+        )]
         input: Option<String>,
     },
     /// Let an instance take no step until it is resumed
@@ -98,7 +110,13 @@ pub enum WorkflowChangeArgs {
         /// The id of the instance
         id: String,
         /// The output that it gets
-        #[arg(long, short, value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
+        #[arg(
+            long,
+            short,
+            value_name = "JSON",
+            value_parser = parse_payload,
+            allow_negative_numbers = true
+        )]
         output: Option<String>,
     },
     /// Run an ended instance again from one step, as another instance
@@ -112,7 +130,13 @@ pub enum WorkflowChangeArgs {
         #[arg(long, value_name = "ID")]
         new_instance_id: Option<String>,
         /// Another input for that step
-        #[arg(long, short = 'x', value_name = "JSON", value_parser = parse_payload, allow_negative_numbers = true)]
+        #[arg(
+            long,
+            short = 'x',
+            value_name = "JSON",
+            value_parser = parse_payload,
+            allow_negative_numbers = true
+        )]
         input: Option<String>,
     },
 }
@@ -139,7 +163,13 @@ pub struct WorkflowListArgs {
     pub status: Option<WorkflowPhase>,
     /// Only those created since a time such as 2025-01-31T08:00:00Z, a date, or a duration before
     /// now such as 90m
-    #[arg(long, short = 'm', visible_alias = "filter-max-age", value_name = "TIME", value_parser = NonEmpty::new())]
+    #[arg(
+        long,
+        short = 'm',
+        visible_alias = "filter-max-age",
+        value_name = "TIME",
+        value_parser = NonEmpty::new()
+    )]
     pub since: Option<String>,
     /// Only those created before such a time
     #[arg(long, value_name = "TIME", value_parser = NonEmpty::new())]
@@ -171,7 +201,12 @@ pub struct WorkflowPurgeArgs {
     all: bool,
     /// All that have ended, and were created before a time, a date, or a duration before now such
     /// as 720h
-    #[arg(long, visible_alias = "all-older-than", value_name = "TIME", value_parser = NonEmpty::new())]
+    #[arg(
+        long,
+        visible_alias = "all-older-than",
+        value_name = "TIME",
+        value_parser = NonEmpty::new()
+    )]
     pub before: Option<String>,
     /// Only those with this status
     #[arg(long, visible_alias = "all-filter-status", conflicts_with = "ids", value_parser = status)]

@@ -129,8 +129,17 @@ pub fn history(
             "timestamp": event.at,
             "elapsed": format_elapsed(&previous.at, &event.at),
             "status": event.status.unwrap_or(default_status),
-            "details": join_pairs(&[("eventId", &ended_step), ("fireAt", &event.fire_at), ("instanceId", &related_instance)], ","),
-            "router": event.app.as_ref().map_or(instance.app.clone(), |app| format!("{}->{app}", instance.app)),
+            "details": join_pairs(
+                &[
+                    ("eventId", &ended_step),
+                    ("fireAt", &event.fire_at),
+                    ("instanceId", &related_instance),
+                ],
+                ",",
+            ),
+            "router": event.app
+                .as_ref()
+                .map_or(instance.app.clone(), |app| format!("{}->{app}", instance.app)),
             "executionId": event.execution_id,
             "attrs": join_pairs(&[(data_label, &event.data), ("errorMsg", &event.error)], ";"),
         })

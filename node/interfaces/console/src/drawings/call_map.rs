@@ -77,10 +77,8 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
     let mut drawing = SvgDrawing::new(class, label, layout.width, layout.height);
 
     for app in layout.columns.keys() {
-        let (x, y) = (
-            layout.left(layout.columns[app]),
-            layout.tops[&MapSlot::Card(app)],
-        );
+        let x = layout.left(layout.columns[app]);
+        let y = layout.tops[&MapSlot::Card(app)];
         drawing.shape(
             "box",
             rounded_box(x, y, card_width, card_height(&arrows, app)),
@@ -210,16 +208,7 @@ impl<'a> MapLayout<'a> {
             }
         }
 
-        let names = arrows
-            .iter()
-            .flat_map(|arrow| [&arrow.from, &arrow.to, &arrow.target]);
-        let max_chars = names
-            .map(|name| ellipsize(name, MAX_NAME_CHARS).chars().count())
-            .max()
-            .unwrap_or(0);
-        let card_width = (max_chars as f64 * CHAR_WIDTH + 2.0 * PADDING)
-            .ceil()
-            .max(MIN_CARD_WIDTH);
+        let card_width = card_width(arrows);
         let gaps = (column_count - 1) as f64;
         let column_step = ((PREFERRED_WIDTH - 2.0 * MARGIN - card_width) / gaps.max(1.0))
             .clamp(card_width + 60.0, card_width + 200.0)
@@ -243,10 +232,8 @@ impl<'a> MapLayout<'a> {
     /// Returns the SVG paths of an arrow's line and tip. The arrow starts at the caller's name and
     /// ends at the y coordinate `end`.
     fn line(&self, arrow_index: usize, arrow: &'a MapArrow, end: f64) -> (String, String) {
-        let (from, to) = (
-            self.columns[arrow.from.as_str()],
-            self.columns[arrow.to.as_str()],
-        );
+        let from = self.columns[arrow.from.as_str()];
+        let to = self.columns[arrow.to.as_str()];
         let start = self.tops[&MapSlot::Card(&arrow.from)] + HEADER_HEIGHT / 2.0;
 
         // The side of a card at which the arrow arrives, the side at which it leaves, and its
@@ -265,7 +252,8 @@ impl<'a> MapLayout<'a> {
         );
 
         if from == to {
-            let (side, bend) = (self.left(to), self.left(to) - MARGIN);
+            let side = self.left(to);
+            let bend = side - MARGIN;
             return (
                 format!("M{side} {start:.1}C{bend} {start:.1} {bend} {end:.1} {base} {end:.1}"),
                 tip,
@@ -313,15 +301,12 @@ fn columns<'a>(arrows: &[&'a MapArrow]) -> BTreeMap<&'a str, usize> {
                 .filter(move |(from, to)| *to == app && *from != app)
         };
         let rank = |app: &&'a str| {
-            let waits_for = callers(app)
+            let unplaced_callers = callers(app)
                 .filter(|(from, _)| unplaced.contains(from))
                 .count();
-            // A circle begins where calls come into it.
-            (
-                waits_for > 0,
-                callers(app).all(|(from, _)| unplaced.contains(from)),
-                waits_for,
-            )
+            let has_no_placed_caller = callers(app).all(|(from, _)| unplaced.contains(from));
+            // Apps whose callers are all placed come first. A cycle starts where calls enter it.
+            (unplaced_callers > 0, has_no_placed_caller, unplaced_callers)
         };
         let Some(app) = unplaced.iter().copied().min_by_key(rank) else {
             return columns;
@@ -354,6 +339,20 @@ fn arrow_route<'a>(
         .chain(passages)
         .chain([MapSlot::Card(&arrow.to)])
         .collect()
+}
+
+/// Returns the card width that fits the longest name on the map.
+fn card_width(arrows: &[&MapArrow]) -> f64 {
+    let max_chars = arrows
+        .iter()
+        .flat_map(|arrow| [&arrow.from, &arrow.to, &arrow.target])
+        .map(|name| ellipsize(name, MAX_NAME_CHARS).chars().count())
+        .max()
+        .unwrap_or(0);
+
+    (max_chars as f64 * CHAR_WIDTH + 2.0 * PADDING)
+        .ceil()
+        .max(MIN_CARD_WIDTH)
 }
 
 fn card_height(arrows: &[&MapArrow], app: &str) -> f64 {

@@ -46,23 +46,8 @@ macro_rules! about {
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let actor_type = visit.query.get("type");
     let id = visit.query.get("id");
-    let mut actor = ViewedActor {
-        namespace: visit.query.non_empty("namespace"),
-        actor_type: actor_type.to_owned(),
-        id: id.to_owned(),
-    };
-    if actor.namespace.is_none() {
-        let stored = visit
-            .request(about!(
-                actor,
-                GetActor {
-                    limit: PageLimit(1),
-                    after: None
-                }
-            ))
-            .await;
-        actor.namespace = stored.ok().and_then(|stored| non_empty(&stored.namespace));
-    }
+    let actor = resolve_actor(visit, actor_type, id).await;
+
     let (stored, live, turns) = join3(
         visit.request(about!(
             actor,
@@ -78,28 +63,8 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 
     let namespace = actor.namespace.as_deref().unwrap_or_default();
     let name = format!("{actor_type}/{id}");
-    let question =
-        format!("Delete {name}, with all its state and reminders? This cannot be undone.");
-    let delete = visit
-        .form(&about!(actor, DeleteActor {}), "Delete actor")
-        .danger()
-        .confirm(question)
-        .done();
-    let call = visit.form(
-        &about!(
-            actor,
-            CallActor {
-                method: String::new()
-            }
-        ),
-        "Call",
-    );
-    let call = call.field("method", "Method", "", "name").required();
-    let call = call
-        .text_area("Body", "", "{}")
-        .primary()
-        .with_output()
-        .done();
+    let delete = delete_form(visit, &actor, &name);
+    let call = call_form(visit, &actor);
     let siblings = link(
         "",
         format!("All actors of the type {actor_type}"),
@@ -141,6 +106,58 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(
             panel("timers", "Timers").body(render_result(&live, |live| timer_table(&live.timers))),
         )
+}
+
+/// Completes the actor's identity. If the query has no namespace, the cluster API supplies it.
+async fn resolve_actor(visit: &PageVisit, actor_type: &str, id: &str) -> ViewedActor {
+    let mut actor = ViewedActor {
+        namespace: visit.query.non_empty("namespace"),
+        actor_type: actor_type.to_owned(),
+        id: id.to_owned(),
+    };
+
+    if actor.namespace.is_none() {
+        let stored = visit
+            .request(about!(
+                actor,
+                GetActor {
+                    limit: PageLimit(1),
+                    after: None
+                }
+            ))
+            .await;
+        actor.namespace = stored.ok().and_then(|stored| non_empty(&stored.namespace));
+    }
+
+    actor
+}
+
+fn delete_form(visit: &PageVisit, actor: &ViewedActor, name: &str) -> Markup {
+    let question =
+        format!("Delete {name}, with all its state and reminders? This cannot be undone.");
+    visit
+        .form(&about!(actor, DeleteActor {}), "Delete actor")
+        .danger()
+        .confirm(question)
+        .done()
+}
+
+fn call_form(visit: &PageVisit, actor: &ViewedActor) -> Markup {
+    let request = about!(
+        actor,
+        CallActor {
+            method: String::new()
+        }
+    );
+
+    visit
+        .form(&request, "Call")
+        .field("method", "Method", "", "name")
+        .required()
+        .text_area("Body", "", "{}")
+        .primary()
+        .with_output()
+        .done()
 }
 
 /// Renders the actor's status and where it runs.

@@ -67,17 +67,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .map(String::as_str)
         .collect();
 
-    let filter = ActionForm::filter(
-        "/actors",
-        vec![("namespace", namespace.to_owned())],
-        "Search",
-    );
-    let filter = filter.field("q", "Id begins with", prefix, "any").field(
-        "type",
-        "Type",
-        actor_type,
-        "all types",
-    );
+    let filter = search_form(namespace, actor_type, prefix);
     let title = if actor_type.is_empty() {
         "Actors".to_owned()
     } else {
@@ -94,7 +84,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
                 .map(|active| unresponsive_notice(&active.silent))
                 .unwrap_or_default(),
         )
-        .with(panel("filter", "").body(filter.done()));
+        .with(panel("filter", "").body(filter));
 
     if prefix.is_empty() {
         let methods = panel("methods", "Methods").hint("last minute");
@@ -124,6 +114,14 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .and(direct_links(visit, &hosted));
     page.with(panel("stored", "Stored").class("panel half").body(stored))
         .with(active_panel.body(render_result(&active, |active| active_table(visit, active))))
+}
+
+fn search_form(namespace: &str, actor_type: &str, prefix: &str) -> Markup {
+    let hidden = vec![("namespace", namespace.to_owned())];
+    ActionForm::filter("/actors", hidden, "Search")
+        .field("q", "Id begins with", prefix, "any")
+        .field("type", "Type", actor_type, "all types")
+        .done()
 }
 
 /// Renders the types that were called, followed by the idle types that apps host.
@@ -163,11 +161,11 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
 /// Renders one page of stored actors, leaving out those that hold the jobs of an app.
 fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
     let mut table = DataTable::new(&["Actor", "Keys", ">Reminders"]);
-    for actor in stored
+    let actors = stored
         .actors
         .iter()
-        .filter(|actor| job::parse_app_id(&actor.actor_type).is_none())
-    {
+        .filter(|actor| job::parse_app_id(&actor.actor_type).is_none());
+    for actor in actors {
         let keys = format!(
             "{}{}",
             actor.keys.join(", "),
@@ -213,11 +211,10 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
 ///
 /// Every actor exists, even if it has never been called, so any id leads to a page.
 fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
-    let (namespace, actor_type, id) = (
-        visit.query.get("namespace"),
-        visit.query.get("type"),
-        visit.query.get("q"),
-    );
+    let namespace = visit.query.get("namespace");
+    let actor_type = visit.query.get("type");
+    let id = visit.query.get("q");
+
     let types: Vec<&str> = if actor_type.is_empty() {
         hosted.iter().copied().take(6).collect()
     } else {

@@ -173,11 +173,11 @@ async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
         .filter(|line| line.key_prefix.is_some())
         .collect();
     stores.dedup_by(|a, b| a.name == b.name);
-    let Some(store) = stores
+
+    let selected = stores
         .iter()
-        .find(|line| line.name == visit.query.get("store"))
-        .or(stores.first())
-    else {
+        .find(|line| line.name == visit.query.get("store"));
+    let Some(store) = selected.or(stores.first()) else {
         return Markup::default();
     };
 
@@ -199,15 +199,12 @@ async fn values_panel(visit: &PageVisit, app: &AppDetails) -> Markup {
                 ("store", &line.name),
             ],
         );
-        link(
-            if line.name == store.name {
-                "current"
-            } else {
-                ""
-            },
-            &line.name,
-            href,
-        )
+        let class = if line.name == store.name {
+            "current"
+        } else {
+            ""
+        };
+        link(class, &line.name, href)
     });
 
     let table = render_result(&page, |page| {

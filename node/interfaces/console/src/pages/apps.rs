@@ -86,14 +86,12 @@ fn app_table(response: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterS
         };
 
         let node_chips = nodes.iter().map(|node| {
-            inline(
-                if is_healthy(node) {
-                    "chip"
-                } else {
-                    "chip warn"
-                },
-                &node.name,
-            )
+            let class = if is_healthy(node) {
+                "chip"
+            } else {
+                "chip warn"
+            };
+            inline(class, &node.name)
         });
         let types: BTreeSet<&String> = nodes.iter().flat_map(|node| &node.types).collect();
         let leading_cells = vec![
@@ -157,51 +155,54 @@ pub fn render_map(edges: &[CallEdge]) -> Markup {
             "Call an actor, invoke an app or publish an event, and an arrow appears here.",
         );
     }
-    let arrow = |edge: &CallEdge| {
-        let figures = &edge.figures;
-        let (target, href) = match (&edge.actor_type, &edge.topic) {
-            (Some(name), _) => (name.clone(), type_url(&edge.namespace, name)),
-            (None, Some(topic)) => (topic.clone(), app_url(&edge.namespace, &edge.to)),
-            (None, None) => ("invocations".to_owned(), String::new()),
-        };
-        let to = if edge.to.is_empty() {
-            "(no app)".to_owned()
-        } else {
-            edge.to.clone()
-        };
 
-        let rate = human::rounded(figures.calls_per_second)
-            + if edge.topic.is_some() { " events" } else { "" };
-        let failed = traffic::failed_share(figures);
-        let label = if figures.errors == 0 {
-            format!("{rate}/s")
-        } else {
-            format!("{rate}/s \u{b7} {failed} fail")
-        };
-        let tone = if figures.errors > figures.calls / CALLS_PER_TOLERATED_ERROR {
-            Tone::Bad
-        } else {
-            Tone::Plain
-        };
-        let median = human::millis(figures.p50_ms);
-        let namespace = namespace_label(&edge.namespace);
-        let tooltip = format!(
-            "{} calls {to}, {target}: {label}, p50 {median} {namespace}",
-            edge.from
-        );
+    let arrows: Vec<_> = edges.iter().take(MAX_ARROWS).map(edge_arrow).collect();
+    call_map(&arrows).within("scroll padded")
+}
 
-        MapArrow {
-            from: edge.from.clone(),
-            to,
-            target,
-            href,
-            rate: figures.calls_per_second,
-            label,
-            tooltip,
-            tone,
-        }
+fn edge_arrow(edge: &CallEdge) -> MapArrow {
+    let figures = &edge.figures;
+    let (target, href) = match (&edge.actor_type, &edge.topic) {
+        (Some(name), _) => (name.clone(), type_url(&edge.namespace, name)),
+        (None, Some(topic)) => (topic.clone(), app_url(&edge.namespace, &edge.to)),
+        (None, None) => ("invocations".to_owned(), String::new()),
     };
-    call_map(&edges.iter().take(MAX_ARROWS).map(arrow).collect::<Vec<_>>()).within("scroll padded")
+    let to = if edge.to.is_empty() {
+        "(no app)".to_owned()
+    } else {
+        edge.to.clone()
+    };
+
+    let rate = human::rounded(figures.calls_per_second)
+        + if edge.topic.is_some() { " events" } else { "" };
+    let failed = traffic::failed_share(figures);
+    let label = if figures.errors == 0 {
+        format!("{rate}/s")
+    } else {
+        format!("{rate}/s \u{b7} {failed} fail")
+    };
+    let tone = if figures.errors > figures.calls / CALLS_PER_TOLERATED_ERROR {
+        Tone::Bad
+    } else {
+        Tone::Plain
+    };
+    let median = human::millis(figures.p50_ms);
+    let namespace = namespace_label(&edge.namespace);
+    let tooltip = format!(
+        "{} calls {to}, {target}: {label}, p50 {median} {namespace}",
+        edge.from
+    );
+
+    MapArrow {
+        from: edge.from.clone(),
+        to,
+        target,
+        href,
+        rate: figures.calls_per_second,
+        label,
+        tooltip,
+        tone,
+    }
 }
 
 fn edge_table(edges: &[CallEdge]) -> Markup {

@@ -82,39 +82,33 @@ fn cycle_notice(cycle: &CallCycle) -> Markup {
              know.",
         ),
     };
-    let step = |call: &CallSummary| {
-        let href = url(
-            "/actor",
-            &[
-                ("namespace", &call.namespace),
-                ("type", &call.actor_type),
-                ("id", &call.actor_id),
-            ],
-        );
-        let name = human::ellipsize(
-            &format!("{}/{}.{}", call.actor_type, call.actor_id, call.method),
-            MAX_CELL_CHARS,
-        );
-        let state = format!(
-            "{} for {}",
-            if call.waits { "waits" } else { "runs" },
-            human::millis(call.age_ms as f64)
-        );
 
-        link("mono", name, href).note(state).within("chip")
-    };
     let title = format!("{title}, for {}", human::millis(cycle.age_ms as f64));
-    notice(
-        tone,
-        &title,
-        cycle
-            .calls
-            .iter()
-            .map(step)
-            .collect::<Markup>()
-            .within("cycle")
-            .and(plain(advice)),
-    )
+    let steps: Markup = cycle.calls.iter().map(cycle_step).collect();
+    notice(tone, &title, steps.within("cycle").and(plain(advice)))
+}
+
+/// Renders one call of a cycle as a link to its actor.
+fn cycle_step(call: &CallSummary) -> Markup {
+    let href = url(
+        "/actor",
+        &[
+            ("namespace", &call.namespace),
+            ("type", &call.actor_type),
+            ("id", &call.actor_id),
+        ],
+    );
+    let name = human::ellipsize(
+        &format!("{}/{}.{}", call.actor_type, call.actor_id, call.method),
+        MAX_CELL_CHARS,
+    );
+    let state = format!(
+        "{} for {}",
+        if call.waits { "waits" } else { "runs" },
+        human::millis(call.age_ms as f64)
+    );
+
+    link("mono", name, href).note(state).within("chip")
 }
 
 fn turn_table(turns: &[RunningTurn]) -> Markup {

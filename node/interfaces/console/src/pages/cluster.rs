@@ -77,12 +77,12 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         visit.request(ListMoves {}),
     )
     .await;
-    let colours = NodeColours::new(
-        nodes
-            .as_ref()
-            .map(|response| response.nodes.as_slice())
-            .unwrap_or_default(),
-    );
+
+    let listed_nodes = nodes
+        .as_ref()
+        .map(|response| response.nodes.as_slice())
+        .unwrap_or_default();
+    let colours = NodeColours::new(listed_nodes);
     let ring_panel = panel("ring", "Ring")
         .class("panel third")
         .hint("owners outside, copies inside");
@@ -149,40 +149,43 @@ fn lag(group: &ListedGroup, replica: &ListedCopy) -> Option<u64> {
 }
 
 fn render_ring(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
-    let sector = |group: &ListedGroup| {
-        let owner = group.owner.as_ref();
-        let mut bands = vec![
-            owner
-                .map_or("missing", |owner| colours.class(&owner.id))
-                .to_owned(),
-        ];
-        let owner_label = owner.map_or_else(
-            || "no owner".to_owned(),
-            |owner| format!("owner {}", owner.name),
-        );
-        let mut tooltip = format!("Partition {}: {owner_label}", group.partition);
+    let sectors: Vec<_> = groups
+        .partitions
+        .iter()
+        .map(|group| ring_sector(group, colours))
+        .collect();
+    ring(&sectors, "partitions").within("padded")
+}
 
-        for replica in group
-            .replicas
-            .iter()
-            .filter(|replica| owner.is_none_or(|owner| owner.id != replica.id))
-        {
-            let (class, label) = ReplicaCondition::for_replica(group, replica).class_and_label();
-            bands.push(format!("{} {class}", colours.class(&replica.id)));
-            tooltip.push_str(&format!("\nCopy on {} {label}", replica.name));
-        }
+/// Builds a partition's sector, with one band for the owner and one for each other replica.
+fn ring_sector(group: &ListedGroup, colours: &NodeColours) -> RingSector {
+    let owner = group.owner.as_ref();
+    let mut bands = vec![
+        owner
+            .map_or("missing", |owner| colours.class(&owner.id))
+            .to_owned(),
+    ];
+    let owner_label = owner.map_or_else(
+        || "no owner".to_owned(),
+        |owner| format!("owner {}", owner.name),
+    );
+    let mut tooltip = format!("Partition {}: {owner_label}", group.partition);
 
-        RingSector {
-            name: group.partition.to_string(),
-            tooltip,
-            bands,
-        }
-    };
-    ring(
-        &groups.partitions.iter().map(sector).collect::<Vec<_>>(),
-        "partitions",
-    )
-    .within("padded")
+    for replica in group
+        .replicas
+        .iter()
+        .filter(|replica| owner.is_none_or(|owner| owner.id != replica.id))
+    {
+        let (class, label) = ReplicaCondition::for_replica(group, replica).class_and_label();
+        bands.push(format!("{} {class}", colours.class(&replica.id)));
+        tooltip.push_str(&format!("\nCopy on {} {label}", replica.name));
+    }
+
+    RingSector {
+        name: group.partition.to_string(),
+        tooltip,
+        bands,
+    }
 }
 
 fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) -> Markup {
@@ -232,15 +235,12 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
                 .map_or_else(dash, |version| inline("dim", version)),
             drain.unwrap_or_default(),
         ];
-        table.row(
-            &node.id,
-            if node.state == ListedNodeState::Down {
-                Tone::Bad
-            } else {
-                Tone::Plain
-            },
-            cells,
-        );
+        let tone = if node.state == ListedNodeState::Down {
+            Tone::Bad
+        } else {
+            Tone::Plain
+        };
+        table.row(&node.id, tone, cells);
     }
 
     let more = nodes.len().saturating_sub(MAX_NODE_ROWS);
@@ -439,13 +439,11 @@ pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
     let body = match drain_plan(node, nodes) {
         Ok(steps) => {
             let steps: Markup = steps.iter().map(|step| inline("item", step)).collect();
-            let form = visit.form(
-                &DrainNode {
-                    node: Some(id),
-                    wait: WaitSeconds(0),
-                },
-                &format!("Drain {}", node.name),
-            );
+            let request = DrainNode {
+                node: Some(id),
+                wait: WaitSeconds(0),
+            };
+            let form = visit.form(&request, &format!("Drain {}", node.name));
             notice(
                 Tone::Warn,
                 "This will happen:",
@@ -472,7 +470,8 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
         .filter(can_take_data)
         .map(|other| other.name.as_str())
         .collect();
-    let (name, replicas) = (&node.name, pluralize(node.holds, "copy", "copies"));
+    let name = &node.name;
+    let replicas = pluralize(node.holds, "copy", "copies");
     let closing_note = format!(
         "{name} still accepts requests and hosts actors. It takes data again after a restart."
     );
@@ -518,10 +517,9 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
         ),
         remaining => format!("{remaining} storage nodes are left."),
     };
-    let (owned, successors) = (
-        pluralize(node.leads, "partition", "partitions"),
-        successors.join(", "),
-    );
+
+    let owned = pluralize(node.leads, "partition", "partitions");
+    let successors = successors.join(", ");
     Ok(vec![
         format!(
             "Other nodes take over the {owned} that it owns. Running turns end first, and new \

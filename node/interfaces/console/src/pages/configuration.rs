@@ -69,23 +69,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             .or_empty(title, hint)
             .and(visit.pager("after", page.next.as_deref()))
     });
-    let add = store.map(|store| {
-        let form = visit
-            .form(&SetSetting::default(), "Save")
-            .field("key", "Key", "", "")
-            .required();
-        let form = form.field("store", "Store", &store.name, "").field(
-            "namespace",
-            "Namespace",
-            &store.namespace,
-            "",
-        );
-        form.text_area("Value", "", "")
-            .primary()
-            .done()
-            .collapsed("Add an item")
-            .within("padded")
-    });
+    let add = store.map(|store| add_item_form(visit, &store.name, &store.namespace));
 
     let kie = match &kie {
         Err(refusal) if refusal.status == StatusCode::FORBIDDEN => empty(
@@ -100,20 +84,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             table.and(visit.pager("kie-after", page.next.as_deref()))
         }),
     };
-    let add_kie = visit
-        .form(&SetKieValue::default(), "Save")
-        .field("key", "Key", "", "")
-        .required();
-    let add_kie = add_kie.field("labels", "Labels", "", "app=shop,environment=test");
-    let add_kie = add_kie
-        .field("domain", "Domain", "", "default")
-        .field("project", "Project", "", "default");
-    let add_kie = add_kie
-        .text_area("Value", "", "")
-        .primary()
-        .done()
-        .collapsed("Add an item")
-        .within("padded");
+    let add_kie = add_kie_item_form(visit);
 
     ConsolePage::new("configuration", "/configuration", "Configuration")
         .lead("Values that apps read and subscribe to. A change reaches them without a restart.")
@@ -123,6 +94,35 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
                 .hint("the configuration of the registry's services")
                 .body(kie.and(add_kie)),
         )
+}
+
+fn add_item_form(visit: &PageVisit, store: &str, namespace: &str) -> Markup {
+    visit
+        .form(&SetSetting::default(), "Save")
+        .field("key", "Key", "", "")
+        .required()
+        .field("store", "Store", store, "")
+        .field("namespace", "Namespace", namespace, "")
+        .text_area("Value", "", "")
+        .primary()
+        .done()
+        .collapsed("Add an item")
+        .within("padded")
+}
+
+fn add_kie_item_form(visit: &PageVisit) -> Markup {
+    visit
+        .form(&SetKieValue::default(), "Save")
+        .field("key", "Key", "", "")
+        .required()
+        .field("labels", "Labels", "", "app=shop,environment=test")
+        .field("domain", "Domain", "", "default")
+        .field("project", "Project", "", "default")
+        .text_area("Value", "", "")
+        .primary()
+        .done()
+        .collapsed("Add an item")
+        .within("padded")
 }
 
 /// Renders the store of an item, or its tenant and labels.
@@ -259,14 +259,11 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             } else {
                 ""
             });
-            value
-                .and(
-                    editor(&item.value)
-                        .only_if(!item.is_partial)
-                        .done()
-                        .collapsed("Edit"),
-                )
-                .within("padded")
+            let edit = editor(&item.value)
+                .only_if(!item.is_partial)
+                .done()
+                .collapsed("Edit");
+            value.and(edit).within("padded")
         }
         None => empty("This item has no value", "")
             .and(editor("").done().collapsed("Set a value").within("padded")),

@@ -142,16 +142,9 @@ fn verdict(status: &StatusAnswer) -> Markup {
     } else {
         Tone::Warn
     };
-    notice(
-        tone,
-        sentence,
-        status
-            .problems
-            .iter()
-            .map(problem_item)
-            .chain(details)
-            .collect(),
-    )
+
+    let items = status.problems.iter().map(problem_item).chain(details);
+    notice(tone, sentence, items.collect())
 }
 
 fn problem_item(problem: &ListedProblem) -> Markup {
@@ -201,21 +194,20 @@ fn healthy_notice(status: &StatusAnswer) -> Markup {
 /// An app may return errors on purpose, so they get their own notice and do not count as a problem
 /// of the cluster.
 fn failing_calls_notice(total: &CallFigures) -> Option<Markup> {
-    (total.errors >= MIN_ERRORS_FOR_WARNING && total.errors >= total.calls / 20).then(|| {
-        let sentence = format!(
-            "{} of the calls of the last minute have failed.",
-            traffic::failed_share(total)
-        );
-        notice(
-            Tone::Warn,
-            &sentence,
-            link(
-                "",
-                "Show the failed calls",
-                "/traces?only=failed".to_owned(),
-            ),
-        )
-    })
+    if total.errors < MIN_ERRORS_FOR_WARNING || total.errors < total.calls / 20 {
+        return None;
+    }
+
+    let sentence = format!(
+        "{} of the calls of the last minute have failed.",
+        traffic::failed_share(total)
+    );
+    let details = link(
+        "",
+        "Show the failed calls",
+        "/traces?only=failed".to_owned(),
+    );
+    Some(notice(Tone::Warn, &sentence, details))
 }
 
 /// Renders the key figures of the cluster.

@@ -21,61 +21,11 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let view = query.get("view");
     let actor_type = query.get("type");
     let app = query.get("app");
-    let namespace = query.non_empty("namespace");
-    let after = query.non_empty("after");
+
     let list = if view == "dropped" {
-        let request = ListDroppedFirings {
-            namespace,
-            actor_type: non_empty(actor_type),
-            app: non_empty(app),
-            limit: PAGE_ROWS,
-            after,
-            ..Default::default()
-        };
-        let dropped = visit.request(request).await;
-        panel("dropped", "Dropped firings").body(render_result(&dropped, |dropped| {
-            dropped_table(visit, dropped)
-        }))
+        dropped_panel(visit, actor_type, app).await
     } else {
-        let (schedule, title, empty_title) = if view == "jobs" {
-            (
-                visit
-                    .request(ListJobs {
-                        namespace,
-                        app: non_empty(app),
-                        limit: PAGE_ROWS,
-                        after,
-                    })
-                    .await,
-                "Jobs",
-                "No jobs",
-            )
-        } else {
-            let request = ListFirings {
-                namespace,
-                actor_type: non_empty(actor_type),
-                app: non_empty(app),
-                limit: PAGE_ROWS,
-                after,
-                ..Default::default()
-            };
-            (
-                visit.request(request).await,
-                "Next firings",
-                "Nothing is scheduled",
-            )
-        };
-        let hint = "Actors register reminders, and apps schedule jobs. Both outlive restarts.";
-        panel("schedule", title).body(render_result(&schedule, |schedule| {
-            let (empty_title, hint) = if schedule.next.is_some() {
-                ("None on this page", "The next page may have some.")
-            } else {
-                (empty_title, hint)
-            };
-            schedule_table(visit, &schedule.rows)
-                .or_empty(empty_title, hint)
-                .and(visit.pager("after", schedule.next.as_deref()))
-        }))
+        schedule_panel(visit, view, actor_type, app).await
     };
 
     let tab = |(label, tab_view): (&'static str, &str)| {
@@ -113,6 +63,69 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(list)
 }
 
+/// Fetches and renders one page of dropped firings.
+async fn dropped_panel(visit: &PageVisit, actor_type: &str, app: &str) -> Markup {
+    let query = &visit.query;
+    let namespace = query.non_empty("namespace");
+    let after = query.non_empty("after");
+    let request = ListDroppedFirings {
+        namespace,
+        actor_type: non_empty(actor_type),
+        app: non_empty(app),
+        limit: PAGE_ROWS,
+        after,
+        ..Default::default()
+    };
+    let dropped = visit.request(request).await;
+
+    panel("dropped", "Dropped firings").body(render_result(&dropped, |dropped| {
+        dropped_table(visit, dropped)
+    }))
+}
+
+/// Fetches and renders one page of jobs or of upcoming firings, depending on `view`.
+async fn schedule_panel(visit: &PageVisit, view: &str, actor_type: &str, app: &str) -> Markup {
+    let query = &visit.query;
+    let namespace = query.non_empty("namespace");
+    let after = query.non_empty("after");
+
+    let (schedule, title, empty_title) = if view == "jobs" {
+        let request = ListJobs {
+            namespace,
+            app: non_empty(app),
+            limit: PAGE_ROWS,
+            after,
+        };
+        (visit.request(request).await, "Jobs", "No jobs")
+    } else {
+        let request = ListFirings {
+            namespace,
+            actor_type: non_empty(actor_type),
+            app: non_empty(app),
+            limit: PAGE_ROWS,
+            after,
+            ..Default::default()
+        };
+        (
+            visit.request(request).await,
+            "Next firings",
+            "Nothing is scheduled",
+        )
+    };
+
+    let hint = "Actors register reminders, and apps schedule jobs. Both outlive restarts.";
+    panel("schedule", title).body(render_result(&schedule, |schedule| {
+        let (empty_title, hint) = if schedule.next.is_some() {
+            ("None on this page", "The next page may have some.")
+        } else {
+            (empty_title, hint)
+        };
+        schedule_table(visit, &schedule.rows)
+            .or_empty(empty_title, hint)
+            .and(visit.pager("after", schedule.next.as_deref()))
+    }))
+}
+
 /// Renders the buttons that act on all reminders of the selected type, or all jobs of the selected
 /// app.
 fn bulk_actions(visit: &PageVisit) -> Markup {
@@ -141,11 +154,8 @@ fn bulk_actions(visit: &PageVisit) -> Markup {
             .form(&request, "Fire all")
             .confirm(format!("Fire all {selection} now?"));
         let delete = visit.form(&delete_request(request), "Delete all").danger();
-        fire.done().and(
-            delete
-                .confirm(format!("Delete all {selection}? This cannot be undone."))
-                .done(),
-        )
+        let delete = delete.confirm(format!("Delete all {selection}? This cannot be undone."));
+        fire.done().and(delete.done())
     };
     buttons.within("pager")
 }

@@ -153,16 +153,14 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 fn instance_table(visit: &PageVisit, response: &InstancesAnswer) -> Markup {
     let mut table = DataTable::new(&["Host", "Status", "Endpoints", "Id"]);
     for instance in &response.instances {
+        let tone = if instance.status == "UP" {
+            Tone::Good
+        } else {
+            Tone::Warn
+        };
         let cells = [
             plain(&instance.host),
-            badge(
-                if instance.status == "UP" {
-                    Tone::Good
-                } else {
-                    Tone::Warn
-                },
-                instance.status.to_lowercase(),
-            ),
+            badge(tone, instance.status.to_lowercase()),
             instance
                 .endpoints
                 .iter()

@@ -205,27 +205,26 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     };
     let list = visit.request(list).await;
     let events = if group.is_empty() {
-        visit
-            .request(about!(
-                topic,
-                ListEvents {
-                    delayed: false,
-                    limit: PAGE_ROWS,
-                    after
-                }
-            ))
-            .await
+        let request = about!(
+            topic,
+            ListEvents {
+                delayed: false,
+                limit: PAGE_ROWS,
+                after
+            }
+        );
+        visit.request(request).await
     } else {
-        visit
-            .request(about!(
-                topic,
-                ListParked {
-                    group: group.to_owned(),
-                    limit: PAGE_ROWS,
-                    after
-                }
-            ))
-            .await
+        let group = group.to_owned();
+        let request = about!(
+            topic,
+            ListParked {
+                group,
+                limit: PAGE_ROWS,
+                after
+            }
+        );
+        visit.request(request).await
     };
 
     let delayed: u64 = list
@@ -235,39 +234,22 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .sum();
     let delayed_events = if delayed > 0 && group.is_empty() {
         let after = visit.query.non_empty("delayed-after");
-        Some(
-            visit
-                .request(about!(
-                    topic,
-                    ListEvents {
-                        delayed: true,
-                        limit: PAGE_ROWS,
-                        after
-                    }
-                ))
-                .await,
-        )
+        let request = about!(
+            topic,
+            ListEvents {
+                delayed: true,
+                limit: PAGE_ROWS,
+                after
+            }
+        );
+        Some(visit.request(request).await)
     } else {
         None
     };
 
     let events_panel = if group.is_empty() {
-        let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
-        let purge = purge.confirm(format!(
-            "Delete all events of {name}? No group will get them."
-        ));
-        let send_back = visit.form(
-            &about!(
-                topic,
-                SendBackLetters {
-                    group: None,
-                    event: None
-                }
-            ),
-            "Send all back",
-        );
-        let send_back = send_back.only_if(events.as_ref().is_ok_and(has_dead_letters));
-        panel("events", "Kept events").tools(send_back.done().and(purge.done()))
+        let can_send_back = events.as_ref().is_ok_and(has_dead_letters);
+        panel("events", "Kept events").tools(topic_actions(visit, &topic, can_send_back))
     } else {
         panel("parked", "Parked events")
             .hint(format!("of the group {group}"))
@@ -298,6 +280,26 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .hint(format!("{} in all", human::count(delayed)))
             .body(table),
     )
+}
+
+/// Renders the buttons that send all dead letters back and that purge the topic.
+fn topic_actions(visit: &PageVisit, topic: &ViewedTopic<'_>, can_send_back: bool) -> Markup {
+    let name = topic.name;
+    let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
+    let purge = purge.confirm(format!(
+        "Delete all events of {name}? No group will get them."
+    ));
+
+    let request = about!(
+        topic,
+        SendBackLetters {
+            group: None,
+            event: None
+        }
+    );
+    let send_back = visit.form(&request, "Send all back").only_if(can_send_back);
+
+    send_back.done().and(purge.done())
 }
 
 fn delayed_table(visit: &PageVisit, topic: &ViewedTopic<'_>, page: &EventPage) -> Markup {
@@ -332,17 +334,13 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
     ]);
     let topic = ViewedTopic::from_line(line);
     for group in &line.groups {
-        let remove = visit
-            .form(
-                &about!(
-                    topic,
-                    RemoveConsumerGroup {
-                        group: group.group.clone()
-                    }
-                ),
-                "Remove",
-            )
-            .danger();
+        let request = about!(
+            topic,
+            RemoveConsumerGroup {
+                group: group.group.clone()
+            }
+        );
+        let remove = visit.form(&request, "Remove").danger();
         let question = format!(
             "Remove {}? It loses its waiting and parked events.",
             group.group
@@ -498,15 +496,14 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
     let topic = ViewedTopic::from_query(visit);
     let group = visit.query.get("group");
     let name = visit.query.get("event");
-    let event = visit
-        .request(about!(
-            topic,
-            GetEvent {
-                group: non_empty(group),
-                event: name.to_owned()
-            }
-        ))
-        .await;
+    let request = about!(
+        topic,
+        GetEvent {
+            group: non_empty(group),
+            event: name.to_owned()
+        }
+    );
+    let event = visit.request(request).await;
 
     let back = link("button", "To the topic", topic.url("/topic", group, ""));
     let is_parked = !group.is_empty() && !name.is_empty() && event.is_ok();

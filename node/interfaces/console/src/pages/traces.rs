@@ -127,7 +127,8 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 
 /// Renders the summary of a trace and the timeline of its steps.
 fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Markup {
-    let (id, shows_all) = (visit.query.get("id"), visit.query.get("steps") == "all");
+    let id = visit.query.get("id");
+    let shows_all = visit.query.get("steps") == "all";
     let steps = if shows_all {
         trace.steps.iter().collect()
     } else {
@@ -148,42 +149,7 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .map(|node| node.name.as_str())
         .chain(involved_nodes.iter().copied())
         .collect();
-    let mut table = DataTable::new(&["Step", "Node", "*Time", ">Took"]);
-    for (index, step) in steps.iter().enumerate() {
-        let colour = format!(
-            "n{}",
-            colour_order
-                .iter()
-                .position(|name| *name == step.node)
-                .unwrap_or(0)
-                % COLOURS
-        );
-        let mut name = inline("dim nowrap", kind_label(step)).and(inline("mono", &step.name));
-        name = name.note(if step.guessed {
-            "a guess: it came in while the turn above ran"
-        } else {
-            ""
-        });
-        name = name.and(
-            step.error
-                .as_ref()
-                .map(|error| inline("note bad", strip_error_preamble(error)))
-                .unwrap_or_default(),
-        );
-        let name = (0..step.depth.min(MAX_DEPTH)).fold(name, |name, _| name.within("indent"));
-        let class = match &step.error {
-            Some(_) => "bad".to_owned(),
-            None if step.kind == "mailbox" => format!("{colour} waits"),
-            None => colour.clone(),
-        };
-        let time = bar(&class, step.start_ms, step.took_ms, total_ms);
-        let node = inline(&format!("swatch {colour}"), &step.node);
-        table.row(
-            index,
-            Tone::Plain,
-            [name, node, time, plain(human::millis(step.took_ms))],
-        );
-    }
+    let table = step_table(&steps, &colour_order, total_ms);
 
     let has_failed = steps.iter().any(|step| step.error.is_some());
     let time = trace.at.get(..19).map_or_else(
@@ -225,6 +191,44 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         .and(steps.body(table.or_empty("No steps", "")))
 }
 
+/// Builds one row per step. A node's position in `colour_order` selects its colour.
+fn step_table(steps: &[&WaterfallStep], colour_order: &[&str], total_ms: f64) -> DataTable {
+    let mut table = DataTable::new(&["Step", "Node", "*Time", ">Took"]);
+    for (index, step) in steps.iter().enumerate() {
+        let position = colour_order.iter().position(|name| *name == step.node);
+        let colour = format!("n{}", position.unwrap_or(0) % COLOURS);
+
+        let mut name = inline("dim nowrap", kind_label(step)).and(inline("mono", &step.name));
+        name = name.note(if step.guessed {
+            "a guess: it came in while the turn above ran"
+        } else {
+            ""
+        });
+        name = name.and(
+            step.error
+                .as_ref()
+                .map(|error| inline("note bad", strip_error_preamble(error)))
+                .unwrap_or_default(),
+        );
+        let name = (0..step.depth.min(MAX_DEPTH)).fold(name, |name, _| name.within("indent"));
+
+        let class = match &step.error {
+            Some(_) => "bad".to_owned(),
+            None if step.kind == "mailbox" => format!("{colour} waits"),
+            None => colour.clone(),
+        };
+        let time = bar(&class, step.start_ms, step.took_ms, total_ms);
+        let node = inline(&format!("swatch {colour}"), &step.node);
+        table.row(
+            index,
+            Tone::Plain,
+            [name, node, time, plain(human::millis(step.took_ms))],
+        );
+    }
+
+    table
+}
+
 /// Returns the steps without short mailbox waits and guesses that are probably wrong.
 ///
 /// A guess is probably wrong if the turn above it passed its trace context to another call. Such an
@@ -247,7 +251,10 @@ fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
                 && matches!(other.kind.as_str(), "call" | "invoke")
         })
     };
-    let (mut visible, mut hidden_depth) = (Vec::new(), None);
+
+    let mut visible = Vec::new();
+    // The depth of the hidden step whose descendants are being skipped.
+    let mut hidden_depth = None;
     for (index, step) in steps.iter().enumerate() {
         if hidden_depth.is_some_and(|depth| step.depth > depth) {
             continue;
@@ -258,7 +265,9 @@ fn main_steps(steps: &[WaterfallStep]) -> Vec<&WaterfallStep> {
         let is_hidden =
             step.depth > 0 && (is_short_wait || (step.guessed && has_certain_sibling(index)));
         hidden_depth = is_hidden.then_some(step.depth);
-        visible.extend((!is_hidden).then_some(step));
+        if !is_hidden {
+            visible.push(step);
+        }
     }
 
     visible

@@ -53,18 +53,7 @@ pub fn failed_share(figures: &CallFigures) -> String {
 /// the last five minutes.
 pub fn tiles(stats: &ClusterStats) -> Markup {
     let total = &stats.total;
-    let mut history = stats.history.as_slice();
-    if let [complete @ .., last] = history
-        && words::millis_until(&last.at, clock::wall().as_micros() / 1_000)
-            .is_some_and(|ms| ms > -MIN_POINT_AGE_MS)
-    {
-        history = complete;
-    }
-    let idle = history
-        .iter()
-        .position(|point| point.figures.calls > 0)
-        .unwrap_or(0);
-    let history = &history[idle.min(history.len().saturating_sub(MIN_POINTS))..];
+    let history = charted_points(stats);
     let period = human::millis(history.len() as f64 * POINT_MS);
 
     let tile = |class: &str,
@@ -140,6 +129,23 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
     panel("traffic", "")
         .class("bare")
         .body(tiles.into_iter().collect::<Markup>().within("tiles"))
+}
+
+/// Returns the history without its idle start, and without a last point that has only just begun.
+fn charted_points(stats: &ClusterStats) -> &[StatsPoint] {
+    let mut history = stats.history.as_slice();
+    if let [complete @ .., last] = history
+        && words::millis_until(&last.at, clock::wall().as_micros() / 1_000)
+            .is_some_and(|ms| ms > -MIN_POINT_AGE_MS)
+    {
+        history = complete;
+    }
+
+    let idle = history
+        .iter()
+        .position(|point| point.figures.calls > 0)
+        .unwrap_or(0);
+    &history[idle.min(history.len().saturating_sub(MIN_POINTS))..]
 }
 
 pub fn type_link(namespace: &str, actor_type: &str) -> Markup {

@@ -24,7 +24,12 @@ const PAGE_EVENTS: PageLimit = PageLimit(200);
 /// Builds a request about the instance of a [`WorkflowLine`].
 macro_rules! about {
     ($line:ident, $request:ident { $($rest:tt)* }) => {
-        $request { namespace: Some($line.namespace.clone()), app: $line.app.clone(), id: $line.id.clone(), $($rest)* }
+        $request {
+            namespace: Some($line.namespace.clone()),
+            app: $line.app.clone(),
+            id: $line.id.clone(),
+            $($rest)*
+        }
     };
 }
 
@@ -286,16 +291,14 @@ fn lifecycle_buttons(visit: &PageVisit, line: &WorkflowLine) -> Markup {
 fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
     let line = &details.instance;
     if line.status.has_ended() {
-        let form = visit.form(
-            &about!(
-                line,
-                RerunWorkflow {
-                    step: None,
-                    new_id: None
-                }
-            ),
-            "Rerun",
+        let request = about!(
+            line,
+            RerunWorkflow {
+                step: None,
+                new_id: None
+            }
         );
+        let form = visit.form(&request, "Rerun");
         let form = form.field("step", "From the step", "", "the first").field(
             "newId",
             "With the id",
@@ -307,15 +310,13 @@ fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
             .only_if(details.parent.is_none());
         panel("rerun", "Run it again").body(form.primary().with_output().done())
     } else {
-        let form = visit.form(
-            &about!(
-                line,
-                RaiseWorkflowEvent {
-                    event: String::new()
-                }
-            ),
-            "Raise",
+        let request = about!(
+            line,
+            RaiseWorkflowEvent {
+                event: String::new()
+            }
         );
+        let form = visit.form(&request, "Raise");
         let form =
             form.field("event", "Name", "", "")
                 .required()
@@ -330,7 +331,7 @@ fn raise_or_rerun(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
 
 fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
     let mut table = DataTable::new(&["Step", "What", "Name", "*Input, result or error", ">When"]);
-    for (at, event) in details.events.iter().enumerate() {
+    for (index, event) in details.events.iter().enumerate() {
         let Some(title) = &event.title else { continue };
         let remark_badge = event.remark().map(|remark| badge(Tone::Warn, remark));
         let name = event
@@ -363,15 +364,12 @@ fn timeline(visit: &PageVisit, details: &WorkflowDetails) -> Markup {
                 .collect(),
             relative_time(&event.at),
         ];
-        table.row(
-            at,
-            if event.error.is_some() {
-                Tone::Bad
-            } else {
-                Tone::Plain
-            },
-            cells,
-        );
+        let tone = if event.error.is_some() {
+            Tone::Bad
+        } else {
+            Tone::Plain
+        };
+        table.row(index, tone, cells);
     }
 
     let table = table.or_empty(

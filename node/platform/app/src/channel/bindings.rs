@@ -159,23 +159,22 @@ impl AppChannel {
                 data: Bytes::new(),
                 metadata,
             };
-            return Ok(
-                match self
-                    .callback(USER, ON_EVENT_PATH, &message, headers)
-                    .await?
-                {
-                    Ok(response) => InputResponse::Handled(
-                        BindingEventResponse::decode(response).unwrap_or_default(),
-                    ),
-                    Err(status) => {
-                        let text: String = status.message.chars().take(MAX_ERROR_CHARS).collect();
-                        InputResponse::Failed(
-                            FailureKind::Grpc(status.code as i32),
-                            format!("{:?}: {text}", status.code),
-                        )
-                    }
-                },
-            );
+
+            let result = self
+                .callback(USER, ON_EVENT_PATH, &message, headers)
+                .await?;
+            return Ok(match result {
+                Ok(response) => InputResponse::Handled(
+                    BindingEventResponse::decode(response).unwrap_or_default(),
+                ),
+                Err(status) => {
+                    let text: String = status.message.chars().take(MAX_ERROR_CHARS).collect();
+                    InputResponse::Failed(
+                        FailureKind::Grpc(status.code as i32),
+                        format!("{:?}: {text}", status.code),
+                    )
+                }
+            });
         }
 
         for (name, text) in metadata {
@@ -208,11 +207,9 @@ impl AppChannel {
         headers: HeaderMap,
     ) -> Result<Response<Bytes>, Error> {
         let mut request = Request::new(Bytes::new());
-        (
-            *request.method_mut(),
-            *request.uri_mut(),
-            *request.headers_mut(),
-        ) = (method, route.clone(), headers);
+        *request.method_mut() = method;
+        *request.uri_mut() = route.clone();
+        *request.headers_mut() = headers;
 
         self.call_on(self.inner.transport_if_healthy()?, request, OPEN)
             .await

@@ -187,12 +187,10 @@ impl ActorEventStreams {
     ) -> Result<Response<Bytes>, Error> {
         let stream_request = StreamRequest::parse(request)
             .ok_or_else(|| Error::Invalid("not a request about an actor".to_owned()))?;
-        let (is_end, actor) = (
-            stream_request.is_deactivation(),
-            (
-                stream_request.actor_type.clone(),
-                stream_request.actor_id.clone(),
-            ),
+        let is_end = stream_request.is_deactivation();
+        let actor = (
+            stream_request.actor_type.clone(),
+            stream_request.actor_id.clone(),
         );
         let not_hosted = || Error::NotSent(format!("no stream of the app hosts {}", actor.0));
         let (stream, presence, requests, id) = self.route_request(&actor).ok_or_else(not_hosted)?;

@@ -178,16 +178,12 @@ pub(super) async fn run_job(
         }),
     };
 
-    let mut result = call(inner, transport, ON_JOB, &message, metadata.clone())
-        .await?
-        .1;
+    let (_, mut result) = call(inner, transport, ON_JOB, &message, metadata.clone()).await?;
     if result
         .as_ref()
         .is_err_and(|status| status.code == Code::Unimplemented)
     {
-        result = call(inner, transport, ON_JOB_ALPHA, &message, metadata)
-            .await?
-            .1;
+        (_, result) = call(inner, transport, ON_JOB_ALPHA, &message, metadata).await?;
     }
 
     let mut response = Response::default();
@@ -265,10 +261,8 @@ pub(super) async fn call(
         Ok((_, Err(status))) => (status.code, 0),
         Err(_) => (Code::Unavailable, 0),
     };
-    (rpc.status, rpc.lengths) = (
-        Some(status),
-        Some([message.encoded_len() as u64, response_len as u64]),
-    );
+    rpc.status = Some(status);
+    rpc.lengths = Some([message.encoded_len() as u64, response_len as u64]);
     response
 }
 
@@ -281,11 +275,9 @@ async fn exchange(
     metadata: HeaderMap,
 ) -> Result<(HeaderMap, Result<Bytes, GrpcStatus>), Error> {
     let mut request = Request::new(Body::full(frame::encode(message)));
-    (
-        *request.method_mut(),
-        *request.uri_mut(),
-        *request.headers_mut(),
-    ) = (Method::POST, Uri::from_static(path), metadata);
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_static(path);
+    *request.headers_mut() = metadata;
     request.headers_mut().insert(CONTENT_TYPE, GRPC);
     request
         .headers_mut()
@@ -314,7 +306,8 @@ async fn exchange(
     let mut body = response
         .into_body(None)
         .map_err(|reason| Error::Invalid(reason.to_owned()))?;
-    let (mut buffer, mut status) = (BytesMut::new(), None);
+    let mut buffer = BytesMut::new();
+    let mut status = None;
     while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         match frame.map_err(|error| lost(error.to_string()))?.into_data() {
             Ok(data) if (buffer.len() + data.len()) as u64 > inner.limits.body => {

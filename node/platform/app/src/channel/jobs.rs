@@ -109,7 +109,8 @@ impl AppChannel {
                 });
 
                 let mut request = Request::new(body?);
-                (*request.method_mut(), *request.uri_mut()) = (Method::POST, path::job(name));
+                *request.method_mut() = Method::POST;
+                *request.uri_mut() = path::job(name);
                 *request.headers_mut() = headers;
                 request
                     .headers_mut()

@@ -85,11 +85,10 @@ pub(super) struct SentRpc {
 
 impl SentRpc {
     pub fn new(inner: &AppChannelInner, method: impl Into<Cow<'static, str>>, span: Span) -> Self {
-        let (calls, method, began) = (inner.metrics.clone(), method.into(), clock::monotonic());
         Self {
-            calls,
-            method,
-            began,
+            calls: inner.metrics.clone(),
+            method: method.into(),
+            began: clock::monotonic(),
             status: None,
             lengths: None,
             span,

@@ -15,7 +15,7 @@ use callboard_base::held::HeldResponse;
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{HttpExchange, ReadError};
-use callboard_http::client::http2::Http2Response as H2Answer;
+use callboard_http::client::http2::Http2Response;
 use http_body::{Frame, SizeHint};
 
 use super::{AppChannelInner, AppSlot};
@@ -29,7 +29,7 @@ pub enum AppResponse {
     /// An exchange that occupies its connection until it ends.
     Http1(HttpExchange),
     /// One stream of a shared connection.
-    Http2(H2Answer),
+    Http2(Http2Response),
 }
 
 impl AppResponse {
@@ -109,7 +109,9 @@ pub(super) async fn stream_app_body(
     let mut ready = BytesMut::new();
     let declared = response.declared_length();
     let mut first: Option<Bytes> = None;
-    loop {
+
+    // Take the chunks that have already arrived, without waiting for more.
+    let rest = loop {
         if response.is_end() {
             return Body::full(concat_chunks(first, ready));
         }
@@ -117,37 +119,16 @@ pub(super) async fn stream_app_body(
             Poll::Ready(None) => return Body::full(concat_chunks(first, ready)),
             Poll::Ready(Some(Ok(chunk))) if first.is_none() => first = Some(chunk),
             Poll::Ready(Some(Ok(chunk))) => ready.extend_from_slice(&chunk),
-            Poll::Ready(Some(Err(error))) => {
-                let rest = BodyRest::Failed(error);
-                return Body::stream(StreamedBody::new(
-                    concat_chunks(first, ready),
-                    rest,
-                    declared,
-                    inner,
-                    slot,
-                ));
-            }
-            Poll::Pending => {
-                let rest = BodyRest::Streaming(response);
-                return Body::stream(StreamedBody::new(
-                    concat_chunks(first, ready),
-                    rest,
-                    declared,
-                    inner,
-                    slot,
-                ));
-            }
+            Poll::Ready(Some(Err(error))) => break BodyRest::Failed(error),
+            Poll::Pending => break BodyRest::Streaming(response),
         }
         if ready.len() as u64 > MAX_EAGER_READ_BYTES {
-            return Body::stream(StreamedBody::new(
-                concat_chunks(first, ready),
-                BodyRest::Streaming(response),
-                declared,
-                inner,
-                slot,
-            ));
+            break BodyRest::Streaming(response);
         }
-    }
+    };
+
+    let head = concat_chunks(first, ready);
+    Body::stream(StreamedBody::new(head, rest, declared, inner, slot))
 }
 
 fn concat_chunks(first: Option<Bytes>, more: BytesMut) -> Bytes {

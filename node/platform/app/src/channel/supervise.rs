@@ -69,14 +69,13 @@ pub(super) async fn run(
     }
 
     let never = Instant::ZERO;
-    let (refusals, reads_config) = (0, plan.read_config);
     let mut supervisor = AppSupervisor {
         inner: &inner,
         problems: tasks.problems(),
         transport,
         probes: &probes,
-        reads_config,
-        refusals,
+        reads_config: plan.read_config,
+        refusals: 0,
         probed_at: never,
         config_requested_at: never,
         config_failures: 0,
@@ -128,7 +127,8 @@ impl AppSupervisor<'_> {
         let port = self.transport.address().port;
         match self.is_port_open().await {
             Some(true) => {
-                (self.refusals, self.config_failures) = (0, 0);
+                self.refusals = 0;
+                self.config_failures = 0;
                 tracing::info!(port, "application discovered on port {port}");
                 self.inner.observe(AppEvent::Accepted);
                 return;
@@ -221,10 +221,8 @@ impl AppSupervisor<'_> {
     /// Whether to fetch the configuration again, because the app has not returned it yet or an
     /// undeclared type was called. Some time must have passed since the last request.
     fn needs_config_refresh(&self) -> bool {
-        let (missed, now) = (
-            Instant(self.inner.missed_type_at.load(Ordering::Acquire)),
-            clock::monotonic(),
-        );
+        let missed = Instant(self.inner.missed_type_at.load(Ordering::Acquire));
+        let now = clock::monotonic();
         if self.config_failures > 0 {
             return now.saturating_since(self.config_requested_at) >= CONFIG_REFRESH_INTERVAL;
         }
@@ -302,7 +300,10 @@ impl AppSupervisor<'_> {
 
     fn parse_hosted_types(&self, body: &[u8]) -> HostedTypes {
         let types = actor_config::parse(body).unwrap_or_else(|error| {
-            tracing::error!(%error, "the app's /dapr/config is invalid: none of its actor types is hosted");
+            tracing::error!(
+                %error,
+                "the app's /dapr/config is invalid: none of its actor types is hosted"
+            );
             self.report_invalid_config(&error);
             HostedTypes::none()
         });

@@ -51,36 +51,30 @@ impl AppChannel {
         let transport = inner.transport_if_healthy()?;
 
         if let AppTransport::Grpc(_) = transport {
-            return Ok(
-                match grpc::call(
-                    inner,
-                    transport,
-                    LIST_SUBSCRIPTIONS_PATH,
-                    &(),
-                    HeaderMap::new(),
-                )
-                .await?
-                .1
-                {
-                    Ok(list) => match frame::decode(list) {
-                        Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
-                        Err(error) if error.code() == Code::Unavailable => {
-                            ListedSubscriptions::Failed(error.to_string())
-                        }
-                        Err(error) => ListedSubscriptions::Refused(error.to_string()),
-                    },
-                    Err(status) if status.code == Code::Unimplemented => {
-                        ListedSubscriptions::Absent
+            let (_, result) = grpc::call(
+                inner,
+                transport,
+                LIST_SUBSCRIPTIONS_PATH,
+                &(),
+                HeaderMap::new(),
+            )
+            .await?;
+            return Ok(match result {
+                Ok(list) => match frame::decode(list) {
+                    Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
+                    Err(error) if error.code() == Code::Unavailable => {
+                        ListedSubscriptions::Failed(error.to_string())
                     }
-                    Err(status) if status.code == Code::Unavailable => {
-                        ListedSubscriptions::Failed(format!("Unavailable: {}", status.message))
-                    }
-                    Err(status) => ListedSubscriptions::Refused(format!(
-                        "{:?}: {}",
-                        status.code, status.message
-                    )),
+                    Err(error) => ListedSubscriptions::Refused(error.to_string()),
                 },
-            );
+                Err(status) if status.code == Code::Unimplemented => ListedSubscriptions::Absent,
+                Err(status) if status.code == Code::Unavailable => {
+                    ListedSubscriptions::Failed(format!("Unavailable: {}", status.message))
+                }
+                Err(status) => {
+                    ListedSubscriptions::Refused(format!("{:?}: {}", status.code, status.message))
+                }
+            });
         }
 
         let mut request = Request::new(Body::empty());
@@ -123,11 +117,9 @@ impl AppChannel {
         let transport = self.inner.transport_if_healthy()?;
 
         let mut request = Request::new(body);
-        (
-            *request.method_mut(),
-            *request.uri_mut(),
-            *request.headers_mut(),
-        ) = (Method::POST, route_uri(route)?, headers);
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = route_uri(route)?;
+        *request.headers_mut() = headers;
         self.call_on(transport, request, OPEN).await
     }
 }

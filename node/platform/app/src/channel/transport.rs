@@ -147,7 +147,11 @@ fn http2_pool(
 ) -> Option<Arc<http2::Http2Pool>> {
     let pool = http2::Http2Pool::new(address, limits.metadata, idle_for, tasks.clone());
     pool.inspect_err(|error| {
-        tracing::error!(address = app.address, %error, "the app's address is malformed; the app is not called");
+        tracing::error!(
+            address = app.address,
+            %error,
+            "the app's address is malformed; the app is not called"
+        );
     })
     .ok()
 }

@@ -78,10 +78,8 @@ impl FairShares {
         let free = self
             .capacity
             .saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
-        let (of_user, of_group) = (
-            self.increment(user),
-            group.map_or(0, |group| self.increment(group)),
-        );
+        let user_count = self.increment(user);
+        let group_count = group.map_or(0, |group| self.increment(group));
 
         // If it is refused, dropping it lowers the counts again.
         let permit = FairPermit {
@@ -89,8 +87,9 @@ impl FairShares {
             user,
             group,
         };
-        (of_user <= free.saturating_mul(SHARE) && of_group <= free.saturating_mul(GROUP_SHARE))
-            .then_some(permit)
+        let is_within_share = user_count <= free.saturating_mul(SHARE)
+            && group_count <= free.saturating_mul(GROUP_SHARE);
+        is_within_share.then_some(permit)
     }
 
     /// Counts one more permit under `hash`, and returns how many it has then.

@@ -57,7 +57,9 @@ impl PermitShares {
         if let Some(permit) = self.try_permit(user) {
             return Some(permit);
         }
-        let (common, reserved) = (self.common.clone(), self.reserved_for(user));
+
+        let common = self.common.clone();
+        let reserved = self.reserved_for(user);
         tokio::select! {
             biased;
             permit = common.acquire_owned() => permit.ok(),

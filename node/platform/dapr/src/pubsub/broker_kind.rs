@@ -35,10 +35,8 @@ pub enum BrokerKind {
 impl BrokerKind {
     /// Returns the broker for a `spec.type`, such as `pubsub.redis`. Ignores case.
     pub fn from_component_type(component_type: &str) -> Self {
-        match component_type
-            .to_ascii_lowercase()
-            .trim_start_matches("pubsub.")
-        {
+        let lowercase = component_type.to_ascii_lowercase();
+        match lowercase.trim_start_matches("pubsub.") {
             "callboard" => Self::BuiltIn,
             "in-memory" => Self::InMemory,
             "redis" => Self::Redis,

@@ -84,8 +84,9 @@ impl<'de> Visitor<'de> for BulkEntries<'de> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut entries: A) -> Result<Self, A::Error> {
         while let Some(entry) = entries.next_element()? {
-            self.0
-                .extend((self.0.len() <= MAX_ENTRIES).then_some(entry));
+            if self.0.len() <= MAX_ENTRIES {
+                self.0.push(entry);
+            }
         }
         Ok(self)
     }
@@ -102,10 +103,10 @@ pub fn check_entries(entries: &[PublishEntry<'_>]) -> Result<(), Error> {
     }
 
     let mut ids = HashSet::with_capacity(entries.len());
-    if entries
+    let has_unique_ids = entries
         .iter()
-        .all(|entry| !entry.id.is_empty() && ids.insert(&entry.id))
-    {
+        .all(|entry| !entry.id.is_empty() && ids.insert(&entry.id));
+    if has_unique_ids {
         Ok(())
     } else {
         Err(Error::EntryId)

@@ -516,12 +516,10 @@ impl ExpandedSettings {
         words: [&str; 2],
     ) -> Result<Option<bool>, Error> {
         self.parse(names, expected, |text| {
-            Some(
-                words
-                    .iter()
-                    .position(|word| word.eq_ignore_ascii_case(text))?
-                    == 1,
-            )
+            let index = words
+                .iter()
+                .position(|word| word.eq_ignore_ascii_case(text))?;
+            Some(index == 1)
         })
     }
 

@@ -339,12 +339,8 @@ impl<'a> EventOrigin<'a> {
     /// Returns the end of the time to live, which begins when the event is due.
     fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
         let ttl = time_to_live(metadata).or(self.rules.default_ttl)?;
-        Some(
-            due_at
-                .unwrap_or(self.now)
-                .max(self.now)
-                .saturating_add(ttl.min(MAX_TIME_TO_LIVE)),
-        )
+        let start = due_at.unwrap_or(self.now).max(self.now);
+        Some(start.saturating_add(ttl.min(MAX_TIME_TO_LIVE)))
     }
 }
 
@@ -611,8 +607,8 @@ impl<'a> EnvelopeFields<'a> {
     }
 
     fn put(&mut self, name: &'static str, value: FieldValue<'a>) {
-        match self.0.iter_mut().find(|(known, _)| known == name) {
-            Some((_, known)) => *known = value,
+        match self.0.iter_mut().find(|(key, _)| key == name) {
+            Some((_, slot)) => *slot = value,
             None => self.0.push((name.into(), value)),
         }
     }
@@ -640,9 +636,10 @@ impl<'a> EnvelopeFields<'a> {
 
 fn write_string(text: &str, out: &mut Vec<u8>) {
     // Few texts need an escape. Without an early exit, the compiler checks many bytes at once.
-    if text.bytes().fold(false, |found, byte| {
+    let needs_escape = text.bytes().fold(false, |found, byte| {
         found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
-    }) {
+    });
+    if needs_escape {
         return serde_json::to_writer(out, text).expect("a vector takes every write");
     }
 

@@ -154,15 +154,9 @@ impl EventExpression {
         let mut tree = Parser::new()
             .max_recursion_depth(MAX_DEPTH)
             .parse(text)
-            .map_err(|found| {
-                Error::Invalid(
-                    found
-                        .errors
-                        .into_iter()
-                        .next()
-                        .map(|first| first.msg)
-                        .unwrap_or_default(),
-                )
+            .map_err(|failure| {
+                let first_error = failure.errors.into_iter().next();
+                Error::Invalid(first_error.map(|error| error.msg).unwrap_or_default())
             })?;
 
         let mut patterns = Vec::new();
@@ -236,12 +230,11 @@ impl EventExpression {
         };
         let result = estimate.visit(&self.tree);
         budget.spend(estimate.work)?;
-        let _memory = budget.hold(
-            estimate
-                .allocated
-                .saturating_mul(MEMORY_OVERHEAD)
-                .saturating_add(result.size),
-        )?;
+        let memory_bytes = estimate
+            .allocated
+            .saturating_mul(MEMORY_OVERHEAD)
+            .saturating_add(result.size);
+        let _memory = budget.hold(memory_bytes)?;
 
         if !self.patterns.is_empty() {
             let patterns = self.patterns.clone();

@@ -97,7 +97,8 @@ fn with_ascii_classes(pattern: &str) -> String {
     let mut ascii = String::new();
     let mut letters = pattern.chars();
     while let Some(letter) = letters.next() {
-        match if letter == '\\' { letters.next() } else { None } {
+        let escaped = if letter == '\\' { letters.next() } else { None };
+        match escaped {
             Some('d') => ascii.push_str("[0-9]"),
             Some('D') => ascii.push_str("[^0-9]"),
             Some('s') => ascii.push_str(r"[\t\n\f\r\x20]"),

@@ -189,19 +189,16 @@ impl ReceivedEvent {
             return Ok(Some(Bytes::new()));
         };
         // CloudEvents says that data without a content type is JSON.
-        Ok(
-            match self
-                .text("datacontenttype")
-                .map_or(ContentKind::Json, |kind| {
-                    ContentKind::from_content_type(&kind)
-                }) {
-                ContentKind::Json | ContentKind::CloudEvent => Some(json.clone()),
-                ContentKind::Text => {
-                    Some(self.text("data").map_or_else(|| json.clone(), Bytes::from))
-                }
-                ContentKind::Binary | ContentKind::Other => None,
-            },
-        )
+        let kind = self
+            .text("datacontenttype")
+            .map_or(ContentKind::Json, |kind| {
+                ContentKind::from_content_type(&kind)
+            });
+        Ok(match kind {
+            ContentKind::Json | ContentKind::CloudEvent => Some(json.clone()),
+            ContentKind::Text => Some(self.text("data").map_or_else(|| json.clone(), Bytes::from)),
+            ContentKind::Binary | ContentKind::Other => None,
+        })
     }
 
     /// Returns the fields that a gRPC app gets as `extensions`.

@@ -503,10 +503,9 @@ impl ActorTarget {
         {
             return Err(Error::Actor("needs a plain name as its actorMethod"));
         }
-        let is_transactional = match metadata_value(metadata, "transactional")
-            .map(str::to_ascii_lowercase)
-            .as_deref()
-        {
+
+        let transactional = metadata_value(metadata, "transactional").map(str::to_ascii_lowercase);
+        let is_transactional = match transactional.as_deref() {
             None | Some("true") => true,
             Some("false") => false,
             Some(_) => {
@@ -515,10 +514,10 @@ impl ActorTarget {
                 ));
             }
         };
-        let (actor_type, method) = (actor_type.to_owned(), method.to_owned());
+
         Ok(Some(Self {
-            actor_type,
-            method,
+            actor_type: actor_type.to_owned(),
+            method: method.to_owned(),
             is_transactional,
             id: compile_expression(id, budget)?,
         }))

@@ -247,7 +247,9 @@ impl JobSchedule {
         if let JobRepetition::Every(interval) = self.repetition {
             return last_on_grid(interval, from, from, end, max_runs);
         }
-        let (mut last, mut runs) = (from, 0);
+
+        let mut last = from;
+        let mut runs = 0;
         while runs < max_runs {
             let Some(next) = self.repetition.after(last).filter(|next| *next <= end) else {
                 break;
@@ -258,7 +260,8 @@ impl JobSchedule {
                     runs + 1,
                 );
             }
-            (last, runs) = (next, runs + 1);
+            last = next;
+            runs += 1;
         }
         (last, runs)
     }

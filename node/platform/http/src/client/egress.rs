@@ -81,10 +81,13 @@ pub fn check(addresses: &[SocketAddr]) -> io::Result<()> {
 
 /// Whether a connection to this address may end at the listener.
 fn leads_to(address: SocketAddr, listener: SocketAddr) -> bool {
-    let (to, on) = (address.ip().to_canonical(), listener.ip());
+    let target = address.ip().to_canonical();
+    let bound = listener.ip();
     // Linux takes 0.0.0.0 for this machine.
     address.port() == listener.port()
-        && (to == on || to.is_unspecified() || (on.is_unspecified() && is_local_address(to)))
+        && (target == bound
+            || target.is_unspecified()
+            || (bound.is_unspecified() && is_local_address(target)))
 }
 
 /// Whether a cloud gives out credentials at this address.

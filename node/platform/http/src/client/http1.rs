@@ -171,19 +171,14 @@ impl Http1Pool {
         max_waiting: usize,
         max_wait: Duration,
     ) -> Arc<Self> {
-        let (uses, max_waiting) = (
-            Arc::new(Semaphore::new(limits.connections)),
-            OpenCounter::new(max_waiting),
-        );
-        let (idle, shared_limit) = (Mutex::new(Vec::new()), OnceLock::new());
         Arc::new(Self {
             route: route.into(),
             limits,
-            idle,
-            permits: uses,
-            waiting: max_waiting,
+            idle: Mutex::new(Vec::new()),
+            permits: Arc::new(Semaphore::new(limits.connections)),
+            waiting: OpenCounter::new(max_waiting),
             max_wait,
-            shared_limit,
+            shared_limit: OnceLock::new(),
         })
     }
 
@@ -541,7 +536,8 @@ fn exchange(
                 Poll::Ready(result) => Poll::Ready(Some(result)),
             }
         });
-        let (sent, written) = (sent.await, meter.written() > written_before);
+        let sent = sent.await;
+        let written = meter.written() > written_before;
 
         match sent {
             Some(Ok(response)) => {

@@ -147,18 +147,16 @@ impl Http2Pool {
         tasks: Tasks,
     ) -> Result<Arc<Self>, uri::InvalidUri> {
         let authority = address.authority().parse()?;
-        let (connections, dialling) = (Mutex::default(), tokio::sync::Mutex::default());
-        let opener = OnceLock::new();
         Ok(Arc::new(Self {
             address,
             authority,
             head,
             idle_timeout,
             to_node,
-            opener,
+            opener: OnceLock::new(),
             tasks,
-            connections,
-            dialling,
+            connections: Mutex::default(),
+            dialling: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -388,7 +386,10 @@ impl Http2Pool {
                 biased;
                 () = tasks.stopping() => {}
                 result = driver => if let Err(error) = result {
-                    tracing::debug!(error = %describe(&error), "an HTTP/2 connection to the app ended");
+                    tracing::debug!(
+                        error = %describe(&error),
+                        "an HTTP/2 connection to the app ended"
+                    );
                 },
             }
         });
@@ -410,16 +411,13 @@ fn capture_body_error(request: Request<Body>) -> (Request<Body>, Option<Arc<Once
     }
 
     let failure = Arc::<OnceLock<String>>::default();
-    let noticed = failure.clone();
-    (
-        request.map(|body| {
-            Body::stream(ErrorCapturingBody {
-                body,
-                failure: noticed,
-            })
-        }),
-        Some(failure),
-    )
+    let request = request.map(|body| {
+        Body::stream(ErrorCapturingBody {
+            body,
+            failure: failure.clone(),
+        })
+    });
+    (request, Some(failure))
 }
 
 /// A body that records its first error in `failure`.

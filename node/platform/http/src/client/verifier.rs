@@ -79,13 +79,14 @@ impl TrustedCertificates {
         let is_listed = self.listed.contains(certificate);
         // The library checks the dates first, so a certificate that lacks only an issuer is valid
         // at this time.
-        match verify_server_cert_signed_by_trust_anchor(
+        let chain_result = verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &self.authorities,
             chain,
             now,
             algorithms().all,
-        ) {
+        );
+        match chain_result {
             Err(Error::InvalidCertificate(error)) if is_issuer_missing(&error) => {
                 if !is_listed {
                     return Err(CertificateError::UnknownIssuer.into());

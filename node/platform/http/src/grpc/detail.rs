@@ -39,15 +39,12 @@ impl ErrorDetail {
                 pack_any("ErrorInfo", &info)
             }
             ErrorDetail::Resource(kind, name) => {
-                let (resource_type, resource_name) = ((*kind).to_owned(), name.clone());
-                pack_any(
-                    "ResourceInfo",
-                    &rpc::ResourceInfo {
-                        resource_type,
-                        resource_name,
-                        ..rpc::ResourceInfo::default()
-                    },
-                )
+                let info = rpc::ResourceInfo {
+                    resource_type: (*kind).to_owned(),
+                    resource_name: name.clone(),
+                    ..rpc::ResourceInfo::default()
+                };
+                pack_any("ResourceInfo", &info)
             }
             ErrorDetail::Field(field, description) => {
                 let violation = FieldViolation {
@@ -76,7 +73,12 @@ impl ErrorDetail {
                 } else {
                     Value::Object(metadata.collect())
                 };
-                json!({ "@type": type_url("ErrorInfo"), "reason": reason, "domain": DOMAIN, "metadata": metadata })
+                json!({
+                    "@type": type_url("ErrorInfo"),
+                    "reason": reason,
+                    "domain": DOMAIN,
+                    "metadata": metadata
+                })
             }
             ErrorDetail::Resource(kind, name) => json!({
                 "@type": type_url("ResourceInfo"),

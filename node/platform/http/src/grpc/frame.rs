@@ -105,9 +105,11 @@ pub fn encode(message: &impl Message) -> Bytes {
 ///
 /// [`Error::OverBudget`] or [`Error::Malformed`].
 pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory>), Error> {
-    let memory = (message.len() > INLINE_BYTES)
-        .then(|| hold_fields(&M::full_name(), &message))
-        .transpose()?;
+    let memory = if message.len() > INLINE_BYTES {
+        Some(hold_fields(&M::full_name(), &message)?)
+    } else {
+        None
+    };
     Ok((M::decode(message)?, memory))
 }
 

@@ -192,8 +192,12 @@ fn detail_to_json(any: &Any) -> serde_json::Value {
                 .into_iter()
                 .map(|(k, v)| (k, v.into()))
                 .collect();
-            let (reason, domain) = (info.reason, info.domain);
-            serde_json::json!({ "@type": any.type_url, "reason": reason, "domain": domain, "metadata": metadata })
+            serde_json::json!({
+                "@type": any.type_url,
+                "reason": info.reason,
+                "domain": info.domain,
+                "metadata": metadata
+            })
         }
         Some(Err(_)) | None => {
             let value = GeneralPurpose::new(&ALPHABET, NO_PAD).encode(&any.value);

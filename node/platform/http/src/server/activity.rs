@@ -70,17 +70,14 @@ impl ConnectionActivity {
     /// Starts tracking a new connection. Its first head counts as begun, so that a client that
     /// sends nothing also times out.
     pub fn new(now: Instant) -> Arc<Self> {
-        let (head_since, idle_since) = (AtomicU64::new(now.0.max(1)), AtomicU64::new(now.0));
-        let (in_flight, unread_since, is_inside_response) = Default::default();
-        let dismissal = ConnectionEviction::default();
         Arc::new(Self {
-            in_flight,
-            head_since,
-            idle_since,
-            unread_since,
-            is_inside_response,
+            in_flight: AtomicU32::new(0),
+            head_since: AtomicU64::new(now.0.max(1)),
+            idle_since: AtomicU64::new(now.0),
+            unread_since: AtomicU64::new(0),
+            is_inside_response: AtomicBool::new(false),
             opened: now,
-            eviction: dismissal,
+            eviction: ConnectionEviction::default(),
         })
     }
 
@@ -153,11 +150,10 @@ impl ConnectionActivity {
 
     /// Records whether a write has to wait for the client.
     pub fn on_write(&self, is_blocked: bool, now: impl FnOnce() -> Instant) {
-        if is_blocked != (self.unread_since.load(Ordering::Relaxed) != 0) {
-            self.unread_since.store(
-                if is_blocked { now().0.max(1) } else { 0 },
-                Ordering::Relaxed,
-            );
+        let was_blocked = self.unread_since.load(Ordering::Relaxed) != 0;
+        if is_blocked != was_blocked {
+            let since = if is_blocked { now().0.max(1) } else { 0 };
+            self.unread_since.store(since, Ordering::Relaxed);
         }
     }
 

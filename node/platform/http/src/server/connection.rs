@@ -161,10 +161,12 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
 
     let activity = stream.activity.clone();
     let service = {
-        let (shared, activity) = (shared.clone(), activity.clone());
+        let shared = shared.clone();
+        let activity = activity.clone();
         service_fn(move |mut request: Request<Incoming>| {
             let in_flight = activity.on_request();
-            let (shared, handler) = (shared.clone(), handler.clone());
+            let shared = shared.clone();
+            let handler = handler.clone();
             async move {
                 if let Some(mut refusal) = refuse_head::<H>(&request, shared.limits.head) {
                     refusal
@@ -241,15 +243,10 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
             let slot = reserved
                 .try_acquire()
                 .or_else(|| shared.streams.try_acquire());
-            let admitted = slot.zip(HeldMemory::for_head(
-                request.headers().len(),
-                head_size(&request),
-            ));
-            let admitted = admitted.map(|held| {
-                (
-                    held,
-                    refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err),
-                )
+            let memory = HeldMemory::for_head(request.headers().len(), head_size(&request));
+            let admitted = slot.zip(memory).map(|guards| {
+                let head = refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err);
+                (guards, head)
             });
 
             async move {
@@ -269,23 +266,26 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
             }
         })
     };
-    let connection = http2::Builder::new(RequestTasks {
+
+    let executor = RequestTasks {
         tasks: shared.tasks.clone(),
         unread_timeout: shared.limits.unread_timeout,
-    })
-    .timer(TokioTimer::new())
-    .max_concurrent_streams(if H::IS_PUBLISHED {
+    };
+    let max_streams = if H::IS_PUBLISHED {
         MAX_PUBLISHED_STREAMS
     } else {
         MAX_STREAMS
-    })
-    .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
-    .initial_stream_window_size(STREAM_WINDOW)
-    .initial_connection_window_size(CONNECTION_WINDOW)
-    .max_send_buf_size(SEND_BUFFER)
-    .keep_alive_interval(PING_INTERVAL)
-    .keep_alive_timeout(PING_TIMEOUT)
-    .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
+    };
+    let connection = http2::Builder::new(executor)
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(max_streams)
+        .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_send_buf_size(SEND_BUFFER)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
     drive(shared, connection, &activity, HeadProgress::Hidden).await
 }
 
@@ -347,11 +347,13 @@ async fn drive(
                 connection.as_mut().begin_shutdown();
             }
             result = &mut connection => return Ok(result?),
-            _ = poll_when_woken(checks.tick()) => match activity.verdict(clock::monotonic(), &shared.limits, heads) {
-                ConnectionVerdict::Keep => {}
-                ConnectionVerdict::Idle => connection.as_mut().begin_shutdown(),
-                ConnectionVerdict::Stuck => return Err("the client was too slow".into()),
-            },
+            _ = poll_when_woken(checks.tick()) => {
+                match activity.verdict(clock::monotonic(), &shared.limits, heads) {
+                    ConnectionVerdict::Keep => {}
+                    ConnectionVerdict::Idle => connection.as_mut().begin_shutdown(),
+                    ConnectionVerdict::Stuck => return Err("the client was too slow".into()),
+                }
+            }
         }
     }
 }
@@ -495,11 +497,8 @@ impl<S: ServerStream> WatchedStream<S> {
 
     /// Escapes the targets of all requests. Call it before the first read.
     fn escape_targets(&mut self) {
-        if let Some(rewritten) = self
-            .escaper
-            .insert(TargetEscaper::default())
-            .rewrite(&self.buffered)
-        {
+        let escaper = self.escaper.insert(TargetEscaper::default());
+        if let Some(rewritten) = escaper.rewrite(&self.buffered) {
             self.buffered = rewritten.into();
         }
     }

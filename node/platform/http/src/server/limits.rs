@@ -32,13 +32,11 @@ pub struct ServerLimits {
 
 impl Default for ServerLimits {
     fn default() -> Self {
-        let head_time = Duration::from_secs(10);
-        let idle = Duration::from_secs(180);
         Self {
             connections: 10_000,
             head: 4 << 10,
-            head_timeout: head_time,
-            idle_timeout: idle,
+            head_timeout: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(180),
             unread_timeout: Duration::MAX,
         }
     }

@@ -121,7 +121,11 @@ impl ConnectionTable {
                 Err(SlotShortage::Full) => {
                     if !self.has_warned.swap(true, Ordering::Relaxed) {
                         let most = self.count();
-                        tracing::warn!(%client, most, "a port is full: idle connections are closed to make room");
+                        tracing::warn!(
+                            %client,
+                            most,
+                            "a port is full: idle connections are closed to make room"
+                        );
                     }
 
                     let plan = self.plan(Some(client));
@@ -288,6 +292,16 @@ enum EvictionPlan {
     Refuse,
 }
 
+/// An idle connection that may be closed. Fields compare in this order, and the least closes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct IdleCandidate {
+    is_recent: bool,
+    client_connections: Reverse<usize>,
+    since: Instant,
+    opened: Instant,
+    id: u64,
+}
+
 /// Decides how a full table frees a slot for a connection of `newcomer`, which is `None` if another
 /// port needs its slot back.
 fn plan_eviction(
@@ -300,7 +314,10 @@ fn plan_eviction(
         *counts.entry(connection.client).or_default() += 1;
     }
     let count = |client: IpAddr| counts.get(&client).copied().unwrap_or(0);
-    let (mut idle, mut unread, mut busy) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut idle = Vec::new();
+    let mut unread = Vec::new();
+    let mut busy = Vec::new();
     for &ConnectionSnapshot {
         id,
         client,
@@ -317,8 +334,13 @@ fn plan_eviction(
                 busy.push((count(client), opened, id));
             }
             ConnectionState::Idle(since) => {
-                let is_recent = now.saturating_since(since) < LONG_IDLE;
-                idle.push((is_recent, Reverse(count(client)), since, opened, id));
+                idle.push(IdleCandidate {
+                    is_recent: now.saturating_since(since) < LONG_IDLE,
+                    client_connections: Reverse(count(client)),
+                    since,
+                    opened,
+                    id,
+                });
             }
             ConnectionState::Unread(since) if now.saturating_since(since) >= LONG_UNREAD => {
                 unread.push((since, id))
@@ -331,21 +353,18 @@ fn plan_eviction(
     }
 
     idle.sort_unstable();
-    if let Some(&(.., opened, first)) = idle.first() {
-        if now.saturating_since(opened) < FIRST_REQUEST_GRACE {
+    if let Some(first) = idle.first() {
+        if now.saturating_since(first.opened) < FIRST_REQUEST_GRACE {
             return EvictionPlan::Wait;
         }
-        let more = idle
+
+        let batch = idle
             .iter()
             .skip(1)
-            .take(open.len() / EVICTION_BATCH_DIVISOR);
-        let more = more
-            .take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST_GRACE);
-        return EvictionPlan::Close(
-            std::iter::once(first)
-                .chain(more.map(|&(.., id)| id))
-                .collect(),
-        );
+            .take(open.len() / EVICTION_BATCH_DIVISOR)
+            .take_while(|candidate| now.saturating_since(candidate.since) >= FIRST_REQUEST_GRACE)
+            .map(|candidate| candidate.id);
+        return EvictionPlan::Close(std::iter::once(first.id).chain(batch).collect());
     }
 
     let may_keep = newcomer.map_or(0, |newcomer| SHARE * (count(newcomer) + 1));

@@ -190,11 +190,11 @@ fn parse_digits(digits: &[u8], radix: u32) -> Option<usize> {
 /// Escapes everything after the method, because escaping could make an invalid method valid. An
 /// invalid version stays invalid.
 fn escape_request_line(line: &[u8]) -> Vec<u8> {
-    let (method, rest) = line.split_at(
-        line.iter()
-            .position(|byte| *byte == b' ')
-            .unwrap_or(line.len()),
-    );
+    let method_end = line
+        .iter()
+        .position(|byte| *byte == b' ')
+        .unwrap_or(line.len());
+    let (method, rest) = line.split_at(method_end);
     [method, escape_target(rest).as_bytes()].concat()
 }
 

@@ -38,7 +38,8 @@ impl WaitingResponse {
     /// Resolves when a part has waited for `limit`.
     async fn timed_out(&self, limit: Duration) {
         loop {
-            let (now, since) = (clock::runtime(), *self.0.lock());
+            let now = clock::runtime();
+            let since = *self.0.lock();
             let deadline = since.unwrap_or(now) + limit;
             if deadline <= now {
                 return;
@@ -73,7 +74,9 @@ where
                 biased;
                 () = request => {}
                 // The request is dropped, which resets its stream.
-                () = response.timed_out(limit) => tracing::trace!("a client has not taken its answer"),
+                () = response.timed_out(limit) => {
+                    tracing::trace!("a client has not taken its answer");
+                }
             }
         });
         self.tasks.spawn(TaskKind::Work, "http2", limited);

@@ -186,16 +186,12 @@ pub fn encode_frames(head: &http::request::Parts, body: &[u8]) -> Bytes {
 
     let mut chunks = body.chunks(MAX_FRAME_SIZE).peekable();
     while let Some(chunk) = chunks.next() {
-        put_frame(
-            &mut frames,
-            DATA,
-            if chunks.peek().is_none() {
-                END_STREAM
-            } else {
-                0
-            },
-            chunk,
-        );
+        let flags = if chunks.peek().is_none() {
+            END_STREAM
+        } else {
+            0
+        };
+        put_frame(&mut frames, DATA, flags, chunk);
     }
     frames.freeze()
 }

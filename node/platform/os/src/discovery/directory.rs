@@ -56,7 +56,8 @@ pub fn make_user_directory() -> Result<PathBuf, Error> {
 /// The directory for temporary files. Containers whose file system is read-only still have one in
 /// memory.
 pub fn temp_dir() -> PathBuf {
-    let (default, memory) = (std::env::temp_dir(), Path::new("/dev/shm"));
+    let default = std::env::temp_dir();
+    let memory = Path::new("/dev/shm");
     let is_usable = |directory: &Path| {
         rustix::fs::access(directory, Access::WRITE_OK | Access::EXEC_OK).is_ok()
     };
@@ -230,8 +231,9 @@ fn read_live(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match file.try_lock_shared() {
         Ok(()) => {
             // The process has ended, or has just put another file in its place.
-            let (own, named) = (file.metadata()?, fs::metadata(path)?);
-            if (own.dev(), own.ino()) == (named.dev(), named.ino()) {
+            let opened = file.metadata()?;
+            let current = fs::metadata(path)?;
+            if opened.dev() == current.dev() && opened.ino() == current.ino() {
                 fs::remove_file(path)?;
                 return Ok(None);
             }

@@ -13,7 +13,10 @@ pub enum Error {
     )]
     Name(String),
     /// Another user owns the directory, and could forge the entries in it.
-    #[error("{path} belongs to user {owner}; remove it or set XDG_RUNTIME_DIR", path = .path.display())]
+    #[error(
+        "{path} belongs to user {owner}; remove it or set XDG_RUNTIME_DIR",
+        path = .path.display()
+    )]
     Foreign {
         /// The directory.
         path: PathBuf,

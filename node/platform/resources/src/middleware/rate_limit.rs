@@ -115,10 +115,9 @@ pub(super) fn client_key(headers: &HeaderMap, peer: Option<IpAddr>) -> String {
         .into_iter()
         .filter_map(header)
         .find(|text| !text.is_empty());
-    match forwarded
-        .map_or(peer, |text| text.parse().ok())
-        .map(|address| address.to_canonical())
-    {
+
+    let address = forwarded.map_or(peer, |text| text.parse().ok());
+    match address.map(|address| address.to_canonical()) {
         Some(IpAddr::V4(address)) => address.to_string(),
         Some(IpAddr::V6(address)) => {
             Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).to_string()

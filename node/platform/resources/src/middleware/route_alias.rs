@@ -88,7 +88,10 @@ impl RouteAlias {
         if !route.starts_with('/') || !target.starts_with('/') {
             return Err(invalid("and its target must begin with a slash"));
         }
-        let (mut pattern, mut variables, mut rest) = (String::new(), Vec::new(), route);
+
+        let mut pattern = String::new();
+        let mut variables = Vec::new();
+        let mut rest = route;
         while let Some((literal, after)) = rest.split_once('{') {
             // The variable's expression may contain braces itself.
             let mut depth = 1;

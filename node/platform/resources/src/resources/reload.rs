@@ -78,17 +78,13 @@ pub struct UsableFiles {
 
 impl ResourceSource {
     fn reader(&self) -> ResourceReader<'_> {
-        let (namespace, ignored_middleware) = (
-            self.namespace.as_deref(),
-            self.ignored_middleware.as_slice(),
-        );
         ResourceReader {
             app_id: &self.app_id,
-            namespace,
+            namespace: self.namespace.as_deref(),
             env: self.env,
             secrets: &self.secrets,
             own_files: &self.own_files,
-            ignored_middleware,
+            ignored_middleware: &self.ignored_middleware,
             app_speaks_grpc: self.app_speaks_grpc,
         }
     }
@@ -105,11 +101,12 @@ impl ResourceSource {
             &self.configurations,
             self.reader(),
         )?);
-        if let Some(store) = resources
+
+        let undefined = resources
             .stores
             .iter()
-            .find(|one| !resources.texts.contains_key(&component_key(&one.name)))
-        {
+            .find(|store| !resources.texts.contains_key(&component_key(&store.name)));
+        if let Some(store) = undefined {
             tracing::info!(
                 "no file defines the state store {} for this app: it is the built-in one",
                 store.name
@@ -288,7 +285,8 @@ impl ResourceSource {
     /// also with hot reload switched off.
     pub async fn watch(self, live: Arc<LiveResources>, reload: Arc<Notify>, tasks: Tasks) {
         let source = Arc::new(self);
-        let (mut loaded_state, mut last_state) = (None, None);
+        let mut loaded_state = None;
+        let mut last_state = None;
         let mut refreshed = clock::monotonic();
         report(tasks.problems(), &live.current(), Vec::new());
         source.report_brokers(tasks.problems(), &live.current());
@@ -312,8 +310,10 @@ impl ResourceSource {
                 }
                 () = clock::next_beat(CHECK_INTERVAL), if is_hot => {}
             }
-            let (looking, current) = (source.clone(), live.current());
-            let state = blocking(move || looking.file_state(&current)).await;
+
+            let scanner = source.clone();
+            let current = live.current();
+            let state = blocking(move || scanner.file_state(&current)).await;
             let is_stable = state == last_state;
             last_state.clone_from(&state);
 
@@ -444,7 +444,10 @@ impl ResourceSource {
             let Some((path, reason)) = self.find_newly_broken(files, current, changed) else {
                 break;
             };
-            tracing::error!(path = %path.display(), "the file is broken; its old content stays in use: {reason}");
+            tracing::error!(
+                path = %path.display(),
+                "the file is broken; its old content stays in use: {reason}"
+            );
             files.replace(&path, previous_text(&path));
             restored.push(file_problem(
                 &path,

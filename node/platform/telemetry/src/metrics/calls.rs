@@ -290,7 +290,9 @@ pub fn register_counts(
     latency: &HistogramVec,
     counts: &[(&'static str, &'static str)],
 ) {
-    let (latency, counts) = (latency.clone(), counts.to_vec());
+    let latency = latency.clone();
+    let counts = counts.to_vec();
+
     metrics.compute(move || {
         let recorded = latency.collect();
         counts
@@ -303,23 +305,23 @@ pub fn register_counts(
 /// Builds a family with one counter for each recorded histogram.
 fn counter_family(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
     let mut family = computed_by(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
-    let of = |metric: &Metric| {
-        let (mut counted, mut counter) = (
-            Metric::from_label(metric.get_label().to_vec()),
-            Counter::default(),
-        );
-        counter.set_value(metric.get_histogram().get_sample_count() as f64);
-        counted.set_counter(counter);
-        counted
-    };
     family.set_metric(
         recorded
             .iter()
             .flat_map(MetricFamily::get_metric)
-            .map(of)
+            .map(to_counter)
             .collect(),
     );
     family
+}
+
+/// Returns a counter with the labels and the sample count of a histogram.
+fn to_counter(histogram: &Metric) -> Metric {
+    let mut metric = Metric::from_label(histogram.get_label().to_vec());
+    let mut counter = Counter::default();
+    counter.set_value(histogram.get_histogram().get_sample_count() as f64);
+    metric.set_counter(counter);
+    metric
 }
 
 /// Converts a duration to the unit of [`latency_histogram`].

@@ -32,7 +32,10 @@ impl LabelRules {
 
             for regex in rule.labels.iter().flat_map(|label| label.regex.values()) {
                 if let Err(error) = Regex::new(regex) {
-                    tracing::warn!(%error, "spec.metrics.rules: the regular expression {regex:?} is ignored");
+                    tracing::warn!(
+                        %error,
+                        "spec.metrics.rules: the regular expression {regex:?} is ignored"
+                    );
                 }
             }
         }
@@ -131,10 +134,13 @@ fn measure_name(name: &str) -> String {
 /// Adds the values of another sample. A metric has only one of these kinds, and the others are zero
 /// or ignored.
 fn merge_sample(sum: &mut Metric, sample: &Metric) {
-    let (mut counter, mut gauge) = (Counter::default(), Gauge::default());
+    let mut counter = Counter::default();
     counter.set_value(sum.get_counter().get_value() + sample.get_counter().get_value());
+    let mut gauge = Gauge::default();
     gauge.set_value(sum.get_gauge().get_value() + sample.get_gauge().get_value());
-    let (mut histogram, other) = (sum.get_histogram().clone(), sample.get_histogram());
+
+    let mut histogram = sum.get_histogram().clone();
+    let other = sample.get_histogram();
     // All samples of a histogram have the same bounds.
     let merge_buckets = |(left, other): (&Bucket, &Bucket)| {
         let mut bucket = left.clone();

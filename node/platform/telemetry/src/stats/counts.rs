@@ -82,18 +82,19 @@ impl CallCounts {
     ///
     /// Interpolates within the bucket. Returns 0 if there are no calls.
     pub fn percentile_ms(&self, share: f64) -> f64 {
-        let (rank, mut calls_below, mut lower) = (share * self.calls() as f64, 0.0, 0);
-        for (count, bound) in self
-            .buckets
-            .into_iter()
-            .zip(BOUNDS.into_iter().chain([u64::MAX]))
-        {
+        let rank = share * self.calls() as f64;
+        let bounds = BOUNDS.into_iter().chain([u64::MAX]);
+
+        let mut calls_below = 0.0;
+        let mut lower = 0;
+        for (count, bound) in self.buckets.into_iter().zip(bounds) {
             let count = count as f64;
             if count > 0.0 && calls_below + count >= rank {
                 let width = bound.min(self.longest).saturating_sub(lower) as f64;
                 return (lower as f64 + width * (rank - calls_below) / count) / 1e3;
             }
-            (calls_below, lower) = (calls_below + count, bound);
+            calls_below += count;
+            lower = bound;
         }
 
         0.0

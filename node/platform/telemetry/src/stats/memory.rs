@@ -144,11 +144,10 @@ impl CallStats {
 
     /// Counts a call that has ended. If it was slow or has failed, its trace is kept.
     pub(super) fn count(&self, name: SeriesName<&str>, step: &CallStep) {
-        let (callee, now, is_failed) = (
-            name.callee_key(),
-            step.began.saturating_add(step.duration),
-            step.error.is_some(),
-        );
+        let callee = name.callee_key();
+        let now = step.began.saturating_add(step.duration);
+        let is_failed = step.error.is_some();
+
         let call = EndedCall {
             slot: slot_at(self.steady_time(now)),
             duration: step.duration,
@@ -268,10 +267,8 @@ impl CallStats {
         is_selected: impl Fn(&SeriesName<String>) -> bool,
     ) -> ReportedCounts {
         let now = self.steady_time(clock::monotonic());
-        let (slot, uptime) = (
-            slot_at(now),
-            now.saturating_since(self.0.started.1).as_secs_f64(),
-        );
+        let slot = slot_at(now);
+        let uptime = now.saturating_since(self.0.started.1).as_secs_f64();
         let slots = seconds.div_ceil(SLOT_SECONDS).min(SLOTS as u64 - 1) as usize + 1;
         let seconds_in_slot = now.as_micros() as f64 / 1e6 - (slot * SLOT_SECONDS) as f64;
         // For how long the node has counted in the latest `slots` slots.
@@ -317,7 +314,8 @@ impl CallStats {
 
     /// Returns the last turns of an actor at this node's owners, in no particular order.
     pub fn last_turns(&self, actor: &ActorKey) -> Vec<ReportedTurn> {
-        let (key, now) = (hash_key(actor), clock::monotonic_and_wall());
+        let key = hash_key(actor);
+        let now = clock::monotonic_and_wall();
         let memory = self.turns(key);
 
         let turns = memory.last(key).map(|turn| ReportedTurn {
@@ -358,7 +356,8 @@ impl CallStats {
 
     /// Returns the slow and failed calls that arrived at this node, in no particular order.
     pub fn notable_calls(&self) -> Vec<ReportedCall> {
-        let (now, mut calls) = (clock::monotonic_and_wall(), Vec::new());
+        let now = clock::monotonic_and_wall();
+        let mut calls = Vec::new();
         for shard in &self.0.steps {
             calls.extend(shard.lock().notable(now.0).map(|call| ReportedCall {
                 step: to_reported_step(&call.step, now),
@@ -371,7 +370,8 @@ impl CallStats {
 
     /// Returns this node's steps of the given traces.
     pub fn steps(&self, traces: &[u128]) -> ReportedSteps {
-        let (now, mut report) = (clock::monotonic_and_wall(), ReportedSteps::default());
+        let now = clock::monotonic_and_wall();
+        let mut report = ReportedSteps::default();
         for trace in traces {
             let log = self.step_log(*trace);
             let (steps, is_truncated) = log.steps(*trace);

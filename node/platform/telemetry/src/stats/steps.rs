@@ -130,11 +130,9 @@ impl KeptTrace {
         }
 
         self.is_truncated = true;
-        if let Some(shortest) = self
-            .steps
-            .iter_mut()
-            .min_by_key(|step| step.duration)
-            .filter(|old| old.duration < step.duration)
+        let shortest = self.steps.iter_mut().min_by_key(|step| step.duration);
+        if let Some(shortest) = shortest
+            && shortest.duration < step.duration
         {
             *shortest = step;
         }

@@ -111,11 +111,9 @@ impl CallStats {
             reentrant_turn.map(|turn| (turn, false)).or_else(guess)
         };
 
-        let (namespace, callee, method) = (
-            &*actor.namespace,
-            &*actor.actor_type,
-            strip_callback_name(method),
-        );
+        let namespace = &*actor.namespace;
+        let callee = &*actor.actor_type;
+        let method = strip_callback_name(method);
         CallWatch {
             name: Some(SeriesName {
                 kind: CalleeKind::Actor,
@@ -229,13 +227,12 @@ impl CallStats {
         );
 
         let method = ShortText::from_parts(&[&*method]);
-        let (waited, ran) = (Duration::ZERO, Duration::ZERO);
         let turn = RememberedTurn {
             trace: context.trace,
             method,
             arrived,
-            waited,
-            ran,
+            waited: Duration::ZERO,
+            ran: Duration::ZERO,
             status: None,
         };
         MailboxWatch {
@@ -419,18 +416,16 @@ impl Drop for CallWatch<'_> {
 
         let StepWatch { stats, step, .. } = &self.step;
         let is_unknown = step.error.is_some() && self.is_known.is_some_and(|is_known| !is_known());
-        stats.count(
-            if is_unknown {
-                SeriesName {
-                    callee: OTHER,
-                    method: OTHER,
-                    ..name
-                }
-            } else {
-                name
-            },
-            step,
-        );
+        let name = if is_unknown {
+            SeriesName {
+                callee: OTHER,
+                method: OTHER,
+                ..name
+            }
+        } else {
+            name
+        };
+        stats.count(name, step);
 
         // Most SDKs do not pass the trace context on. Then the turn's trace gets a copy of the
         // call.
@@ -601,10 +596,8 @@ fn fresh_context() -> StepContext {
 }
 
 fn actor_step_name(actor: &ActorKey, method: &str) -> ShortText<104> {
-    let (dot, method) = (
-        if method.is_empty() { "" } else { "." },
-        strip_callback_name(method),
-    );
+    let dot = if method.is_empty() { "" } else { "." };
+    let method = strip_callback_name(method);
     ShortText::from_parts(&[
         truncate(&actor.actor_type, MAX_PART_BYTES),
         "/",

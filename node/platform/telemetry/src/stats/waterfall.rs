@@ -25,7 +25,9 @@ pub fn arrange(steps: &[NodeStep]) -> Vec<(usize, usize)> {
         )
     });
     let parents: Vec<Option<usize>> = steps.iter().map(|step| find_parent(steps, step)).collect();
-    let (mut order, mut is_drawn) = (Vec::new(), vec![false; steps.len()]);
+
+    let mut order = Vec::new();
+    let mut is_drawn = vec![false; steps.len()];
     // Wrong clocks may make a cycle. Its steps come last.
     let roots = by_time
         .iter()
@@ -91,11 +93,11 @@ fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool 
             let is_cause = step
                 .link
                 .map_or(was_running && has_mark, |link| link.turn == parent.span);
-            matches!(
+            let is_in_app = matches!(
                 parent.kind,
                 CallStepKind::Turn | CallStepKind::App | CallStepKind::Delivery(_)
-            ) && parent_node == node
-                && is_cause
+            );
+            is_in_app && parent_node == node && is_cause
         }
     }
 }

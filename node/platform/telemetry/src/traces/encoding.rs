@@ -67,10 +67,8 @@ pub(crate) fn to_otlp(
 
 fn to_otlp_span(record: &SpanRecord) -> Span {
     let id = |id: u64| Bytes::copy_from_slice(&id.to_be_bytes());
-    let (start, end) = (
-        unix_nanos(record.start_time),
-        unix_nanos(record.start_time).saturating_add(duration_nanos(record.duration)),
-    );
+    let start = unix_nanos(record.start_time);
+    let end = start.saturating_add(duration_nanos(record.duration));
     let attribute = |(key, value): &(Cow<'static, str>, AttributeValue)| KeyValue {
         key: key.to_string(),
         value: Some(AnyValue {
@@ -115,35 +113,43 @@ fn duration_nanos(duration: Duration) -> u64 {
 
 /// Builds Zipkin's JSON array for a batch of spans.
 pub(crate) fn to_zipkin(resource: &TelemetryResource, records: &[SpanRecord]) -> Value {
-    let one = |record: &SpanRecord| {
-        let mut tags = Map::new();
-        for (key, value) in &record.attributes {
-            let text = match value {
-                AttributeValue::Text(text) => text.clone(),
-                AttributeValue::Number(number) => number.to_string(),
-            };
-            tags.insert(key.to_string(), text.into());
-        }
-        if let Some(error) = &record.error {
-            tags.insert("error".to_owned(), error.as_str().into());
-        }
-        let mut span = json!({
-            "traceId": format!("{:032x}", record.context.trace), "id": format!("{:016x}", record.context.span),
-            "name": record.name, "timestamp": record.start_time.as_micros(),
-            "duration": u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX).max(1),
-            "localEndpoint": { "serviceName": resource.service }, "tags": tags,
-        });
-        if let Some(parent) = record.parent {
-            span["parentId"] = format!("{parent:016x}").into();
-        }
-        match record.kind {
-            SpanKind::Internal => {}
-            SpanKind::Server => span["kind"] = "SERVER".into(),
-            SpanKind::Client => span["kind"] = "CLIENT".into(),
-        }
-        span
-    };
-    records.iter().map(one).collect()
+    records
+        .iter()
+        .map(|record| to_zipkin_span(resource, record))
+        .collect()
+}
+
+fn to_zipkin_span(resource: &TelemetryResource, record: &SpanRecord) -> Value {
+    let mut tags = Map::new();
+    for (key, value) in &record.attributes {
+        let text = match value {
+            AttributeValue::Text(text) => text.clone(),
+            AttributeValue::Number(number) => number.to_string(),
+        };
+        tags.insert(key.to_string(), text.into());
+    }
+    if let Some(error) = &record.error {
+        tags.insert("error".to_owned(), error.as_str().into());
+    }
+
+    let mut span = json!({
+        "traceId": format!("{:032x}", record.context.trace),
+        "id": format!("{:016x}", record.context.span),
+        "name": record.name,
+        "timestamp": record.start_time.as_micros(),
+        "duration": u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX).max(1),
+        "localEndpoint": { "serviceName": resource.service },
+        "tags": tags,
+    });
+    if let Some(parent) = record.parent {
+        span["parentId"] = format!("{parent:016x}").into();
+    }
+    match record.kind {
+        SpanKind::Internal => {}
+        SpanKind::Server => span["kind"] = "SERVER".into(),
+        SpanKind::Client => span["kind"] = "CLIENT".into(),
+    }
+    span
 }
 
 #[cfg(test)]

@@ -144,7 +144,9 @@ pub fn start(
     let Some(rate) = collectors.first().map(|settings| settings.rate) else {
         return Ok(());
     };
-    let (mut queues, mut exports) = (Vec::new(), Vec::new());
+
+    let mut queues = Vec::new();
+    let mut exports = Vec::new();
     for settings in collectors {
         let (spans, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (flushes, flush_requests) = mpsc::channel(1);
@@ -296,24 +298,11 @@ impl SpanCollector {
             rate: _,
             resource,
         } = settings;
-        let tls = match is_secure {
-            false => None,
-            true => {
-                let bare = host
-                    .trim_start_matches('[')
-                    .trim_end_matches(']')
-                    .to_owned();
-                let name = bare
-                    .clone()
-                    .try_into()
-                    .map_err(|_| ExportStartError::Host(bare))?;
-                let config = if format == CollectorFormat::Grpc {
-                    tls::public_http2()
-                } else {
-                    tls::public()
-                };
-                Some(TlsTarget { config, name })
-            }
+
+        let tls = if is_secure {
+            Some(tls_target(&host, format)?)
+        } else {
+            None
         };
         let address = ServerAddress {
             host,
@@ -363,7 +352,9 @@ impl SpanCollector {
         let Some(exporter) = EXPORTER.get() else {
             return;
         };
-        let (count, body) = (batch.len() as u64, self.encode(batch));
+
+        let count = batch.len() as u64;
+        let body = self.encode(batch);
         batch.clear();
         if count == 0 {
             return;
@@ -425,7 +416,8 @@ impl SpanCollector {
     /// Makes one attempt to send an encoded batch. The error is a text for the log.
     async fn send_batch(&self, body: Bytes) -> Result<(), String> {
         let mut request = Request::new(Body::full(body));
-        (*request.method_mut(), *request.uri_mut()) = (Method::POST, self.uri.clone());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = self.headers.clone();
 
         match &self.connection {
@@ -474,4 +466,23 @@ impl SpanCollector {
             }
         }
     }
+}
+
+/// Returns the TLS configuration and server name for a collector.
+fn tls_target(host: &str, format: CollectorFormat) -> Result<TlsTarget, ExportStartError> {
+    let bare = host
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned();
+    let name = bare
+        .clone()
+        .try_into()
+        .map_err(|_| ExportStartError::Host(bare))?;
+
+    let config = if format == CollectorFormat::Grpc {
+        tls::public_http2()
+    } else {
+        tls::public()
+    };
+    Ok(TlsTarget { config, name })
 }

@@ -30,7 +30,8 @@ impl RepeatedLine {
     /// Returns the number of lines suppressed since the last logged one, or `None` to suppress this
     /// one, too.
     pub fn record(&self) -> Option<u64> {
-        let (now, next) = (clock::monotonic(), self.next.load(Ordering::Relaxed));
+        let now = clock::monotonic();
+        let next = self.next.load(Ordering::Relaxed);
         let should_log = now.0 >= next
             && self
                 .next
@@ -41,10 +42,12 @@ impl RepeatedLine {
                     Ordering::Relaxed,
                 )
                 .is_ok();
+
         if !should_log {
             self.suppressed.fetch_add(1, Ordering::Relaxed);
+            return None;
         }
-        should_log.then(|| self.suppressed.swap(0, Ordering::Relaxed))
+        Some(self.suppressed.swap(0, Ordering::Relaxed))
     }
 }
 

@@ -97,27 +97,30 @@ pub fn resolve(
     node: &str,
 ) -> Result<Vec<ExportSettings>, InvalidTraceSetting> {
     let env = |name: &str| env(name).filter(|value| !value.trim().is_empty());
-    // A variable for traces takes precedence over the general one.
-    let otlp = |name: &str| {
-        env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
-            .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
-    };
-    let is_disabled = env("OTEL_SDK_DISABLED")
-        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
-        || env("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
-    let non_blank = |endpoint: &Option<String>| {
-        endpoint
-            .clone()
-            .filter(|endpoint| !endpoint.trim().is_empty())
-    };
     let rate = spec
         .sampling_rate()
         .map(|text| parse_rate(&text, "samplingRate"))
         .transpose()?;
+    let resource = resource_from_env(&env, app_id, node);
+
+    let collectors = collectors_from_spec(spec, rate.unwrap_or(DEFAULT_RATE), &resource)?;
+    if !collectors.is_empty() {
+        return Ok(collectors);
+    }
+    collectors_from_env(&env, rate, resource)
+}
+
+/// Describes this node to the collectors. The service name defaults to the app id.
+fn resource_from_env(
+    env: &impl Fn(&str) -> Option<String>,
+    app_id: &str,
+    node: &str,
+) -> TelemetryResource {
     let mut attributes = vec![("service.instance.id".to_owned(), node.to_owned())];
     attributes.extend(parse_pairs(
         &env("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default(),
     ));
+
     let service_attribute = attributes
         .iter()
         .position(|(key, _)| key == "service.name")
@@ -125,15 +128,30 @@ pub fn resolve(
     let service = env("OTEL_SERVICE_NAME")
         .or(service_attribute)
         .unwrap_or_else(|| app_id.to_owned());
-    let resource = TelemetryResource {
+
+    TelemetryResource {
         service,
         attributes,
+    }
+}
+
+/// Returns the OpenTelemetry and Zipkin collectors that the Configuration names.
+fn collectors_from_spec(
+    spec: &TracingSpec,
+    rate: f64,
+    resource: &TelemetryResource,
+) -> Result<Vec<ExportSettings>, InvalidTraceSetting> {
+    let non_blank = |endpoint: &Option<String>| {
+        endpoint
+            .clone()
+            .filter(|endpoint| !endpoint.trim().is_empty())
     };
     let otel = spec.otel.clone().unwrap_or_default();
     let zipkin = spec
         .zipkin
         .as_ref()
         .and_then(|zipkin| non_blank(&zipkin.endpoint_address));
+
     let mut collectors = Vec::new();
     if let Some(endpoint) = non_blank(&otel.endpoint_address) {
         let format = detect_format(otel.protocol.as_deref(), &endpoint)?;
@@ -144,18 +162,14 @@ pub fn resolve(
         let timeout = otel.timeout().as_deref().map(parse_go_duration).transpose();
         let timeout = timeout.map_err(|_| InvalidTraceSetting::Timeout)?;
         let address = CollectorAddress::parse(&endpoint, format, otel.is_secure.unwrap_or(true))?;
-        let (timeout, rate) = (
-            timeout.unwrap_or(DEFAULT_TIMEOUT),
-            rate.unwrap_or(DEFAULT_RATE),
-        );
+        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
         collectors.push(address.into_settings(format, headers, timeout, rate, resource.clone()));
     }
+
     if let Some(endpoint) = zipkin {
-        let (format, headers) = (CollectorFormat::Zipkin, HeaderMap::new());
-        let (address, rate) = (
-            CollectorAddress::parse(&endpoint, format, false)?,
-            rate.unwrap_or(DEFAULT_RATE),
-        );
+        let format = CollectorFormat::Zipkin;
+        let headers = HeaderMap::new();
+        let address = CollectorAddress::parse(&endpoint, format, false)?;
         collectors.push(address.into_settings(
             format,
             headers,
@@ -164,12 +178,28 @@ pub fn resolve(
             resource.clone(),
         ));
     }
-    if !collectors.is_empty() {
-        return Ok(collectors);
-    }
+
+    Ok(collectors)
+}
+
+/// Returns the collector that the environment names, if any. `rate` overrides its sampler.
+fn collectors_from_env(
+    env: &impl Fn(&str) -> Option<String>,
+    rate: Option<f64>,
+    resource: TelemetryResource,
+) -> Result<Vec<ExportSettings>, InvalidTraceSetting> {
+    // A variable for traces takes precedence over the general one.
+    let otlp = |name: &str| {
+        env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
+            .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
+    };
+    let is_disabled = env("OTEL_SDK_DISABLED")
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        || env("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
     let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is_disabled) else {
         return Ok(Vec::new());
     };
+
     let format = detect_format(otlp("PROTOCOL").as_deref(), &endpoint)?;
     let is_insecure = otlp("INSECURE").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let mut address = CollectorAddress::parse(&endpoint, format, !is_insecure)?;
@@ -183,6 +213,7 @@ pub fn resolve(
                 .trim_end_matches("/v1/traces")
         );
     }
+
     let mut headers = HeaderMap::new();
     for (name, value) in parse_pairs(&otlp("HEADERS").unwrap_or_default()) {
         insert_header(&mut headers, &name, &value)?;
@@ -199,6 +230,7 @@ pub fn resolve(
             env("OTEL_TRACES_SAMPLER_ARG").as_deref(),
         )?,
     };
+
     Ok(vec![
         address.into_settings(format, headers, timeout, rate, resource),
     ])

@@ -141,15 +141,16 @@ impl Span {
         else {
             return Self(None);
         };
-        let (begun, took, attributes) = (clock::wall(), Duration::ZERO, Vec::new());
+
+        let start_time = clock::wall();
         let record = SpanRecord {
             context,
             parent,
             name: name(),
             kind,
-            start_time: begun,
-            duration: took,
-            attributes,
+            start_time,
+            duration: Duration::ZERO,
+            attributes: Vec::new(),
             error: None,
         };
         Self(Some(Box::new(OpenSpan {

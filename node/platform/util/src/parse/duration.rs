@@ -336,7 +336,8 @@ fn format_nanos(nanos: u128) -> String {
 
 /// Formats `value / unit` without trailing zeros; `unit` is a power of ten.
 fn format_decimal(value: u128, unit: u128) -> String {
-    let (whole, fraction) = (value / unit, value % unit);
+    let whole = value / unit;
+    let fraction = value % unit;
     if fraction == 0 {
         return whole.to_string();
     }
@@ -395,19 +396,21 @@ fn parse_go_nanos(text: &str, largest_unit: i128) -> Option<i64> {
         rest = &after[end..];
     }
 
-    i64::try_from(if negative {
+    let signed = if negative {
         total.checked_neg()?
     } else {
         total
-    })
-    .ok()
+    };
+    i64::try_from(signed).ok()
 }
 
 /// Parses an ISO 8601 duration (`P…`) without repetitions.
 fn parse_iso(text: &str) -> Option<CalendarInterval> {
     let mut rest = text.strip_prefix(['P', 'p'])?;
     let mut in_time = false;
-    let (mut months, mut nanos): (i128, i128) = (0, 0);
+    let mut months: i128 = 0;
+    let mut nanos: i128 = 0;
+
     while !rest.is_empty() {
         if let Some(after) = rest.strip_prefix(['T', 't']) {
             if in_time {

@@ -204,14 +204,17 @@ impl<'de> Visitor<'de> for JsonMembers {
 pub fn compact(text: &str) -> Cow<'_, str> {
     // Most programs write no white space. A fold has no early exit, so the compiler can vectorise
     // it.
-    if !text
+    let has_white_space = text
         .bytes()
-        .fold(false, |found, byte| found | (byte <= b' '))
-    {
+        .fold(false, |found, byte| found | (byte <= b' '));
+    if !has_white_space {
         return text.into();
     }
+
     let mut out = String::with_capacity(text.len());
-    let (mut in_string, mut escaped, mut copied) = (false, false, 0);
+    let mut in_string = false;
+    let mut escaped = false;
+    let mut copied = 0;
     for (index, byte) in text.bytes().enumerate() {
         if in_string {
             in_string = escaped || byte != b'"';

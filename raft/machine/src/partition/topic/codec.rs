@@ -108,7 +108,10 @@ macro_rules! records {
 }
 
 records! {
-    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped, retained = 25, delayed = 35 }
+    ShardHead {
+        first, next, first_offset, next_offset, parked, parked_bytes, dropped,
+        retained = 25, delayed = 35
+    }
     DelayedSummary { events, bytes, first, next_sequence }
     DelayedId { due_at, sequence }
     DelayedRecord { id, accepted_at, event }
@@ -228,11 +231,12 @@ impl TopicRow for EventRecord {
 
 impl TopicRow for StoredEvent {
     fn write_fields(&self, out: &mut Vec<u8>) {
-        EventStamp {
+        let stamp = EventStamp {
             revision: self.revision,
             position: self.position,
-        }
-        .write_fields(out);
+        };
+
+        stamp.write_fields(out);
         self.offset.write_fields(out);
         self.published_at.write_fields(out);
         write_tagged(&self.origin, ORIGIN_TAG, out);

@@ -217,11 +217,13 @@ impl EventBatch {
     /// Removes and returns the event at this position. The result does not keep the bytes of the
     /// other events in memory.
     pub fn take(&mut self, position: u64) -> Option<StoredEvent> {
-        let mut stored = self.0.remove(
-            self.0
-                .iter()
-                .position(|stored| stored.position == position)?,
-        );
+        let index = self
+            .0
+            .iter()
+            .position(|stored| stored.position == position)?;
+        let mut stored = self.0.remove(index);
+
+        // A small event may share its buffer with the rest of the row.
         if stored.event.size() < Self::MAX_BYTES {
             stored.event.data = Bytes::copy_from_slice(&stored.event.data);
         }

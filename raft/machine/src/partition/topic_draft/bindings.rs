@@ -92,24 +92,12 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             progress.history.actors = Some(ActorBinding { target, ..former });
             self.put(UNBOUND_KEY.to_owned(), &unbound);
         }
-        let mut actors = progress.history.actors.take().unwrap_or_else(|| {
-            // The marks of early backups have the name of the group, so that is the first choice.
-            let mut others = joined
-                .iter()
-                .chain(&unbound)
-                .filter_map(|other| other.history.actors.as_ref());
-            let is_taken = others.any(|other| other.marks == group);
-            let marks = if is_taken {
-                ActorBinding::new_marks(group, self.revision)
-            } else {
-                group.to_owned()
-            };
-            ActorBinding {
-                target,
-                marks,
-                groups: Vec::new(),
-            }
-        });
+
+        let mut actors = progress
+            .history
+            .actors
+            .take()
+            .unwrap_or_else(|| self.new_binding(group, target, &joined, &unbound));
         actors.groups.retain(|(name, _)| name != group);
         actors
             .groups
@@ -123,6 +111,33 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         };
         self.writes.groups.insert(group.to_owned(), progress);
         self.put_binding(&actors)
+    }
+
+    /// Creates a binding whose marks no other subscription of the shard uses.
+    fn new_binding(
+        &self,
+        group: &str,
+        target: u64,
+        joined: &[GroupProgress],
+        unbound: &[GroupProgress],
+    ) -> ActorBinding {
+        // The marks of early backups have the name of the group, so that is the first choice.
+        let mut others = joined
+            .iter()
+            .chain(unbound)
+            .filter_map(|other| other.history.actors.as_ref());
+        let is_taken = others.any(|other| other.marks == group);
+        let marks = if is_taken {
+            ActorBinding::new_marks(group, self.revision)
+        } else {
+            group.to_owned()
+        };
+
+        ActorBinding {
+            target,
+            marks,
+            groups: Vec::new(),
+        }
     }
 
     /// Removes `group` from its subscription. If it was the last group, saves the subscription's

@@ -24,13 +24,15 @@ impl TopicDraft {
         let Some(letter) = stored.unsent_letter().cloned() else {
             return Ok(());
         };
+
         // The shard with the same number is in the same partition.
-        let source = TopicKey {
+        let source_topic = TopicKey {
             name: letter.topic.as_str().into(),
             ..shard.topic.clone()
-        }
-        .shard(shard.number);
-        let mut source = ShardEdit::open(tables, &mut self.shards, &source, now, self.revision)?;
+        };
+        let source_shard = source_topic.shard(shard.number);
+        let mut source =
+            ShardEdit::open(tables, &mut self.shards, &source_shard, now, self.revision)?;
         let Some(group) = source.find_receiver(&letter)? else {
             return Ok(());
         };

@@ -117,13 +117,14 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     /// delivered it.
     fn unpark_replayed(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
         let parked = self.get::<ParkedRecord>(&parked_key(group, position))?;
-        if parked.is_some_and(|parked| {
+        let was_delivered = parked.is_some_and(|parked| {
             parked
                 .stored
                 .event
                 .expires_at
                 .is_none_or(|end| self.now < end)
-        }) {
+        });
+        if was_delivered {
             self.unpark(group, position)?;
         }
         Ok(())

@@ -132,15 +132,13 @@ impl FiringQueue {
         let Some(due) = self.due_times.remove(id) else {
             return;
         };
-        if self
-            .ready
-            .remove(&DueKey {
-                due,
-                id: id.clone(),
-            })
-            .is_none()
-            && let Some(line) = self.lines.get_mut(&id.actor)
-        {
+
+        let key = DueKey {
+            due,
+            id: id.clone(),
+        };
+        let was_ready = self.ready.remove(&key).is_some();
+        if !was_ready && let Some(line) = self.lines.get_mut(&id.actor) {
             line.aside.remove(&(due, id.name.clone()));
         }
 

@@ -95,11 +95,10 @@ impl DueTable {
         let is_other = |actor: &ActorKey| type_name(actor) != slowest;
         let has_others = self.cursor != ScanCursor::End
             || self.queue.ready.keys().any(|key| is_other(&key.id.actor));
-        if !has_others
-            || ended
-                .get(&slowest)
-                .is_some_and(|ended| *ended > pending / 4)
-        {
+        let is_progressing = ended
+            .get(&slowest)
+            .is_some_and(|ended| *ended > pending / 4);
+        if !has_others || is_progressing {
             return false;
         }
 

@@ -84,8 +84,9 @@ impl Mailboxes {
         if self.phase != EpochPhase::Open {
             return Vec::new();
         }
-        let (mut deactivations, mut passed) =
-            (self.expire_passed_over(now, max, &mut permit_for), 0);
+
+        let mut deactivations = self.expire_passed_over(now, max, &mut permit_for);
+        let mut passed = 0;
         while deactivations.len() < max
             && passed < MAX_PASSED_OVER
             && let Some(slot) = self.idle.pop(now)
@@ -125,8 +126,8 @@ impl Mailboxes {
         max: usize,
         permit_for: &mut impl FnMut(&str) -> Option<P>,
     ) -> Vec<(DeactivationTurn, P)> {
-        let (mut deactivations, mut passed_over) =
-            (Vec::new(), std::mem::take(&mut self.passed_over));
+        let mut deactivations = Vec::new();
+        let mut passed_over = std::mem::take(&mut self.passed_over);
         for (actor_type, slots) in &mut passed_over {
             while deactivations.len() < max
                 && let Some(&slot) = slots.first()

@@ -159,7 +159,9 @@ impl ActivationJournal {
                 .steps
                 .lock()
                 .extend([JournalStep::Begin, JournalStep::Finish]);
-            (self.lines, self.rewrite, self.must_write) = (0, None, true);
+            self.lines = 0;
+            self.rewrite = None;
+            self.must_write = true;
         }
     }
 
@@ -228,7 +230,8 @@ impl Drop for JournalWrite {
                     "cannot write the activation journal; after a crash the app may keep old \
                      instances of actors"
                 );
-                (files.current, files.next) = (None, None);
+                files.current = None;
+                files.next = None;
             }
         }
     }
@@ -287,8 +290,10 @@ struct JournalReplay {
 
 /// Applies the lines of a journal to `fence`, and logs if any is corrupt.
 fn replay(path: &Path, text: &[u8], fence: &mut ActivationFence) -> JournalReplay {
+    let mut lines = 0;
+    let mut corrupt_lines = 0;
     // A crash can cut off the last line.
-    let (mut lines, mut corrupt_lines, mut is_truncated) = (0, 0, false);
+    let mut is_truncated = false;
     let mut last = ActorKey::new("", "", "");
     for line in text.split_inclusive(|byte| *byte == b'\n') {
         lines += 1;

@@ -81,7 +81,8 @@ impl ActorHost {
             counters.clone(),
             tasks.clone(),
         ));
-        let (memory, timers) = (MemoryMonitor::watch(&tasks), HostTimers::new(limits.timers));
+        let memory = MemoryMonitor::watch(&tasks);
+        let timers = HostTimers::new(limits.timers);
 
         tasks.spawn(
             TaskKind::Service,
@@ -187,8 +188,11 @@ impl ActorHost {
         if !app.is_for_app(app_id) {
             return Err(AppError::NotInitialized);
         }
-        let (limit, before) = (self.inner.instances.turn_limit, self.app().borrow().clone());
-        let (app, job) = (app.clone(), name.to_owned());
+
+        let limit = self.inner.instances.turn_limit;
+        let before = self.app().borrow().clone();
+        let app = app.clone();
+        let job = name.to_owned();
         let work =
             async move { tokio::time::timeout(limit, app.run_job(&job, data, headers)).await };
 
@@ -403,6 +407,12 @@ pub(super) fn report_failure<E>(
             .chars()
             .take(256)
             .collect();
-        tracing::warn!(%of, status = response.status().as_u16(), text, left_out, "the app has failed to handle a {callback}");
+        tracing::warn!(
+            %of,
+            status = response.status().as_u16(),
+            text,
+            left_out,
+            "the app has failed to handle a {callback}"
+        );
     }
 }

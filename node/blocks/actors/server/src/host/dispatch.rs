@@ -78,11 +78,13 @@ impl ActorHost {
             )
             .into());
         }
-        if turn
+
+        let has_closed_header = turn
             .call
             .headers
             .remove_rare(&internal_headers::CLOSED)
-            .is_some()
+            .is_some();
+        if has_closed_header
             && let Some(refusal) = Box::pin(
                 self.inner
                     .instances
@@ -93,44 +95,15 @@ impl ActorHost {
         {
             return Err(Error::Callback(refusal));
         }
-        let mut waits_until = None;
-        let pass = loop {
-            if self.handlers().is_quarantined(actor) {
-                return Err(Error::Quarantined);
-            }
 
-            // Created before the fence is asked, so that no removal is missed. It costs nothing
-            // unless it is awaited.
-            let removed = self.inner.instances.removed.notified();
-            let dispatch = DispatchHeader {
-                token: turn.token,
-                opens: turn.opens,
-                session: turn.session,
-                chain: turn.chain.as_ref(),
-                idle_deadline: turn.idle_deadline,
-            };
-            match self.inner.instances.open(actor, dispatch) {
-                DispatchVerdict::Go { pass, .. } => break pass,
-                DispatchVerdict::NotActive => return Err(Error::NotActive),
-                DispatchVerdict::Fenced => return Err(Error::Fenced),
-                DispatchVerdict::Full => return Err(Error::Full),
-                DispatchVerdict::Seal(removal) => {
-                    let removal = Box::pin(wait_for_previous(
-                        &mut waits_until,
-                        self.inner.remover.remove(actor, removal),
-                    ));
-                    if removal.await? == DeleteResponse::Missing {
-                        return Err(AppError::NotSent(
-                            "the actor's previous instance cannot be removed".into(),
-                        )
-                        .into());
-                    }
-                }
-                DispatchVerdict::Sealed => {
-                    Box::pin(wait_for_previous(&mut waits_until, removed)).await?
-                }
-            }
+        let dispatch = DispatchHeader {
+            token: turn.token,
+            opens: turn.opens,
+            session: turn.session,
+            chain: turn.chain.as_ref(),
+            idle_deadline: turn.idle_deadline,
         };
+        let pass = self.acquire_pass(actor, dispatch).await?;
         let is_crowded = turn.opens && self.is_crowded();
         let instances = self.inner.instances.clone();
         let in_flight = InFlightTurn {
@@ -153,14 +126,8 @@ impl ActorHost {
             self.inner.counters.record_dropped_tick(&actor.actor_type);
             return Err(Error::Unwanted);
         }
-        let callback = match turn.tick {
-            Some(_) => Some(Callback::Timer),
-            None => turn
-                .call
-                .headers
-                .has_rare(&OCCURRENCE)
-                .then_some(Callback::Reminder),
-        };
+
+        let callback = turn_callback(turn.tick.as_ref(), &turn.call);
         let began = clock::monotonic();
         let response = self
             .inner
@@ -187,6 +154,45 @@ impl ActorHost {
         Ok(response)
     }
 
+    /// Gets a pass from the fence, after the actor's previous instance is removed if there is one.
+    async fn acquire_pass(
+        &self,
+        actor: &ActorKey,
+        dispatch: DispatchHeader<'_>,
+    ) -> Result<TurnPass, Error> {
+        let mut waits_until = None;
+        loop {
+            if self.handlers().is_quarantined(actor) {
+                return Err(Error::Quarantined);
+            }
+
+            // Created before the fence is asked, so that no removal is missed. It costs nothing
+            // unless it is awaited.
+            let removed = self.inner.instances.removed.notified();
+            match self.inner.instances.open(actor, dispatch) {
+                DispatchVerdict::Go { pass, .. } => return Ok(pass),
+                DispatchVerdict::NotActive => return Err(Error::NotActive),
+                DispatchVerdict::Fenced => return Err(Error::Fenced),
+                DispatchVerdict::Full => return Err(Error::Full),
+                DispatchVerdict::Seal(removal) => {
+                    let removal = Box::pin(wait_for_previous(
+                        &mut waits_until,
+                        self.inner.remover.remove(actor, removal),
+                    ));
+                    if removal.await? == DeleteResponse::Missing {
+                        return Err(AppError::NotSent(
+                            "the actor's previous instance cannot be removed".into(),
+                        )
+                        .into());
+                    }
+                }
+                DispatchVerdict::Sealed => {
+                    Box::pin(wait_for_previous(&mut waits_until, removed)).await?
+                }
+            }
+        }
+    }
+
     /// Whether the app has nearly as many actors as it may have, or the machine is short of memory.
     fn is_crowded(&self) -> bool {
         let table = self.table();
@@ -202,6 +208,17 @@ impl ActorHost {
             true => timers.is_current(actor, &tick.name, tick.instance, tick.occurrence),
             false => timers.yield_to_newer(actor, &tick.name, tick.instance),
         }
+    }
+}
+
+/// Returns which callback of the runtime a turn is, or `None` for an ordinary call.
+fn turn_callback(tick: Option<&TickRef>, call: &AppCall) -> Option<Callback> {
+    match tick {
+        Some(_) => Some(Callback::Timer),
+        None => call
+            .headers
+            .has_rare(&OCCURRENCE)
+            .then_some(Callback::Reminder),
     }
 }
 
@@ -232,6 +249,27 @@ enum RequestDelivery {
     /// The request certainly did not reach the app.
     NotSent,
     MaybeSent,
+}
+
+impl RequestDelivery {
+    fn from_result(result: &Result<Response<Bytes>, AppError>) -> Self {
+        match result {
+            Err(
+                AppError::NotInitialized
+                | AppError::Unhealthy
+                | AppError::NotSent(_)
+                | AppError::Forbidden
+                | AppError::Invalid(_),
+            ) => RequestDelivery::NotSent,
+            Ok(_)
+            | Err(
+                AppError::Lost(_)
+                | AppError::Unresponsive(_)
+                | AppError::TimedOut(_)
+                | AppError::TooLarge { .. },
+            ) => RequestDelivery::MaybeSent,
+        }
+    }
 }
 
 /// A turn's request that the fence has admitted. It ends with [`finished`](Self::finish), or when
@@ -303,22 +341,7 @@ impl InFlightTurn {
         record.end(&result);
         let has_shut_down = result.is_err() && instances.table().has_shut_down();
         let result = result.map(|response| self.mark_read(response));
-        self.finish(match &result {
-            Err(
-                AppError::NotInitialized
-                | AppError::Unhealthy
-                | AppError::NotSent(_)
-                | AppError::Forbidden
-                | AppError::Invalid(_),
-            ) => RequestDelivery::NotSent,
-            Ok(_)
-            | Err(
-                AppError::Lost(_)
-                | AppError::Unresponsive(_)
-                | AppError::TimedOut(_)
-                | AppError::TooLarge { .. },
-            ) => RequestDelivery::MaybeSent,
-        });
+        self.finish(RequestDelivery::from_result(&result));
 
         let result = match (result, app) {
             (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),

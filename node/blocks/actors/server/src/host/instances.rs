@@ -165,7 +165,8 @@ impl HostedInstances {
         }
 
         if table.app_process != app_process {
-            (table.app_process, table.is_app_closing) = (app_process, false);
+            table.app_process = app_process;
+            table.is_app_closing = false;
             let gone = table.fence.on_app_gone();
             table.watched_for_quiet.clear();
             table.journal.clear();

@@ -56,7 +56,10 @@ impl LeftoverActors {
             RecordedHandlers::Missing
             | RecordedHandlers::FromEarlierBoot
             | RecordedHandlers::Corrupt => {
-                tracing::info!(path = %path.display(), "the list of the app's running handlers is lost");
+                tracing::info!(
+                    path = %path.display(),
+                    "the list of the app's running handlers is lost"
+                );
                 let context = TurnContext::default();
                 let state = HandlerState::Running;
                 vec![AppHandler {

@@ -147,7 +147,8 @@ impl InstanceRemover {
         removal: InstanceRemoval,
     ) -> DeleteResponse {
         let (done, response) = oneshot::channel();
-        let (remover, actor) = (self.clone(), actor.clone());
+        let remover = self.clone();
+        let actor = actor.clone();
         self.tasks.spawn(TaskKind::Work, "remove", async move {
             let response = tokio::select! {
                 response = remover.run_removal(&actor, removal) => response,
@@ -184,39 +185,49 @@ impl InstanceRemover {
             // The orphan could create the instance again after the `DELETE`.
             DeleteResponse::Missing
         } else if self.instances.table().fence.is_removing(actor, removal.id) {
-            let outcome = self.delete(actor).await;
-            let is_done = outcome
-                .as_ref()
-                .is_ok_and(|outcome| outcome.status().is_success());
-            self.counters
-                .record_deactivation(&actor.actor_type, is_done);
-            match outcome {
-                Ok(response) => {
-                    if !is_done && let Some(left_out) = ERROR_RESPONSE_LOG.record() {
-                        tracing::error!(
-                            %actor, status = response.status().as_u16(), left_out,
-                            "the app answered an actor's deactivation with an error"
-                        );
-                    }
-                    DeleteResponse::Received
-                }
-                Err(error) => {
-                    if let Some(left_out) = NO_RESPONSE_LOG.record() {
-                        tracing::warn!(
-                            %actor, %error, left_out,
-                            "the app did not answer an actor's deactivation; it is tried again \
-                             later"
-                        );
-                    }
-                    DeleteResponse::Missing
-                }
-            }
+            let result = self.delete(actor).await;
+            self.record_delete(actor, result)
         } else {
             DeleteResponse::Received
         };
 
         unfinished.end(outcome);
         outcome
+    }
+
+    /// Counts the result of a `DELETE`, and logs a failure.
+    fn record_delete(
+        &self,
+        actor: &ActorKey,
+        result: Result<Response<Bytes>, AppError>,
+    ) -> DeleteResponse {
+        let is_done = result
+            .as_ref()
+            .is_ok_and(|response| response.status().is_success());
+        self.counters
+            .record_deactivation(&actor.actor_type, is_done);
+
+        match result {
+            Ok(response) => {
+                if !is_done && let Some(left_out) = ERROR_RESPONSE_LOG.record() {
+                    tracing::error!(
+                        %actor, status = response.status().as_u16(), left_out,
+                        "the app answered an actor's deactivation with an error"
+                    );
+                }
+                DeleteResponse::Received
+            }
+            Err(error) => {
+                if let Some(left_out) = NO_RESPONSE_LOG.record() {
+                    tracing::warn!(
+                        %actor, %error, left_out,
+                        "the app did not answer an actor's deactivation; it is tried again \
+                         later"
+                    );
+                }
+                DeleteResponse::Missing
+            }
+        }
     }
 
     /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive
@@ -319,7 +330,8 @@ impl InstanceRemover {
     /// whose `DELETE` hangs does not delay the others.
     pub(super) async fn remove_doubtful(self: Arc<Self>) {
         let removing = async {
-            let (mut rounds, mut in_round) = (FuturesUnordered::new(), BTreeSet::<Arc<str>>::new());
+            let mut rounds = FuturesUnordered::new();
+            let mut in_round = BTreeSet::<Arc<str>>::new();
             loop {
                 let mut tick = std::pin::pin!(clock::next_beat(REMOVAL_INTERVAL));
                 loop {

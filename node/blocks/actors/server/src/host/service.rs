@@ -89,13 +89,15 @@ impl HostService {
     ) -> Result<wire::Deactivated, PeerFailure> {
         let actor = convert::decode_actor(message.actor)?;
         let token = convert::decode_token(self.cluster, message.token)?;
-        let answered = self
+
+        let response = self
             .host
             .remover()
             .deactivate(&actor, token, ongoing_turns(message.cut))
-            .await
-            == DeleteResponse::Received;
-        Ok(wire::Deactivated { answered })
+            .await;
+        Ok(wire::Deactivated {
+            answered: response == DeleteResponse::Received,
+        })
     }
 
     /// Refuses tokens of older epochs from here on, and reports the partition's activations and

@@ -73,13 +73,12 @@ impl HostSessions {
         // The wall clock gives a number above those of the node's previous process.
         let number = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
         let table = Mutex::new(OwnerLeases::new(config, number));
-        let (requests, confirmed) = (Mutex::default(), Notify::new());
         let inner = HostSessionsInner {
             host,
             node_client,
             table,
-            requests,
-            confirmed,
+            requests: Mutex::default(),
+            confirmed: Notify::new(),
             tasks: tasks.clone(),
         };
         let sessions = Self {
@@ -288,10 +287,8 @@ impl HostSessions {
         };
 
         let mut table = self.inner.table.lock();
-        let (now, confirmed) = (
-            clock::monotonic(),
-            pong.partitions.into_iter().map(PartitionId),
-        );
+        let now = clock::monotonic();
+        let confirmed = pong.partitions.into_iter().map(PartitionId);
         // This response must not renew a lease that has ended. After a suspension of the machine,
         // `watch_lapses` is late: its timer does not count that time.
         for (session, partition) in table.lapse(now) {

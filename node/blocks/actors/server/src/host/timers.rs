@@ -65,16 +65,11 @@ impl DeletedTimers {
 
 impl HostTimers {
     pub fn new(limit: usize) -> Self {
-        let (table, deleted, changed) = (
-            Mutex::new(TimerTable::new(limit)),
-            Mutex::default(),
-            Notify::new(),
-        );
         Self {
             inner: Arc::new(HostTimersInner {
-                table,
-                deleted,
-                changed,
+                table: Mutex::new(TimerTable::new(limit)),
+                deleted: Mutex::default(),
+                changed: Notify::new(),
             }),
         }
     }
@@ -153,7 +148,8 @@ impl HostTimers {
         actor: &ActorKey,
         max: usize,
     ) -> Vec<(String, String, Option<Duration>)> {
-        let (now, table) = (clock::steady(), self.inner.table.lock());
+        let now = clock::steady();
+        let table = self.inner.table.lock();
         let timers = table
             .for_actor(actor)
             .take(max)

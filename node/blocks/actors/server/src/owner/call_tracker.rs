@@ -154,16 +154,17 @@ impl CallTracker {
     /// Describes a running turn for the next owner.
     pub(super) fn describe_turn(&self, actor: &ActorKey, turn: TurnId) -> Option<LiveCall> {
         let table = self.table.lock();
-        let is_wanted = |record: &CallRecord| matches!(record.stage, CallStage::Running { id, .. } if id == Some(turn));
-        let (serial, record) = table
-            .for_actor(actor)
-            .find(|(_, record)| is_wanted(record))?;
+        let (serial, record) = table.for_actor(actor).find(
+            |(_, record)| matches!(record.stage, CallStage::Running { id, .. } if id == Some(turn)),
+        )?;
         Some(self.describe(serial, record))
     }
 
     /// Whether a turn has run for `age`, and a call has waited for as long behind it.
     pub fn has_stuck_call(&self, age: Duration) -> bool {
-        let (before, table) = (clock::monotonic().saturating_sub(age), self.table.lock());
+        let before = clock::monotonic().saturating_sub(age);
+        let table = self.table.lock();
+
         let mut old_turns = table
             .by_key
             .values()
@@ -251,7 +252,9 @@ impl CallTracker {
     /// Adds the turns and waits that have lasted for `after`, each of them once. `slow` gets
     /// `max_lines` at most.
     pub fn find_slow(&self, after: Duration, max_lines: usize, slow: &mut SlowCalls) {
-        let (now, mut table) = (clock::monotonic(), self.table.lock());
+        let now = clock::monotonic();
+        let mut table = self.table.lock();
+
         let mut to_log = Vec::new();
         for (key, record) in table
             .by_key
@@ -273,11 +276,10 @@ impl CallTracker {
 
         for key in to_log {
             let record = &table.by_key[&key];
-            let (call, status) = (
-                self.describe(key.1, record),
-                self.format_status(&table, &record.actor)
-                    .unwrap_or_default(),
-            );
+            let call = self.describe(key.1, record);
+            let status = self
+                .format_status(&table, &record.actor)
+                .unwrap_or_default();
             slow.lines.push(match call.waits {
                 true => format!(
                     "a call waits long: {call} has waited {:.1?} for its turn. {status}",
@@ -326,7 +328,8 @@ impl CallTracker {
     }
 
     fn describe(&self, serial: u64, record: &CallRecord) -> LiveCall {
-        let (actor, turn) = (&record.actor, record.turn.as_deref());
+        let actor = &record.actor;
+        let turn = record.turn.as_deref();
         let chain_text = |chain: &ReentrancyId| {
             (chain.as_str().len() <= MAX_CHAIN_BYTES).then(|| chain.to_string())
         };
@@ -444,6 +447,12 @@ impl CallRecord {
         }
     }
 
+    fn enter_stage(&mut self, stage: CallStage, now: Instant) {
+        self.stage = stage;
+        self.since = now;
+        self.is_logged = false;
+    }
+
     /// Whether the call waits (`true`) or runs (`false`). Returns `None` if it does neither.
     const fn waits(&self) -> Option<bool> {
         match self.stage {
@@ -538,7 +547,7 @@ impl TrackedCall {
             span: Some(span),
             chain: start.chain.clone(),
         };
-        (record.stage, record.since, record.is_logged) = (stage, now, false);
+        record.enter_stage(stage, now);
     }
 
     /// Records that a deactivation or an exclusive write has its turn.
@@ -559,7 +568,7 @@ impl TrackedCall {
     fn enter(&self, stage: CallStage) {
         let now = clock::monotonic();
         if let Some(record) = self.tracker.table.lock().by_key.get_mut(&self.key) {
-            (record.stage, record.since, record.is_logged) = (stage, now, false);
+            record.enter_stage(stage, now);
         }
     }
 

@@ -187,7 +187,11 @@ impl ActivationGate {
         }
 
         if let Some(left_out) = DISCARDED_WRITE_LOG.record() {
-            tracing::warn!(actor = %self.actor, left_out, "a write of another trace is discarded with a turn that has failed");
+            tracing::warn!(
+                actor = %self.actor,
+                left_out,
+                "a write of another trace is discarded with a turn that has failed"
+            );
         }
         self.problems
             .record(writes_discarded(&self.actor), count as u64);

@@ -79,7 +79,10 @@ impl EpochHandover {
                 return Some(notice);
             }
             if is_last {
-                tracing::warn!(partition = %self.scheduler.partition(), "the partition moves without its running turns");
+                tracing::warn!(
+                    partition = %self.scheduler.partition(),
+                    "the partition moves without its running turns"
+                );
                 break;
             }
 

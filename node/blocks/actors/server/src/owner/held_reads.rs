@@ -27,11 +27,10 @@ pub(super) struct HeldReads<'a> {
 impl HeldReads<'_> {
     pub async fn state(self, key: &str) -> Result<ActorResponse, Error> {
         let row = HeldRow::State(key.to_owned());
-        let value = match self
+        let held_value = self
             .read_gate(|held| held.get(&row).map(value_after))
-            .await?
-            .flatten()
-        {
+            .await?;
+        let value = match held_value.flatten() {
             Some(value) => value,
             None => self.reads.state(&self.gate.actor, key).await?,
         };
@@ -40,11 +39,10 @@ impl HeldReads<'_> {
 
     pub async fn reminder(self, name: &str) -> Result<ActorResponse, Error> {
         let row = HeldRow::Reminder(name.to_owned());
-        let reminder = match self
+        let held_reminder = self
             .read_gate(|held| held.get(&row).map(reminder_after))
-            .await?
-            .flatten()
-        {
+            .await?;
+        let reminder = match held_reminder.flatten() {
             Some(reminder) => reminder,
             None => self.reads.reminder(&self.gate.actor, name).await?,
         };
@@ -121,13 +119,12 @@ fn reminder_after(held: &HeldOp) -> Option<StoredReminder> {
     let ActorOp::PutReminder { spec, due, .. } = &held.op else {
         return None;
     };
-    let (spec, due, registered) = (spec.clone(), *due, held.now);
     Some(StoredReminder {
-        spec,
+        spec: spec.clone(),
         reminder_version: 0,
         occurrence: 1,
-        due,
-        registered,
+        due: *due,
+        registered: held.now,
         dropped: 0,
         skipped: 0,
     })

@@ -104,16 +104,14 @@ impl HostCatalog {
         local: ActorHost,
         configured: HashMap<TypeKey, ActorTypeConfig>,
     ) -> Self {
-        let (directory, view) = (watch::Sender::new(Arc::default()), RwLock::default());
-        let (stopping, configured) = (Mutex::default(), Mutex::new(configured));
         Self {
             node,
             namespace: namespace.into(),
             local,
-            directory,
-            view,
-            stopping,
-            configured,
+            directory: watch::Sender::new(Arc::default()),
+            view: RwLock::default(),
+            stopping: Mutex::default(),
+            configured: Mutex::new(configured),
             ever_listed: Mutex::default(),
         }
     }
@@ -167,10 +165,10 @@ impl HostCatalog {
         drop(stopping);
 
         *self.view.write() = view.clone();
-        if view
+        let has_new_app = view
             .healthy_apps()
-            .any(|(namespace, app_id)| !before.has_healthy(namespace, app_id))
-        {
+            .any(|(namespace, app_id)| !before.has_healthy(namespace, app_id));
+        if has_new_app {
             self.directory.send_modify(|_| {});
         }
     }

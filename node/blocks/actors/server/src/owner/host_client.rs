@@ -102,7 +102,6 @@ impl HostClient {
         configured: HashMap<TypeKey, ActorTypeConfig>,
     ) -> Self {
         let catalog = Arc::new(HostCatalog::new(node, namespace, local, configured));
-        let (sessions, pinged) = (Mutex::default(), Notify::new());
         Self {
             inner: Arc::new(HostClientInner {
                 node,
@@ -110,8 +109,8 @@ impl HostClient {
                 catalog,
                 node_client,
                 meta,
-                sessions,
-                pinged,
+                sessions: Mutex::default(),
+                pinged: Notify::new(),
             }),
         }
     }
@@ -190,12 +189,14 @@ impl HostClient {
         if message.state.is_some() && message.encoded_len() > MAX_BODY {
             message.state = None;
         }
-        decode_host_result(
-            self.inner
-                .node_client
-                .request(host, &message, self.local().turn_limit())
-                .await,
-        )
+
+        let timeout = self.local().turn_limit();
+        let result = self
+            .inner
+            .node_client
+            .request(host, &message, timeout)
+            .await;
+        decode_host_result(result)
     }
 
     /// Runs a job at the node of an instance of its app.
@@ -216,24 +217,21 @@ impl HostClient {
         }
 
         let Any { type_url, value } = data;
-        let (app_id, name, headers) = (
-            app_id.to_owned(),
-            name.to_owned(),
-            convert::encode_headers(&headers),
-        );
         let message = wire::RunJob {
-            app_id,
-            name,
+            app_id: app_id.to_owned(),
+            name: name.to_owned(),
             type_url,
             data: value.into(),
-            headers,
+            headers: convert::encode_headers(&headers),
         };
-        decode_host_result(
-            self.inner
-                .node_client
-                .request(host, &message, self.local().turn_limit())
-                .await,
-        )
+
+        let timeout = self.local().turn_limit();
+        let result = self
+            .inner
+            .node_client
+            .request(host, &message, timeout)
+            .await;
+        decode_host_result(result)
     }
 
     /// Ends an activation at its host, with a `DELETE` to the app.

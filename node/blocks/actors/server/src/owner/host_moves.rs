@@ -53,7 +53,8 @@ impl HostMoves {
 
     /// Ends activations on hosts that stop hosting their type, as long as the epoch lasts.
     pub async fn leave_withdrawn_hosts(&self) {
-        let (mut app, mut directory) = (self.catalog.local().app(), self.catalog.directory());
+        let mut app = self.catalog.local().app();
+        let mut directory = self.catalog.directory();
         loop {
             // Activations that this owner has just taken over may be on hosts that stopped hosting
             // their type earlier.
@@ -204,7 +205,8 @@ impl HostMoves {
 
         for batch in moving.chunks(MOVE_BATCH_SIZE) {
             let deactivations: Vec<_> = {
-                let (mut table, now) = (self.scheduler.table(), clock::monotonic());
+                let mut table = self.scheduler.table();
+                let now = clock::monotonic();
                 let end = |actor| {
                     table
                         .mailboxes

@@ -112,8 +112,9 @@ impl OwnerImport<'_> {
     /// whose rows break a limit: they need [`Self::run`], which ends the activation or gives the
     /// reason.
     pub async fn load(&self, load: &PartitionLoad) -> Result<BatchOutcome, Error> {
-        let (mut outcome, mut turns, mut accepted) =
-            (BatchOutcome::default(), Vec::new(), Vec::new());
+        let mut outcome = BatchOutcome::default();
+        let mut turns = Vec::new();
+        let mut accepted = Vec::new();
         for (index, loaded) in load.actors.iter().enumerate() {
             self.writes.check_disk(&loaded.ops)?;
             if !self.writes.hold().admits(load.terms.run, &loaded.actor) {
@@ -128,7 +129,10 @@ impl OwnerImport<'_> {
             }
             accepted.push((index, loaded.clone()));
         }
-        let (overwrite, limit, now) = (load.terms.overwrite, self.max_reminders, clock::wall());
+
+        let overwrite = load.terms.overwrite;
+        let limit = self.max_reminders;
+        let now = clock::wall();
         let plan_all = move |reader: &PartitionReader| {
             let plan = |(index, loaded): (usize, LoadedActor)| {
                 let actor = loaded.actor.clone();
@@ -185,7 +189,9 @@ impl OwnerImport<'_> {
         overwrite: bool,
     ) -> Result<ImportPlan, Error> {
         let limit = self.max_reminders;
-        let (key, ops, now) = (actor.clone(), ops.to_vec(), clock::wall());
+        let key = actor.clone();
+        let ops = ops.to_vec();
+        let now = clock::wall();
         let plan = self
             .reads
             .scan(move |reader| compare(reader, &key, ops, overwrite, now))
@@ -261,20 +267,7 @@ fn compare(
         && actor.is_service_key()
         && !reader.scan_state(Some(actor), None, 1, now)?.is_empty()
     {
-        let compared = compare(
-            reader,
-            actor,
-            ops.into_iter()
-                .skip_while(|op| *op == ActorOp::DeleteActor)
-                .collect(),
-            false,
-            now,
-        )?;
-        plan.imported = compared.imported;
-        for counts in [&mut plan.imported.state, &mut plan.imported.reminders] {
-            counts.kept += std::mem::take(&mut counts.written);
-        }
-        return Ok(plan);
+        return plan_keeping_all(reader, actor, ops, now);
     }
 
     if replaces {
@@ -326,11 +319,10 @@ fn compare(
                 if plan.imported.reminders.count(is_same, overwrite) {
                     plan.added_reminders +=
                         usize::from(existing.is_none() && !actor.is_service_key());
-                    let (name, spec, due) = (name.clone(), spec.clone(), *due);
                     plan.ops.push(ActorOp::PutReminder {
-                        name,
-                        spec,
-                        due,
+                        name: name.clone(),
+                        spec: spec.clone(),
+                        due: *due,
                         overwrite,
                     });
                 }
@@ -349,6 +341,28 @@ fn compare(
         }
     }
     Ok(plan)
+}
+
+/// Plans an import that writes nothing: each row that would be written counts as kept.
+fn plan_keeping_all(
+    reader: &PartitionReader,
+    actor: &ActorKey,
+    ops: Vec<ActorOp>,
+    now: Timestamp,
+) -> Result<ImportPlan, callboard_storage::Error> {
+    let rows = ops
+        .into_iter()
+        .skip_while(|op| *op == ActorOp::DeleteActor)
+        .collect();
+    let mut imported = compare(reader, actor, rows, false, now)?.imported;
+
+    for counts in [&mut imported.state, &mut imported.reminders] {
+        counts.kept += std::mem::take(&mut counts.written);
+    }
+    Ok(ImportPlan {
+        imported,
+        ..ImportPlan::default()
+    })
 }
 
 impl ImportCounts {

@@ -193,7 +193,9 @@ impl InheritedTurns {
             biased;
             () = self.tasks.stopping() => return,
             () = self.lease.ended() => None,
-            () = self.scheduler.cut_activations.cancelled(start.activation) => Some(TurnOutcome::without_response(TurnEnd::Cut)),
+            () = self.scheduler.cut_activations.cancelled(start.activation) => {
+                Some(TurnOutcome::without_response(TurnEnd::Cut))
+            }
             outcome = self.outcome(&actor, origin) => Some(outcome),
         };
 
@@ -285,7 +287,11 @@ impl InheritedTurns {
         })
         .await
         {
-            tracing::debug!(origin = %origin.node, %error, "the origin of a turn has not got its verdict");
+            tracing::debug!(
+                origin = %origin.node,
+                %error,
+                "the origin of a turn has not got its verdict"
+            );
         }
     }
 }

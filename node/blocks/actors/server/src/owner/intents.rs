@@ -127,26 +127,24 @@ impl ReminderIntents {
     /// Reports what earlier epochs have left, and then what this one loses. Runs until it is
     /// dropped.
     pub async fn run(&self) {
-        self.report_all(
-            IntentId {
-                epoch: Epoch::NONE,
-                number: 0,
-            }..IntentId {
-                epoch: self.epoch,
-                number: 0,
-            },
-        )
-        .await;
+        let start = IntentId {
+            epoch: Epoch::NONE,
+            number: 0,
+        };
+        let end = IntentId {
+            epoch: self.epoch,
+            number: 0,
+        };
+        self.report_all(start..end).await;
+
         let mut unchecked = self.unchecked.lock().await;
         while let Some(id) = unchecked.recv().await {
             self.inherited.lock().remove(&id);
-            self.report_all(
-                id..IntentId {
-                    number: id.number + 1,
-                    ..id
-                },
-            )
-            .await;
+            let next = IntentId {
+                number: id.number + 1,
+                ..id
+            };
+            self.report_all(id..next).await;
         }
     }
 
@@ -214,11 +212,19 @@ impl ReminderIntents {
                 ],
             )
             .await?;
-            tracing::warn!(%actor, name, "a reminder is dropped: it was registered during a turn that has failed");
+            tracing::warn!(
+                %actor,
+                name,
+                "a reminder is dropped: it was registered during a turn that has failed"
+            );
             self.problems.record(reminders_dropped(&actor), 1);
         } else {
             self.commit(&actor, vec![resolution]).await?;
-            tracing::warn!(%actor, name, "a reminder stays: it was deleted during a turn that has failed");
+            tracing::warn!(
+                %actor,
+                name,
+                "a reminder stays: it was deleted during a turn that has failed"
+            );
             self.problems.record(writes_discarded(&actor), 1);
         }
         Ok(())

@@ -125,7 +125,9 @@ impl PartitionOwner {
 
     /// Claims and runs one epoch after another, whenever this replica leads.
     async fn own_while_leading(&self) {
-        let (mut leading, mut backoff) = (self.partition.leading(), INITIAL_CLAIM_BACKOFF);
+        let mut leading = self.partition.leading();
+        let mut backoff = INITIAL_CLAIM_BACKOFF;
+
         loop {
             if leading.wait_for(|leads| *leads).await.is_err() {
                 return;
@@ -151,7 +153,11 @@ impl PartitionOwner {
                 }
                 Err(error) => {
                     drop(claiming);
-                    tracing::debug!(partition = %self.id(), %error, "cannot claim the partition; trying again");
+                    tracing::debug!(
+                        partition = %self.id(),
+                        %error,
+                        "cannot claim the partition; trying again"
+                    );
                     tokio::time::sleep(backoff).await;
                     backoff = MAX_CLAIM_BACKOFF.min(backoff * 2);
                 }
@@ -243,9 +249,15 @@ impl PartitionOwner {
 
         tokio::select! {
             biased;
-            () = &mut ended => tracing::info!(partition = %self.id(), %epoch, "no longer owns the partition"),
+            () = &mut ended => {
+                tracing::info!(partition = %self.id(), %epoch, "no longer owns the partition");
+            }
             () = self.context.clock.wait_until_off() => {
-                tracing::info!(partition = %self.id(), %epoch, "gives up the partition: this node's clock is off");
+                tracing::info!(
+                    partition = %self.id(),
+                    %epoch,
+                    "gives up the partition: this node's clock is off"
+                );
             }
             () = state.maintenance.run() => {}
             () = state.intents.run() => {}
@@ -256,14 +268,12 @@ impl PartitionOwner {
         *self.state.write() = None;
         state.end();
         let is_handed_over = state.scheduler.table().phase == HandoverPhase::HandedOver;
-        self.stop_owning(
-            epoch,
-            if is_handed_over {
-                OwnershipChange::Planned
-            } else {
-                OwnershipChange::Unplanned
-            },
-        );
+        let change = if is_handed_over {
+            OwnershipChange::Planned
+        } else {
+            OwnershipChange::Unplanned
+        };
+        self.stop_owning(epoch, change);
     }
 
     /// Seals the partition at this node's own host. Activations in the local app have no lease that
@@ -322,7 +332,11 @@ impl PartitionOwner {
         if let Ok(state) = self.serving_state()
             && let Some(notice) = state.handover.end_epoch(by).await
         {
-            tracing::debug!(partition = %self.id(), turns = notice.turns.len(), "has ended its epoch in order");
+            tracing::debug!(
+                partition = %self.id(),
+                turns = notice.turns.len(),
+                "has ended its epoch in order"
+            );
             *self.hands_over_until.lock() = clock::monotonic().saturating_add(ADOPTION_TIMEOUT);
             self.expect_handover(notice);
         }

@@ -149,7 +149,11 @@ impl OwnerReads {
 
     /// Reads one page of a list that covers all actors of the partition. No actor is activated.
     pub async fn list(&self, scan: &PartitionScan) -> Result<ScanPage, Error> {
-        if matches!(&scan.list, RowList::State { only_actor: Some(actor), .. } if self.partition.hold().covers(actor))
+        if let RowList::State {
+            only_actor: Some(actor),
+            ..
+        } = &scan.list
+            && self.partition.hold().covers(actor)
         {
             return Err(CommandRejection::Restoring.into());
         }
@@ -163,13 +167,11 @@ impl OwnerReads {
     /// command that changes nothing has been applied.
     pub async fn prove_ownership(&self) -> Result<(), Error> {
         self.lease.check()?;
-        match self
-            .partition
-            .propose(PartitionCommand::Noop {
-                epoch: self.lease.epoch(),
-            })
-            .await
-        {
+
+        let noop = PartitionCommand::Noop {
+            epoch: self.lease.epoch(),
+        };
+        match self.partition.propose(noop).await {
             Ok(PartitionResponse::Done) => Ok(self.lease.check()?),
             Ok(PartitionResponse::Fenced { .. }) | Err(ProposeError::NotReady { .. }) => {
                 Err(Error::NotServing(self.partition.id()))

@@ -154,14 +154,12 @@ impl ReminderRunner {
         if self.load_reminder(firing).await.is_none() {
             return;
         }
-        match self
-            .services
-            .fire(&ServiceFiring {
-                actor: firing.id.actor.clone(),
-                due: firing.due,
-            })
-            .await
-        {
+
+        let service_firing = ServiceFiring {
+            actor: firing.id.actor.clone(),
+            due: firing.due,
+        };
+        match self.services.fire(&service_firing).await {
             FiringOutcome::Done if self.load_reminder(firing).await.is_some() => {
                 let ReminderFiring {
                     reminder_version,
@@ -217,7 +215,11 @@ impl ReminderRunner {
             }
             Ok(_replaced_or_gone) => self.resolve(firing),
             Err(error) => {
-                tracing::error!(actor = %firing.id.actor, %error, "cannot read a due reminder; trying again");
+                tracing::error!(
+                    actor = %firing.id.actor,
+                    %error,
+                    "cannot read a due reminder; trying again"
+                );
                 self.postpone(firing);
             }
         }
@@ -227,7 +229,10 @@ impl ReminderRunner {
     /// Decides which firing of the schedule this try is for. Each try decides again, because more
     /// firings may be due by then.
     fn plan_step(&self, firing: &ReminderFiring, reminder: &StoredReminder) -> FiringStep {
-        let (ReminderId { actor, name }, due, number) = (&firing.id, firing.due, reminder.number());
+        let ReminderId { actor, name } = &firing.id;
+        let due = firing.due;
+        let number = reminder.number();
+
         let choice =
             self.context
                 .hosts
@@ -297,7 +302,8 @@ impl ReminderRunner {
         let mut span = Span::root(&mut trace, || {
             format!("Reminder/{}", firing.id.actor.actor_type)
         });
-        let (stats, actor) = (self.context.hosts.local().stats(), &firing.id.actor);
+        let stats = self.context.hosts.local().stats();
+        let actor = &firing.id.actor;
         let is_job = job::parse_app_id(&actor.actor_type).is_some();
         let watch = (!is_job).then(|| stats.actor_call("", actor, "remind", None, &mut trace));
 
@@ -332,38 +338,7 @@ impl ReminderRunner {
             (Some(watch), Err(_)) => watch.discard(),
             (None, _) => {}
         }
-        match response {
-            Ok(response) if response.status().is_success() => FiringResult::Handled(response),
-            Ok(response) => {
-                let text: String = String::from_utf8_lossy(response.body())
-                    .chars()
-                    .take(256)
-                    .collect();
-                let reason = format!("({}) {text}", response.status().as_u16());
-                if response.headers().contains_key(&PERMANENT) {
-                    FiringResult::Permanent(reason)
-                } else {
-                    FiringResult::Failed(reason)
-                }
-            }
-            Err(Error::NoHost) => FiringResult::NoHost,
-            Err(Error::Unwanted) => FiringResult::Unwanted,
-            // The app or its node has ended.
-            Err(Error::App(AppError::Lost(_))) => FiringResult::Postponed,
-            Err(Error::App(
-                error @ (AppError::Unresponsive(_)
-                | AppError::TimedOut(_)
-                | AppError::TooLarge { .. }),
-            )) => FiringResult::Failed(error.to_string()),
-            Err(error) => match error.class() {
-                ErrorClass::Rejected => FiringResult::Failed(error.to_string()),
-                ErrorClass::Redirected
-                | ErrorClass::Busy
-                | ErrorClass::Unknown
-                | ErrorClass::Fenced
-                | ErrorClass::Fatal => FiringResult::Postponed,
-            },
-        }
+        classify_response(response)
     }
 
     /// Builds the turn in which the actor handles the reminder.
@@ -381,7 +356,9 @@ impl ReminderRunner {
             Some(step),
         );
         call.headers.extend(trace);
-        let (scheduler, current) = (self.scheduler.clone(), firing.clone());
+
+        let scheduler = self.scheduler.clone();
+        let current = firing.clone();
         ActorTurn {
             cause: None,
             is_still_needed: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
@@ -419,7 +396,9 @@ impl ReminderRunner {
         let data = jobs::decode_data(job.spec.data.as_deref());
         let result = tokio::select! {
             biased;
-            result = hosts.run_job(host, app_id, &firing.id.name, data, job_headers(step)) => result,
+            result = hosts.run_job(host, app_id, &firing.id.name, data, job_headers(step)) => {
+                result
+            }
             // The next owner runs the job again.
             () = self.drain.stopped() => return Err(Error::Cut),
         };
@@ -497,6 +476,40 @@ impl ReminderRunner {
     }
 }
 
+/// Decides what the response to a firing, or its error, means for the reminder.
+fn classify_response(response: Result<Response<Bytes>, Error>) -> FiringResult {
+    match response {
+        Ok(response) if response.status().is_success() => FiringResult::Handled(response),
+        Ok(response) => {
+            let text: String = String::from_utf8_lossy(response.body())
+                .chars()
+                .take(256)
+                .collect();
+            let reason = format!("({}) {text}", response.status().as_u16());
+            if response.headers().contains_key(&PERMANENT) {
+                FiringResult::Permanent(reason)
+            } else {
+                FiringResult::Failed(reason)
+            }
+        }
+        Err(Error::NoHost) => FiringResult::NoHost,
+        Err(Error::Unwanted) => FiringResult::Unwanted,
+        // The app or its node has ended.
+        Err(Error::App(AppError::Lost(_))) => FiringResult::Postponed,
+        Err(Error::App(
+            error @ (AppError::Unresponsive(_) | AppError::TimedOut(_) | AppError::TooLarge { .. }),
+        )) => FiringResult::Failed(error.to_string()),
+        Err(error) => match error.class() {
+            ErrorClass::Rejected => FiringResult::Failed(error.to_string()),
+            ErrorClass::Redirected
+            | ErrorClass::Busy
+            | ErrorClass::Unknown
+            | ErrorClass::Fenced
+            | ErrorClass::Fatal => FiringResult::Postponed,
+        },
+    }
+}
+
 /// Builds the operation that ends the occurrence. `dropped` says why it was dropped, if it was.
 fn outcome_op(
     firing: &ReminderFiring,
@@ -540,7 +553,11 @@ fn parse_schedule(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredS
     match StoredSchedule::read(&actor.actor_type, texts, spec.repeats, reminder.registered) {
         Ok(schedule) => Some(schedule),
         Err(error) => {
-            tracing::error!(%actor, error, "cannot read a stored reminder's schedule; the reminder ends");
+            tracing::error!(
+                %actor,
+                error,
+                "cannot read a stored reminder's schedule; the reminder ends"
+            );
             None
         }
     }

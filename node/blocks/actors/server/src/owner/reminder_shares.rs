@@ -41,15 +41,13 @@ impl ReminderShares {
         if types.len() >= MAX_TYPES && !types.contains_key(actor_type) {
             types.retain(|_, share| Arc::strong_count(share) > 1);
         }
+
         let share = types.entry(actor_type.clone());
-        let (waiting, warned) = (OpenCounter::new(usize::MAX), AtomicU64::new(0));
-        let new = || {
-            Arc::new(TypeShare {
-                waiting,
-                warned_at: warned,
-            })
+        let new_share = TypeShare {
+            waiting: OpenCounter::new(usize::MAX),
+            warned_at: AtomicU64::new(0),
         };
-        share.or_insert_with(new).clone()
+        share.or_insert_with(|| Arc::new(new_share)).clone()
     }
 
     /// How many due reminders wait, by their type.
@@ -78,10 +76,8 @@ impl TypeShare {
     }
 
     fn warn(&self, actor_type: &str) {
-        let (now, warned_at) = (
-            clock::monotonic(),
-            Instant(self.warned_at.load(Ordering::Relaxed)),
-        );
+        let now = clock::monotonic();
+        let warned_at = Instant(self.warned_at.load(Ordering::Relaxed));
         if warned_at == Instant::ZERO || now.saturating_since(warned_at) >= WARN_INTERVAL {
             self.warned_at.store(now.0, Ordering::Relaxed);
             tracing::warn!(

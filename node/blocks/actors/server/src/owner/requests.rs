@@ -74,15 +74,8 @@ impl OwnerRequests {
         actor: &ActorKey,
         request: &ActorRequest,
     ) -> Result<ActorResponse, Error> {
-        // The rule "only its owner serves a key". The router may not know of a split yet.
-        if let ActorRequest::Service(request) = request {
-            self.expect_range(request.range)?;
-        } else if !self.range.contains(actor) {
-            return Err(Error::NotServing(self.range.partition));
-        }
-        if self.is_held(actor, request) {
-            return Err(CommandRejection::Restoring.into());
-        }
+        self.check_request(actor, request)?;
+
         match request {
             ActorRequest::Turn(turn) => self
                 .turns
@@ -102,15 +95,7 @@ impl OwnerRequests {
             }
             ActorRequest::LastSave { ops, now } => {
                 Box::pin(self.ensure_inactive(actor)).await?;
-                Box::pin(self.commit_last_save(
-                    actor,
-                    StateWrite {
-                        author: None,
-                        ops: ops.clone(),
-                        now: *now,
-                    },
-                ))
-                .await
+                Box::pin(self.commit_last_save(actor, unauthored_write(ops.clone(), *now))).await
             }
             ActorRequest::State { key, app } => {
                 match self.turns.commits.held_reads_for(actor, *app) {
@@ -135,22 +120,14 @@ impl OwnerRequests {
                 }
             }
             ActorRequest::Delete { begins_by } => {
-                let write = || StateWrite {
-                    author: None,
-                    ops: vec![ActorOp::DeleteActor],
-                    now: clock::wall(),
-                };
+                let write = || unauthored_write(vec![ActorOp::DeleteActor], clock::wall());
                 Box::pin(self.turns.write_exclusively(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
             ActorRequest::Edit { ops, begins_by } => {
                 self.writes.check_disk(ops)?;
                 let ops = ops.clone();
-                let write = move || StateWrite {
-                    author: None,
-                    ops,
-                    now: clock::wall(),
-                };
+                let write = move || unauthored_write(ops, clock::wall());
                 Box::pin(self.turns.write_exclusively(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
@@ -165,6 +142,21 @@ impl OwnerRequests {
                 .await
                 .map(ActorResponse::Service),
         }
+    }
+
+    /// Refuses a request that belongs to another partition, or that a restore holds back.
+    fn check_request(&self, actor: &ActorKey, request: &ActorRequest) -> Result<(), Error> {
+        // The rule "only its owner serves a key". The router may not know of a split yet.
+        if let ActorRequest::Service(request) = request {
+            self.expect_range(request.range)?;
+        } else if !self.range.contains(actor) {
+            return Err(Error::NotServing(self.range.partition));
+        }
+
+        if self.is_held(actor, request) {
+            return Err(CommandRejection::Restoring.into());
+        }
+        Ok(())
     }
 
     /// Refuses a request about all keys of `range`, unless the partition has exactly those.
@@ -274,10 +266,8 @@ impl OwnerRequests {
         } else {
             self.max_clock_offset
         };
-        Ok(extend_expiries(
-            correct_times(actor, write, clock::wall(), max_offset),
-            lead,
-        ))
+        let write = correct_times(actor, write, clock::wall(), max_offset);
+        Ok(extend_expiries(write, lead))
     }
 
     /// Waits until the actor's activation has ended, for [`ACTIVATION_END_TIMEOUT`] at most.
@@ -320,6 +310,15 @@ impl OwnerRequests {
             }
         }
         Ok(())
+    }
+}
+
+/// Builds a write that belongs to no activation.
+fn unauthored_write(ops: Vec<ActorOp>, now: Timestamp) -> StateWrite {
+    StateWrite {
+        author: None,
+        ops,
+        now,
     }
 }
 

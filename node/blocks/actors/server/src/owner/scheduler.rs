@@ -276,11 +276,8 @@ impl TurnScheduler {
             }
 
             let effects = table.mailboxes.finish(clock::monotonic(), turn, end);
-            if table
-                .mailboxes
-                .next_idle_deadline()
-                .is_some_and(|deadline| deadline < table.next_wakes.idle)
-            {
+            let idle_deadline = table.mailboxes.next_idle_deadline();
+            if idle_deadline.is_some_and(|deadline| deadline < table.next_wakes.idle) {
                 self.maintenance_wake.notify_one();
             }
             effects

@@ -185,17 +185,13 @@ impl OwnedEpoch {
         companions: Vec<(ActorKey, ActorOp)>,
     ) -> Result<(), Error> {
         self.writes.check_space_for_copies(&ops)?;
-        self.writes
-            .propose_with(
-                key,
-                StateWrite {
-                    author: None,
-                    ops,
-                    now: clock::wall(),
-                },
-                companions,
-            )
-            .await
+
+        let write = StateWrite {
+            author: None,
+            ops,
+            now: clock::wall(),
+        };
+        self.writes.propose_with(key, write, companions).await
     }
 
     /// Checks that the disks have space for writes. Call it before a commit that accepts new work
@@ -292,8 +288,10 @@ impl EpochServices {
     /// Runs the services of the node, also those that are added later, until this is dropped at the
     /// end of the epoch.
     pub async fn run(&self, services: &OwnerServices) {
-        let (mut added, mut running, mut seen_count) =
-            (services.0.subscribe(), FuturesUnordered::new(), 0);
+        let mut added = services.0.subscribe();
+        let mut running = FuturesUnordered::new();
+        let mut seen_count = 0;
+
         loop {
             let new_services: NamedServices = added
                 .borrow_and_update()

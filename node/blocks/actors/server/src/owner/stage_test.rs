@@ -171,7 +171,8 @@ impl Stage {
         committing: Vec<String>,
         change: impl FnOnce(AppConfig) -> AppConfig,
     ) -> Self {
-        let (tasks, memory) = (Tasks::new(), MemoryDisk::new());
+        let tasks = Tasks::new();
+        let memory = MemoryDisk::new();
         let directory = tempfile::tempdir().expect("a folder");
         drop(read_left_actors(directory.path()));
         std::fs::write(directory.path().join("opened"), journal).expect("writes the journal");
@@ -310,7 +311,8 @@ impl Stage {
     /// Responds to all requests to the app until no turn runs, and returns them. Deactivations are
     /// turns, too.
     pub async fn respond_until_idle(&mut self) -> Vec<String> {
-        let (mut lines, scheduler) = (Vec::new(), self.owner.scheduler.clone());
+        let mut lines = Vec::new();
+        let scheduler = self.owner.scheduler.clone();
         let responding = async {
             while scheduler.table().mailboxes.running().next().is_some() {
                 if let Ok(request) = self.app_requests.try_recv() {

@@ -297,10 +297,10 @@ impl EpochTakeover<'_> {
         // An actor may have such turns on several hosts: one owner after the other has lost the
         // connection to a host.
         let mut busy: BTreeMap<&ActorKey, Vec<NodeId>> = BTreeMap::new();
-        for (host, turn) in sealed
+        let old_turns = sealed
             .iter()
-            .flat_map(|(host, report)| report.running.iter().map(move |turn| (*host, turn)))
-        {
+            .flat_map(|(host, report)| report.running.iter().map(move |turn| (*host, turn)));
+        for (host, turn) in old_turns {
             if scheduler
                 .table()
                 .mailboxes

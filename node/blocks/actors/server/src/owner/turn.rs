@@ -154,14 +154,17 @@ impl TurnRunner {
         }
 
         self.moves.leave_if_withdrawn(&turn.actor);
+
         // A call from inside a turn needs no permit: the running turn may need it to end.
-        let take = || {
-            self.permits
-                .try_acquire(&turn.actor.actor_type)
-                .ok_or(Error::Refused(TurnRefusal::TooManyWaiting))
-        };
-        let permit = turn.chain.is_none().then(take).transpose()?;
-        Ok((config, permit))
+        if turn.chain.is_some() {
+            return Ok((config, None));
+        }
+
+        let permit = self
+            .permits
+            .try_acquire(&turn.actor.actor_type)
+            .ok_or(Error::Refused(TurnRefusal::TooManyWaiting))?;
+        Ok((config, Some(permit)))
     }
 
     /// Decides whether the turn's writes are held until its end.
@@ -252,11 +255,9 @@ impl TurnRunner {
                 .await;
             }
 
-            avoided.extend(
-                start
-                    .host
-                    .filter(|_| matches!(response, Err(Error::Quarantined))),
-            );
+            if matches!(response, Err(Error::Quarantined)) {
+                avoided.extend(start.host);
+            }
             if let Some(gated) = gated {
                 Box::pin(gated.abandon()).await;
             }
@@ -381,10 +382,10 @@ impl TurnRunner {
         gated: Option<&GatedTurn>,
     ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
         // This may wait for the disk, so it comes before the checks.
-        let rows = match start
+        let remote_host = start
             .host
-            .filter(|host| !self.hosts.catalog().is_local(*host))
-        {
+            .filter(|host| !self.hosts.catalog().is_local(*host));
+        let rows = match remote_host {
             Some(host) => Box::pin(self.carrier.rows_for(turn, start, host)).await,
             None => None,
         };

@@ -116,7 +116,8 @@ impl TurnCommits {
         start: &TurnStart,
         admitted_at: Instant,
     ) -> Result<Option<Box<GatedTurn>>, Error> {
-        let (actor, gates) = (&turn.actor, &self.scheduler.gates);
+        let actor = &turn.actor;
+        let gates = &self.scheduler.gates;
         let response_deadline = turn
             .response_timeout
             .map(|limit| (admitted_at.saturating_add(limit), limit));
@@ -175,11 +176,11 @@ impl TurnCommits {
         gate.wait_until(begin)
             .await
             .map_err(|_closed| Error::NotServing(self.scheduler.partition()))?;
-        let (commits, opens) = (self.clone(), start.opens);
+
         Ok(Some(Box::new(GatedTurn {
-            commits,
+            commits: self.clone(),
             gate,
-            opens,
+            opens: start.opens,
             response_deadline,
             event,
             keyed,
@@ -358,14 +359,16 @@ impl TurnCommits {
         gate: &ActivationGate,
         write: &StateWrite,
     ) -> Result<GateBatch<HeldRow, HeldOp>, Error> {
-        let (now, number) = (write.now, write.author.and_then(|author| author.number));
+        let now = write.now;
+        let number = write.author.and_then(|author| author.number);
         let origin = write
             .author
             .map_or(WriteOrigin::Unknown, |author| author.origin);
 
         let mut batch = GateBatch::default();
         for op in &write.ops {
-            let (bytes, mut op) = (partition::check_op(op)?, op.clone());
+            let bytes = partition::check_op(op)?;
+            let mut op = op.clone();
             let row = match &mut op {
                 ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => {
                     HeldRow::State(key.clone())
@@ -470,7 +473,9 @@ impl TurnCommits {
             .into());
         }
         *overwrite |= held.contains_key(name);
-        let (added, limit) = (held.values().flatten().count(), self.max_reminders);
+
+        let added = held.values().flatten().count();
+        let limit = self.max_reminders;
         if !exists
             && added > 0
             && self.reads.count_reminders(&gate.actor, limit).await? + added >= limit
@@ -486,15 +491,22 @@ impl TurnCommits {
         let Some(first) = next_commit(gate) else {
             return;
         };
-        let (commits, gate, pending) =
-            (self.clone(), gate.clone(), self.scheduler.continue_commit());
+
+        let commits = self.clone();
+        let gate = gate.clone();
+        let pending = self.scheduler.continue_commit();
         self.tasks.spawn(TaskKind::Work, "turn-commit", async move {
-            let (_pending, mut next) = (pending, Some(first));
+            let _pending = pending;
+            let mut next = Some(first);
             while let Some(write) = next {
                 match commits.commit(&gate, write).await {
                     Ok(()) => gate.finish_commit(),
                     Err(error) => {
-                        tracing::debug!(actor = %gate.actor, %error, "cannot commit turns; their activation ends");
+                        tracing::debug!(
+                            actor = %gate.actor,
+                            %error,
+                            "cannot commit turns; their activation ends"
+                        );
                         commits.end_activation(&gate);
                         gate.fail();
                     }
@@ -607,7 +619,9 @@ impl GatedTurn {
         started: StartedTurn,
         outcome: TurnOutcome,
     ) -> Result<(), Error> {
-        let (commits, gate) = (self.commits.clone(), self.gate.clone());
+        let commits = self.commits.clone();
+        let gate = self.gate.clone();
+
         let kept_commit = match outcome.held_writes {
             Some(HeldWrites::Commit(ops)) => self.hold(ops).map(|()| Some(gate.held().keep_turn())),
             Some(HeldWrites::DiscardIfAny) => {
@@ -616,12 +630,10 @@ impl GatedTurn {
             }
             Some(HeldWrites::Discard) | None => Ok(None),
         };
-        let commit = kept_commit
-            .as_ref()
-            .ok()
-            .copied()
-            .flatten()
-            .unwrap_or_else(|| self.discard());
+        let commit = match &kept_commit {
+            Ok(Some(commit)) => *commit,
+            Ok(None) | Err(_) => self.discard(),
+        };
         self.is_running = false;
 
         commits.commit_waiting(&gate);

@@ -43,14 +43,12 @@ pub(super) async fn has_seen(
     let EventMark { shard, group, .. } = mark.clone();
     let read = reads.scan(move |reader| {
         let own_mark = reader.last_seen_stamp(&actor, &shard, &group)?;
-        Ok((
-            own_mark,
-            if own_mark.is_none() {
-                reader.marks(&actor, &shard)?
-            } else {
-                Vec::new()
-            },
-        ))
+        let stored_marks = if own_mark.is_none() {
+            reader.marks(&actor, &shard)?
+        } else {
+            Vec::new()
+        };
+        Ok((own_mark, stored_marks))
     });
     let (highest, stored) = read.await?;
     other_marks.extend(stored);
@@ -89,12 +87,14 @@ fn held_marks(gate: &ActivationGate, target_shard: &ShardKey) -> Vec<(String, Ev
 /// NUL, and the hash of the subscription's `actorId`. A further NUL in `other` says that the broker
 /// has begun new marks on purpose.
 fn is_similar(name: &str, other: &str) -> bool {
-    let parts = name.rsplit_once('\0').zip(
-        other
-            .rsplit_once('\0')
-            .filter(|(group, _)| !group.contains('\0')),
-    );
-    parts.is_some_and(|(name, other)| name.0 == other.0 || name.1 == other.1)
+    let Some((group, hash)) = name.rsplit_once('\0') else {
+        return false;
+    };
+    let Some((other_group, other_hash)) = other.rsplit_once('\0') else {
+        return false;
+    };
+
+    !other_group.contains('\0') && (group == other_group || hash == other_hash)
 }
 
 fn repeated_events_problem(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {

@@ -68,19 +68,14 @@ impl OwnerWrites {
         lease: OwnerLease,
         scheduler: Arc<TurnScheduler>,
     ) -> Self {
-        let (retry_for, disk, tasks) = (
-            context.limits.retry_for,
-            context.disk.clone(),
-            context.tasks.clone(),
-        );
         Self {
             partition,
             lease,
             scheduler,
             settled: Notify::new(),
-            retry_timeout: retry_for,
-            disk,
-            tasks,
+            retry_timeout: context.limits.retry_for,
+            disk: context.disk.clone(),
+            tasks: context.tasks.clone(),
         }
     }
 
@@ -111,10 +106,8 @@ impl OwnerWrites {
 
     /// Refuses a write while a disk of the partition is nearly full.
     pub fn check_disk_space(&self) -> Result<(), Error> {
-        if self
-            .disk
-            .is_short_for(GroupId::Partition(self.partition.id()))
-        {
+        let group = GroupId::Partition(self.partition.id());
+        if self.disk.is_short_for(group) {
             Err(Error::DiskFull)
         } else {
             Ok(())
@@ -123,10 +116,8 @@ impl OwnerWrites {
 
     /// Whether the disk budget of topics allows more events in this shard.
     fn accepts_events(&self, shard: &ShardKey) -> Result<bool, Error> {
-        match self
-            .disk
-            .topic_pressure_for(GroupId::Partition(self.partition.id()))
-        {
+        let group = GroupId::Partition(self.partition.id());
+        match self.disk.topic_pressure_for(group) {
             TopicPressure::WithinBudget => Ok(true),
             TopicPressure::OverBudget => {
                 let head = self
@@ -145,10 +136,8 @@ impl OwnerWrites {
     pub async fn eviction_due(&self) {
         loop {
             clock::next_beat(self.disk.check_interval()).await;
-            if self
-                .disk
-                .evicts_events_for(GroupId::Partition(self.partition.id()))
-            {
+            let group = GroupId::Partition(self.partition.id());
+            if self.disk.evicts_events_for(group) {
                 return;
             }
         }
@@ -263,16 +252,12 @@ impl OwnerWrites {
 
         let mut result = turn.await;
         if result.is_ok() {
-            result = self
-                .propose(
-                    actor.clone(),
-                    StateWrite {
-                        author: None,
-                        ops: vec![op],
-                        now: clock::wall(),
-                    },
-                )
-                .await;
+            let write = StateWrite {
+                author: None,
+                ops: vec![op],
+                now: clock::wall(),
+            };
+            result = self.propose(actor.clone(), write).await;
         }
 
         // The operation changes nothing that an instance may have in its memory.
@@ -404,7 +389,10 @@ impl OwnerWrites {
         let _pending = self
             .disk
             .track_write(actors.iter().map(|loaded| added_bytes(&loaded.ops)).sum());
-        let (epoch, now, partition) = (self.lease.epoch(), clock::wall(), self.partition.clone());
+
+        let epoch = self.lease.epoch();
+        let now = clock::wall();
+        let partition = self.partition.clone();
         let command = |LoadedActor { actor, ops }| ActorCommand {
             epoch,
             actor,

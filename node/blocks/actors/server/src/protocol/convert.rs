@@ -207,19 +207,13 @@ pub(crate) fn decode_response(
 }
 
 pub(crate) fn encode_carried(state: CarriedState) -> wire::CarriedState {
-    let row = |(
+    let row = |(key, carried): (String, CarriedValue)| wire::CarriedRow {
         key,
-        CarriedValue {
-            value,
-            expires_at,
-            revision,
-        },
-    )| wire::CarriedRow {
-        key,
-        value,
-        expires_at: expires_at.map(Timestamp::as_micros),
-        revision,
+        value: carried.value,
+        expires_at: carried.expires_at.map(Timestamp::as_micros),
+        revision: carried.revision,
     };
+
     wire::CarriedState {
         rows: state.rows.into_iter().map(row).collect(),
         until: state.until.0,
@@ -227,23 +221,17 @@ pub(crate) fn encode_carried(state: CarriedState) -> wire::CarriedState {
 }
 
 pub(crate) fn decode_carried(state: wire::CarriedState) -> CarriedState {
-    let row = |wire::CarriedRow {
-                   key,
-                   value,
-                   expires_at,
-                   revision,
-               }| {
-        (
-            key,
-            CarriedValue {
-                value,
-                expires_at: expires_at.map(Timestamp::from_micros),
-                revision,
-            },
-        )
+    let decode_row = |row: wire::CarriedRow| {
+        let value = CarriedValue {
+            value: row.value,
+            expires_at: row.expires_at.map(Timestamp::from_micros),
+            revision: row.revision,
+        };
+        (row.key, value)
     };
+
     CarriedState {
-        rows: state.rows.into_iter().map(row).collect(),
+        rows: state.rows.into_iter().map(decode_row).collect(),
         until: Instant(state.until),
     }
 }
@@ -326,22 +314,7 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
     use wire::actor_request::Request as WireRequest;
 
     let encoded = match request {
-        ActorRequest::Turn(turn) => WireRequest::Turn(wire::Turn {
-            kind: if turn.tick.is_some() {
-                wire::turn::Kind::Timer
-            } else {
-                wire::turn::Kind::Call
-            }
-            .into(),
-            chain: encode_chain(turn.chain.as_ref()),
-            request: Some(encode_request(&turn.call)),
-            timeout_ms: encode_deadline(turn.begins_by),
-            tick: turn.tick.as_ref().map(encode_tick),
-            limit_ms: turn.response_timeout.map(encode_duration),
-            last_host: turn.last_host.map(|host| host.0),
-            event: turn.event.as_deref().map(encode_mark).map(Box::new),
-            key: turn.key.as_deref().map(encode_key).map(Box::new),
-        }),
+        ActorRequest::Turn(turn) => WireRequest::Turn(encode_turn(turn)),
         ActorRequest::Commit { author, ops, now } => WireRequest::Commit(wire::Commit {
             token: author.map(|author| encode_token(&author.token)),
             number: author
@@ -398,6 +371,26 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
     }
 }
 
+fn encode_turn(turn: &ActorTurn) -> wire::Turn {
+    let kind = if turn.tick.is_some() {
+        wire::turn::Kind::Timer
+    } else {
+        wire::turn::Kind::Call
+    };
+
+    wire::Turn {
+        kind: kind.into(),
+        chain: encode_chain(turn.chain.as_ref()),
+        request: Some(encode_request(&turn.call)),
+        timeout_ms: encode_deadline(turn.begins_by),
+        tick: turn.tick.as_ref().map(encode_tick),
+        limit_ms: turn.response_timeout.map(encode_duration),
+        last_host: turn.last_host.map(|host| host.0),
+        event: turn.event.as_deref().map(encode_mark).map(Box::new),
+        key: turn.key.as_deref().map(encode_key).map(Box::new),
+    }
+}
+
 /// Encodes operations as a stored command.
 pub fn encode_ops(actor: &ActorKey, now: Timestamp, ops: &[ActorOp]) -> Bytes {
     // The record needs an epoch. The owner replaces it by its own.
@@ -431,50 +424,13 @@ pub fn decode_actor_request(
     message: wire::ActorRequest,
 ) -> Result<(ActorKey, ActorRequest), InvalidMessage> {
     use wire::actor_request::Request as WireRequest;
-    let (actor, app) = (decode_actor(message.actor)?, message.app_node.map(NodeId));
+
+    let actor = decode_actor(message.actor)?;
+    let app = message.app_node.map(NodeId);
+
     let request = match require("request", message.request)? {
-        WireRequest::Turn(turn) => {
-            let kind = match (turn.kind(), &turn.tick) {
-                (wire::turn::Kind::Call, None) => RequestKind::Call,
-                (wire::turn::Kind::Timer, Some(_)) => RequestKind::Timer,
-                (wire::turn::Kind::Call, Some(_)) | (wire::turn::Kind::Timer, None) => {
-                    return Err(InvalidMessage::Missing("timer"));
-                }
-            };
-            ActorRequest::Turn(Arc::new(ActorTurn {
-                chain: decode_chain(turn.chain),
-                response_timeout: turn.limit_ms.map(decode_duration),
-                last_host: turn.last_host.map(NodeId),
-                tick: turn.tick.map(decode_tick),
-                event: turn.event.map(|event| Box::new(decode_mark(*event))),
-                key: turn.key.map(|key| Box::new(decode_key(*key))),
-                ..ActorTurn::new(
-                    kind,
-                    actor.clone(),
-                    decode_request(turn.request)?,
-                    decode_deadline(turn.timeout_ms),
-                )
-            }))
-        }
-        WireRequest::Commit(commit) => {
-            let origin = decode_origin(commit.origin());
-            let number = (commit.number > 0).then_some(WriteNumber(commit.number));
-            let token = commit
-                .token
-                .map(|token| decode_token(cluster, Some(token)))
-                .transpose()?;
-            let author = token.map(|token| WriteAuthor {
-                token,
-                number,
-                origin,
-            });
-            let command = decode_ops(&actor, &commit.command)?;
-            ActorRequest::Commit {
-                author,
-                ops: command.ops,
-                now: command.now,
-            }
-        }
+        WireRequest::Turn(turn) => ActorRequest::Turn(Arc::new(decode_turn(&actor, turn)?)),
+        WireRequest::Commit(commit) => decode_commit(cluster, &actor, commit)?,
         WireRequest::LastSave(commit) => {
             let command = decode_ops(&actor, &commit.command)?;
             ActorRequest::LastSave {
@@ -515,6 +471,56 @@ pub fn decode_actor_request(
         })),
     };
     Ok((actor, request))
+}
+
+fn decode_turn(actor: &ActorKey, turn: wire::Turn) -> Result<ActorTurn, InvalidMessage> {
+    let kind = match (turn.kind(), &turn.tick) {
+        (wire::turn::Kind::Call, None) => RequestKind::Call,
+        (wire::turn::Kind::Timer, Some(_)) => RequestKind::Timer,
+        (wire::turn::Kind::Call, Some(_)) | (wire::turn::Kind::Timer, None) => {
+            return Err(InvalidMessage::Missing("timer"));
+        }
+    };
+
+    Ok(ActorTurn {
+        chain: decode_chain(turn.chain),
+        response_timeout: turn.limit_ms.map(decode_duration),
+        last_host: turn.last_host.map(NodeId),
+        tick: turn.tick.map(decode_tick),
+        event: turn.event.map(|event| Box::new(decode_mark(*event))),
+        key: turn.key.map(|key| Box::new(decode_key(*key))),
+        ..ActorTurn::new(
+            kind,
+            actor.clone(),
+            decode_request(turn.request)?,
+            decode_deadline(turn.timeout_ms),
+        )
+    })
+}
+
+fn decode_commit(
+    cluster: ClusterId,
+    actor: &ActorKey,
+    commit: wire::Commit,
+) -> Result<ActorRequest, InvalidMessage> {
+    let origin = decode_origin(commit.origin());
+    let number = (commit.number > 0).then_some(WriteNumber(commit.number));
+    let token = commit
+        .token
+        .map(|token| decode_token(cluster, Some(token)))
+        .transpose()?;
+    let author = token.map(|token| WriteAuthor {
+        token,
+        number,
+        origin,
+    });
+
+    let command = decode_ops(actor, &commit.command)?;
+    Ok(ActorRequest::Commit {
+        author,
+        ops: command.ops,
+        now: command.now,
+    })
 }
 
 /// Encodes the owner's response for the node that has forwarded the request.
@@ -601,41 +607,34 @@ pub fn decode_actor_response(
     })
 }
 
-pub(super) fn encode_imported(ImportedRows { state, reminders }: ImportedRows) -> wire::Imported {
-    let fates = |ImportCounts {
-                     written,
-                     kept,
-                     same,
-                 }| {
-        Some(wire::Fates {
-            written,
-            kept,
-            same,
-        })
-    };
+pub(super) fn encode_imported(rows: ImportedRows) -> wire::Imported {
     wire::Imported {
-        state: fates(state),
-        reminders: fates(reminders),
+        state: Some(encode_counts(rows.state)),
+        reminders: Some(encode_counts(rows.reminders)),
+    }
+}
+
+fn encode_counts(counts: ImportCounts) -> wire::Fates {
+    wire::Fates {
+        written: counts.written,
+        kept: counts.kept,
+        same: counts.same,
     }
 }
 
 pub(super) fn decode_imported(imported: wire::Imported) -> Result<ImportedRows, InvalidMessage> {
-    let fates = |fates| {
-        require("fates", fates).map(
-            |wire::Fates {
-                 written,
-                 kept,
-                 same,
-             }| ImportCounts {
-                written,
-                kept,
-                same,
-            },
-        )
-    };
     Ok(ImportedRows {
-        state: fates(imported.state)?,
-        reminders: fates(imported.reminders)?,
+        state: decode_counts(imported.state)?,
+        reminders: decode_counts(imported.reminders)?,
+    })
+}
+
+fn decode_counts(counts: Option<wire::Fates>) -> Result<ImportCounts, InvalidMessage> {
+    let counts = require("fates", counts)?;
+    Ok(ImportCounts {
+        written: counts.written,
+        kept: counts.kept,
+        same: counts.same,
     })
 }
 

@@ -58,14 +58,13 @@ fn decode_notice_without_turns(message: wire::HandoverNotice) -> (PartitionId, H
             .map(|entry| (NodeId(entry.node), Activation(entry.activation)))
             .collect(),
     };
-    (
-        PartitionId(message.partition),
-        HandoverNotice {
-            epoch: Epoch(message.epoch),
-            expired,
-            turns: Vec::new(),
-        },
-    )
+    let notice = HandoverNotice {
+        epoch: Epoch(message.epoch),
+        expired,
+        turns: Vec::new(),
+    };
+
+    (PartitionId(message.partition), notice)
 }
 
 /// Encodes the record that a process leaves in the directory of the shared store. Its notices have

@@ -94,7 +94,9 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
 /// later version knows counts as an unknown outcome, so that the request is not retried.
 pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
     let owner = (error.owner != 0).then_some(NodeId(error.owner));
-    let (code, text, number) = (error.code(), error.text, error.number);
+    let code = error.code();
+    let text = error.text;
+    let number = error.number;
     let partition = || PartitionId(u32::try_from(number).unwrap_or(u32::MAX));
 
     let error = match code {

@@ -43,9 +43,8 @@ impl LoadedActor {
             return Err(InvalidMessage::Missing("actor type or id"));
         }
 
-        let mut rows = ops
-            .iter()
-            .skip(usize::from(ops.first() == Some(&ActorOp::DeleteActor)));
+        let starts_with_delete = ops.first() == Some(&ActorOp::DeleteActor);
+        let mut rows = ops.iter().skip(usize::from(starts_with_delete));
         if !rows.all(|op| matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. })) {
             let why = "an import may only write state and reminders".to_owned();
             return Err(InvalidMessage::Malformed {
@@ -74,11 +73,9 @@ pub fn encode_actors(actors: &[LoadedActor]) -> Bytes {
 ///
 /// The bytes are corrupt, or as for [`LoadedActor::decode`].
 pub fn decode_actors(body: Bytes) -> Result<Vec<LoadedActor>, InvalidMessage> {
-    Ok(
-        decode_load(wire::Load::decode(body).map_err(malformed("load"))?)?
-            .1
-            .actors,
-    )
+    let message = wire::Load::decode(body).map_err(malformed("load"))?;
+    let (_range, load) = decode_load(message)?;
+    Ok(load.actors)
 }
 
 /// The result of loading the actors of one request.
@@ -131,10 +128,10 @@ pub(crate) fn encode_load(range: HashRange, load: &PartitionLoad) -> wire::Load 
     let commands = load.actors.iter().map(LoadedActor::encode).collect();
     let LoadTerms { overwrite, run } = load.terms;
     let hold = load.hold.as_ref().map(RestoreHold::encode);
-    let (partition, modulus) = (range.partition.0, range.modulus);
+
     wire::Load {
-        partition,
-        modulus,
+        partition: range.partition.0,
+        modulus: range.modulus,
         revision_floor: load.revision_floor,
         overwrite,
         run,

@@ -223,13 +223,17 @@ impl ListedRow for DroppedFiring {
 
 /// Encodes a scan for the partition's owner on another node.
 pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
-    use wire::scan::List as Asked;
+    use wire::scan::List as WireList;
+
     let nothing = wire::Nothing {};
     let mut wire_actor = None;
     let (list, after) = match &scan.list {
         RowList::State { only_actor, after } => {
             wire_actor = only_actor.as_ref().map(encode_actor);
-            (Asked::State(nothing), after.as_ref().map(encode_position))
+            (
+                WireList::State(nothing),
+                after.as_ref().map(encode_position),
+            )
         }
         RowList::Actors { filter, after } => {
             let ActorFilter {
@@ -242,7 +246,7 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
                 key: String::new(),
             });
             (
-                Asked::Actors(wire::ListActors {
+                WireList::Actors(wire::ListActors {
                     namespace,
                     actor_type,
                     id_prefix,
@@ -251,17 +255,17 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
             )
         }
         RowList::Reminders { after } => (
-            Asked::Reminders(nothing),
+            WireList::Reminders(nothing),
             after.as_ref().map(encode_position),
         ),
-        RowList::Due { after: None } => (Asked::Due(0), None),
+        RowList::Due { after: None } => (WireList::Due(0), None),
         RowList::Due {
             after: Some(DueCursor { due, actor, name }),
         } => (
-            Asked::Due(due.as_micros()),
+            WireList::Due(due.as_micros()),
             Some(encode_position(&(actor.clone(), name.clone()))),
         ),
-        RowList::Dropped => (Asked::Dropped(nothing), None),
+        RowList::Dropped => (WireList::Dropped(nothing), None),
     };
 
     wire::Scan {
@@ -280,14 +284,15 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
 ///
 /// [`InvalidMessage::Missing`] if the message names no list, or lacks an actor that it needs.
 pub fn decode_scan(message: wire::Scan) -> Result<(HashRange, PartitionScan), InvalidMessage> {
-    use wire::scan::List as Asked;
+    use wire::scan::List as WireList;
+
     let after = message.after.map(decode_position).transpose()?;
     let list = match require("list", message.list)? {
-        Asked::State(wire::Nothing {}) => RowList::State {
+        WireList::State(wire::Nothing {}) => RowList::State {
             only_actor: message.of.map(|key| decode_actor(Some(key))).transpose()?,
             after,
         },
-        Asked::Actors(wire::ListActors {
+        WireList::Actors(wire::ListActors {
             namespace,
             actor_type,
             id_prefix,
@@ -299,26 +304,25 @@ pub fn decode_scan(message: wire::Scan) -> Result<(HashRange, PartitionScan), In
             },
             after: after.map(|(actor, _)| actor),
         },
-        Asked::Reminders(wire::Nothing {}) => RowList::Reminders { after },
-        Asked::Due(due) => RowList::Due {
+        WireList::Reminders(wire::Nothing {}) => RowList::Reminders { after },
+        WireList::Due(due) => RowList::Due {
             after: after.map(|(actor, name)| DueCursor {
                 due: Timestamp::from_micros(due),
                 actor,
                 name,
             }),
         },
-        Asked::Dropped(wire::Nothing {}) => RowList::Dropped,
+        WireList::Dropped(wire::Nothing {}) => RowList::Dropped,
     };
+
     let limit = usize::try_from(message.limit)
         .unwrap_or(MAX_SCAN)
         .min(MAX_SCAN);
-    Ok((
-        HashRange {
-            partition: PartitionId(message.partition),
-            modulus: message.modulus,
-        },
-        PartitionScan { list, limit },
-    ))
+    let range = HashRange {
+        partition: PartitionId(message.partition),
+        modulus: message.modulus,
+    };
+    Ok((range, PartitionScan { list, limit }))
 }
 
 fn encode_position((actor, key): &ScanPosition) -> wire::ScanPosition {
@@ -387,58 +391,16 @@ pub fn encode_page(page: ScanPage) -> wire::Scanned {
 pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, InvalidMessage> {
     let rows = match list {
         RowList::State { .. } => {
-            let row = |row: wire::ScannedState| {
-                let expires_at = row.expires_at.map(Timestamp::from_micros);
-                Ok(StateRow {
-                    actor: decode_actor(row.actor)?,
-                    key: row.key,
-                    value: StateValue {
-                        value: row.value,
-                        expires_at,
-                        revision: row.revision,
-                    },
-                })
-            };
-            ScanRows::State(
-                message
-                    .state
-                    .into_iter()
-                    .map(row)
-                    .collect::<Result<_, InvalidMessage>>()?,
-            )
+            let rows = message.state.into_iter().map(decode_state_row);
+            ScanRows::State(rows.collect::<Result<_, InvalidMessage>>()?)
         }
         RowList::Actors { .. } => {
-            let row = |row: wire::ScannedActor| {
-                Ok(ActorRow {
-                    actor: decode_actor(row.actor)?,
-                    keys: row.keys,
-                    more_keys: row.more_keys,
-                    reminders: usize::try_from(row.reminders).unwrap_or(usize::MAX),
-                })
-            };
-            ScanRows::Actors(
-                message
-                    .actors
-                    .into_iter()
-                    .map(row)
-                    .collect::<Result<_, InvalidMessage>>()?,
-            )
+            let rows = message.actors.into_iter().map(decode_actor_row);
+            ScanRows::Actors(rows.collect::<Result<_, InvalidMessage>>()?)
         }
         RowList::Reminders { .. } | RowList::Due { .. } => {
-            let row = |row: wire::ScannedReminder| {
-                Ok((
-                    decode_actor(row.actor)?,
-                    row.name,
-                    decode_record("reminder", &row.reminder)?,
-                ))
-            };
-            ScanRows::Reminders(
-                message
-                    .reminders
-                    .into_iter()
-                    .map(row)
-                    .collect::<Result<_, InvalidMessage>>()?,
-            )
+            let rows = message.reminders.into_iter().map(decode_reminder_row);
+            ScanRows::Reminders(rows.collect::<Result<_, InvalidMessage>>()?)
         }
         RowList::Dropped => {
             let rows = message
@@ -453,6 +415,36 @@ pub fn decode_page(list: &RowList, message: wire::Scanned) -> Result<ScanPage, I
         rows,
         more: message.more,
     })
+}
+
+fn decode_state_row(row: wire::ScannedState) -> Result<StateRow, InvalidMessage> {
+    let expires_at = row.expires_at.map(Timestamp::from_micros);
+    Ok(StateRow {
+        actor: decode_actor(row.actor)?,
+        key: row.key,
+        value: StateValue {
+            value: row.value,
+            expires_at,
+            revision: row.revision,
+        },
+    })
+}
+
+fn decode_actor_row(row: wire::ScannedActor) -> Result<ActorRow, InvalidMessage> {
+    Ok(ActorRow {
+        actor: decode_actor(row.actor)?,
+        keys: row.keys,
+        more_keys: row.more_keys,
+        reminders: usize::try_from(row.reminders).unwrap_or(usize::MAX),
+    })
+}
+
+fn decode_reminder_row(row: wire::ScannedReminder) -> Result<ReminderRow, InvalidMessage> {
+    Ok((
+        decode_actor(row.actor)?,
+        row.name,
+        decode_record("reminder", &row.reminder)?,
+    ))
 }
 
 fn decode_record<T: Storable>(field: &'static str, record: &Bytes) -> Result<T, InvalidMessage> {

@@ -92,7 +92,9 @@ impl BundleFiles {
         if archive.has_duplicate_names() {
             return Err(BundleError::SameName);
         }
-        let (mut unpacked, mut remaining_bytes) = (Vec::new(), MAX_UNPACKED_BYTES);
+
+        let mut unpacked = Vec::new();
+        let mut remaining_bytes = MAX_UNPACKED_BYTES;
         for index in 0..archive.len() {
             let entry = archive.by_index(index)?;
             if entry.is_symlink() {

@@ -180,13 +180,11 @@ impl TextRule<'_> {
             RequestReadings::SENT_VERB.when(as_sent) | RequestReadings::HEAD_AS_GET.when(as_get);
 
         let mut others = state.other_verbs().into_iter();
-        for of_other in RequestReadings::OTHER_VERBS {
-            readings = readings
-                | of_other.when(
-                    others
-                        .next()
-                        .map_or(Ok(as_sent), |other| self.holds(&other))?,
-                );
+        for verb_mask in RequestReadings::OTHER_VERBS {
+            let holds = others
+                .next()
+                .map_or(Ok(as_sent), |other| self.holds(&other))?;
+            readings = readings | verb_mask.when(holds);
         }
 
         if others.next().is_some() {
@@ -202,10 +200,13 @@ impl TextRule<'_> {
         // names.
         let rule = self.other.to_text();
         let with_port_of_rule = format!("{name}{}", &rule[host_name(&rule).len()..]);
-        Ok(RequestReadings::ALL.when(self.holds(host)?)
-            | RequestReadings::WITHOUT_PORT
-                .when(self.holds_in_any_case(name)? || self.holds_in_any_case(host)?)
-            | RequestReadings::ANY_PORT.when(self.holds_in_any_case(&with_port_of_rule)?))
+
+        let as_sent = self.holds(host)?;
+        let without_port = self.holds_in_any_case(name)? || self.holds_in_any_case(host)?;
+        let any_port = self.holds_in_any_case(&with_port_of_rule)?;
+        Ok(RequestReadings::ALL.when(as_sent)
+            | RequestReadings::WITHOUT_PORT.when(without_port)
+            | RequestReadings::ANY_PORT.when(any_port))
     }
 
     fn path_readings(&self, text: &str, state: &FlowState) -> Result<RequestReadings, OverBudget> {

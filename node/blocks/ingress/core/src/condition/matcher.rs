@@ -66,8 +66,9 @@ impl ValueMatcher {
 /// Splits a glob into the literal texts between its stars. `%*` is a star itself, and `%%` a
 /// percent sign.
 fn split_glob(pattern: &str) -> Vec<String> {
-    let (mut parts, mut part, mut letters) =
-        (Vec::new(), String::new(), pattern.chars().peekable());
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut letters = pattern.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
             '*' => parts.push(std::mem::take(&mut part)),

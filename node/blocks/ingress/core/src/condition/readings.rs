@@ -115,8 +115,11 @@ impl AmbiguousPart {
                         .is_some_and(|request| request.verb == value)
             }
             Self::Host => {
-                matches!(part, Some(MessagePart::Header(name, _)) if name == "host" || name == "x-forwarded-host")
-                    || &*entry.name == "client.host"
+                matches!(
+                    part,
+                    Some(MessagePart::Header(name, _))
+                        if name == "host" || name == "x-forwarded-host"
+                ) || &*entry.name == "client.host"
             }
             Self::HostCopy => {
                 is_policy_variable && !value.is_empty() && value == state.facts.client.host

@@ -106,7 +106,7 @@ impl KnownClient<'_> {
         grant: Option<&ProductGrant<'_>>,
         state: &mut FlowState,
     ) {
-        let (app, developer) = (self.app, self.developer);
+        let Self { app, developer, .. } = *self;
         let developer_id = self.developer_id(state);
         self.set_identity(state);
 
@@ -134,6 +134,15 @@ impl KnownClient<'_> {
         out.set("", &[("client_id", self.id)]);
         out.set_prefixed("", "client_secret", self.secret().unwrap_or_default());
         out.set_prefixed("", "redirection_uris", &app.callback_url);
+        self.set_app_variables(&mut out);
+        self.set_developer_variables(&developer_id, &mut out);
+        if let Some(grant) = grant {
+            set_product_variables(grant, &app.app_id, &mut out);
+        }
+    }
+
+    fn set_app_variables(&self, out: &mut ClientVariables<'_>) {
+        let Self { app, developer, .. } = *self;
         let products = format_list(self.products().map(|product| product.name.as_str()));
         let scopes = format_list(app.scopes.iter().map(String::as_str));
         let app_fields = [
@@ -153,8 +162,13 @@ impl KnownClient<'_> {
             ("appType", "Developer"),
             ("appParentId", developer.developer_id.as_str()),
         ];
+
         out.set("app.", &app_fields);
         out.set_times("app.", app.created_at, app.last_modified_at);
+    }
+
+    fn set_developer_variables(&self, developer_id: &str, out: &mut ClientVariables<'_>) {
+        let Self { app, developer, .. } = *self;
         let apps = format_list(
             self.directory
                 .apps_for(developer)
@@ -169,7 +183,7 @@ impl KnownClient<'_> {
         out.set("app.", &[("appParentStatus", status)]);
 
         let developer_fields = [
-            ("id", developer_id.as_str()),
+            ("id", developer_id),
             ("email", developer.email.as_str()),
             ("userName", developer.user_name.as_str()),
             ("firstName", developer.first_name.as_str()),
@@ -185,9 +199,6 @@ impl KnownClient<'_> {
             developer.created_at,
             developer.last_modified_at,
         );
-        if let Some(grant) = grant {
-            set_product_variables(grant, &app.app_id, &mut out);
-        }
     }
 }
 

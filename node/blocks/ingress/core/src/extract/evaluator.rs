@@ -43,11 +43,14 @@ fn run_evaluation(
             let document = serde_json::from_str(input).map_err(DocumentError::invalid)?;
             JsonQuery::parse(&path)?.find_in_process(&document, wanted, &budget)?
         }
-        IsolatedEvaluation::Search { pattern } => Vec::from_iter(
-            JavaRegex::cached(&pattern)?
-                .is_match_in_process(input)?
-                .then(String::new),
-        ),
+        IsolatedEvaluation::Search { pattern } => {
+            let is_match = JavaRegex::cached(&pattern)?.is_match_in_process(input)?;
+            if is_match {
+                vec![String::new()]
+            } else {
+                Vec::new()
+            }
+        }
         IsolatedEvaluation::Replace {
             pattern,
             count,

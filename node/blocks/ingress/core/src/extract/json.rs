@@ -79,10 +79,8 @@ impl ObjectFilter {
         }
 
         let is_definite = is_single(&rest[end_of_bracket(rest)..]);
-        let (object, rest) = (
-            JsonPath::parse(before).ok()?,
-            JsonPath::parse(&format!("${rest}")).ok()?,
-        );
+        let object = JsonPath::parse(before).ok()?;
+        let rest = JsonPath::parse(&format!("${rest}")).ok()?;
         Some(Self {
             object,
             rest,

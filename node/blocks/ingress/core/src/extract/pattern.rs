@@ -109,7 +109,10 @@ impl TextPattern {
         };
 
         let bare = path.trim_end_matches('/');
-        let names_slash = matches!(&self.shape, PatternShape::Path(all) if all.last() == Some(&PathSegment::One(Vec::new())));
+        let names_slash = matches!(
+            &self.shape,
+            PatternShape::Path(segments) if segments.last() == Some(&PathSegment::One(Vec::new()))
+        );
         let other = if names_slash {
             &format!("{bare}/")
         } else {
@@ -121,7 +124,9 @@ impl TextPattern {
     /// Compares the segments from left to right. After a mismatch, the last `**` takes one more
     /// segment.
     fn match_path(&self, segments: &[PathSegment], path_segments: &[&str]) -> Option<Captures> {
-        let (mut pattern_index, mut path_index, mut found) = (0, 0, Captures::new());
+        let mut pattern_index = 0;
+        let mut path_index = 0;
+        let mut found = Captures::new();
         // Where to resume after a mismatch: positions in pattern and path, and how many variables
         // to keep.
         let mut retry: Option<(usize, usize, usize)> = None;

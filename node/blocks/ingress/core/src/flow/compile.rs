@@ -82,13 +82,12 @@ pub fn compile(source: ProxySource<'_>, problems: &mut ProblemList) -> Option<Co
         step: String::new(),
         owner: format!("{}/", source.name),
     };
-    let (policies, shared, calls) = (HashMap::new(), HashMap::new(), Vec::new());
     let mut compiler = FlowCompiler {
         base,
         source,
-        policies,
-        compiled_shared_flows: shared,
-        call_stack: calls,
+        policies: HashMap::new(),
+        compiled_shared_flows: HashMap::new(),
+        call_stack: Vec::new(),
         monitored: Vec::new(),
     };
     compiler.base.names.sources.has_unknown_steps = source.files.kind == BundleKind::SharedFlow;
@@ -252,7 +251,9 @@ impl FlowCompiler<'_> {
             self.base.names.message_use.include(*used);
             return action.clone();
         }
-        let (file, element) = (entry.file.clone(), entry.element.clone());
+
+        let file = entry.file.clone();
+        let element = entry.element.clone();
         self.base.problems.enter_file(&file);
         name.clone_into(&mut self.base.step);
         if element.attribute_flag("enabled", true) {

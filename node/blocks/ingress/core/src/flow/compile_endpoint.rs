@@ -88,7 +88,41 @@ impl FlowCompiler<'_> {
                 return None;
             }
         };
-        let (mut timeout, mut request_bytes) = (None, None);
+        let (timeout, request_bytes) = self.read_connection_properties(connection);
+
+        let identity = ProxyIdentity {
+            organization: self.source.environment.organization.clone(),
+            environment: self.source.environment_name.to_owned(),
+            proxy: self.source.name.to_owned(),
+            revision: self.source.revision,
+            endpoint: element.attribute("name").unwrap_or("default").to_owned(),
+            base_path: path,
+        };
+        Some(ProxyEndpoint {
+            identity: Arc::new(identity),
+            host: None,
+            base_path,
+            flows,
+            post_client,
+            routes,
+            timeout: timeout.map(|time: u64| Duration::from_millis(time.min(MAX_TIMEOUT_MILLIS))),
+            request_bytes,
+            needs_tls: connection.is_some_and(needs_tls),
+            compresses: false,
+            token_sources: TokenSources::default(),
+            redirects: None,
+        })
+    }
+
+    /// Reads the timeout in milliseconds and the body limit in bytes from the properties of an
+    /// `HTTPProxyConnection`.
+    fn read_connection_properties(
+        &mut self,
+        connection: Option<&XmlElement>,
+    ) -> (Option<u64>, Option<u64>) {
+        let mut timeout: Option<u64> = None;
+        let mut request_bytes = None;
+
         let properties = connection.and_then(|connection| connection.child("Properties"));
         for property in properties.into_iter().flat_map(|list| &list.children) {
             let (name, value) = (
@@ -121,28 +155,7 @@ impl FlowCompiler<'_> {
             }
         }
 
-        let identity = ProxyIdentity {
-            organization: self.source.environment.organization.clone(),
-            environment: self.source.environment_name.to_owned(),
-            proxy: self.source.name.to_owned(),
-            revision: self.source.revision,
-            endpoint: element.attribute("name").unwrap_or("default").to_owned(),
-            base_path: path,
-        };
-        Some(ProxyEndpoint {
-            identity: Arc::new(identity),
-            host: None,
-            base_path,
-            flows,
-            post_client,
-            routes,
-            timeout: timeout.map(|time: u64| Duration::from_millis(time.min(MAX_TIMEOUT_MILLIS))),
-            request_bytes,
-            needs_tls: connection.is_some_and(needs_tls),
-            compresses: false,
-            token_sources: TokenSources::default(),
-            redirects: None,
-        })
+        (timeout, request_bytes)
     }
 
     fn compile_target(
@@ -241,7 +254,8 @@ impl FlowCompiler<'_> {
             let steps = element.child(name).and_then(|flow| flow.child(direction));
             self.compile_steps(file, steps)
         };
-        let (pre, post) = (compile_flow("PreFlow"), compile_flow("PostFlow"));
+        let pre = compile_flow("PreFlow");
+        let post = compile_flow("PostFlow");
 
         let mut flows = Vec::new();
         let elements: Vec<&XmlElement> = element

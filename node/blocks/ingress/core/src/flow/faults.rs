@@ -61,14 +61,13 @@ impl FaultRules {
         state.facts.is_error = true;
         state.set_ambient(VariableId::ERROR);
         state.facts.shortcut = None;
-        record_fault(
-            if self.is_plain {
-                to_plain_fault(fault, state)
-            } else {
-                fault
-            },
-            state,
-        );
+
+        let fault = if self.is_plain {
+            to_plain_fault(fault, state)
+        } else {
+            fault
+        };
+        record_fault(fault, state);
         if !self.rules.is_empty() || self.default.is_some() {
             self.apply(state, outside, trace).await;
         }

@@ -21,7 +21,7 @@ use crate::outside::{CallDestination, CallError, Outside, ResponseUse};
 use crate::policy::cors;
 use crate::target::TargetUrl;
 use crate::target::connection::SuccessCodes;
-use crate::target::exchange::{CallOutcome, ClientCopies, PrepareError};
+use crate::target::exchange::{CallOutcome, ClientCopies, PrepareError, PreparedCall};
 use crate::variable::context::{
     ClientFacts, FlowClock, FlowFacts, FlowShortcut, TargetFacts, uuid,
 };
@@ -66,27 +66,7 @@ pub async fn run(
 ) -> FinishedFlow {
     let entry = &proxy.endpoints[endpoint];
     entry.token_sources.move_to_header(&mut request.message);
-    let now = clock.now();
-    let uri = match &*request.message.query {
-        "" => request.message.path.clone(),
-        query => format!("{}?{query}", request.message.path),
-    };
-    let facts = FlowFacts {
-        proxy: entry.identity.clone(),
-        client: request.client,
-        unclear_path: UnclearPath::detect(&request.message.path, &request.path_suffix),
-        path_suffix: request.path_suffix,
-        client_uri: uri,
-        message_id: uuid(&*clock),
-        received_at: now,
-        deadline: entry
-            .timeout
-            .map(|time| now.saturating_add(time.as_millis() as i64)),
-        ..FlowFacts::default()
-    };
-
-    let mut state = FlowState::new(proxy.names.clone(), facts, clock, budget, request.is_traced);
-    state.set_message(VariableId::REQUEST, request.message);
+    let mut state = initial_state(proxy, entry, request, clock, budget);
     let mut trace = FlowTrace::default();
 
     let mut response =
@@ -117,11 +97,11 @@ pub async fn run(
         // After a fault, this is the variable `error`.
         let ambient = state.resolve(VariableId::MESSAGE);
         state.set_message(ambient, response);
-        response = match proxy
+        let result = proxy
             .hooks
             .run(HookPoint::PostProxy, &mut state, outside, &mut trace)
-            .await
-        {
+            .await;
+        response = match result {
             Ok(()) => state
                 .take_message(ambient)
                 .unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR)),
@@ -152,6 +132,38 @@ pub async fn run(
         endpoint,
         proxy: proxy.clone(),
     }
+}
+
+/// Creates the flow state for a request that arrives at `entry`.
+fn initial_state(
+    proxy: &CompiledProxy,
+    entry: &ProxyEndpoint,
+    request: ClientRequest,
+    clock: Arc<dyn FlowClock>,
+    budget: WorkBudget,
+) -> FlowState {
+    let now = clock.now();
+    let uri = match &*request.message.query {
+        "" => request.message.path.clone(),
+        query => format!("{}?{query}", request.message.path),
+    };
+    let facts = FlowFacts {
+        proxy: entry.identity.clone(),
+        client: request.client,
+        unclear_path: UnclearPath::detect(&request.message.path, &request.path_suffix),
+        path_suffix: request.path_suffix,
+        client_uri: uri,
+        message_id: uuid(&*clock),
+        received_at: now,
+        deadline: entry
+            .timeout
+            .map(|time| now.saturating_add(time.as_millis() as i64)),
+        ..FlowFacts::default()
+    };
+
+    let mut state = FlowState::new(proxy.names.clone(), facts, clock, budget, request.is_traced);
+    state.set_message(VariableId::REQUEST, request.message);
+    state
 }
 
 /// Runs the request flows, the chosen route and the response flows.
@@ -197,17 +209,7 @@ async fn run_endpoint(
         }
         Some((name, RouteDestination::None { echoes })) => {
             state.facts.route = Some((name.clone(), String::new()));
-            let mut response = HttpMessage::response(StatusCode::OK);
-            if let Some(request) = state.message(VariableId::REQUEST).filter(|_| *echoes) {
-                if let Some(body) = request.bytes().filter(|_| state.facts.echoes_body) {
-                    response.set_content(body.clone());
-                }
-                response.headers = request.headers.clone();
-                // A script of a page must not learn the credentials that the browser has added.
-                for name in [AUTHORIZATION, COOKIE, CONTENT_ENCODING, CONTENT_LENGTH] {
-                    response.headers.remove(name);
-                }
-            }
+            let response = null_route_response(*echoes, state);
             state.set_message(VariableId::RESPONSE, response);
         }
         Some((name, RouteDestination::Endpoint(target))) => {
@@ -241,6 +243,22 @@ async fn run_endpoint(
     Ok(state
         .take_message(VariableId::RESPONSE)
         .unwrap_or_else(|| HttpMessage::response(StatusCode::OK)))
+}
+
+/// Builds the response of a route without a target, which may echo the request.
+fn null_route_response(echoes: bool, state: &FlowState) -> HttpMessage {
+    let mut response = HttpMessage::response(StatusCode::OK);
+    if let Some(request) = state.message(VariableId::REQUEST).filter(|_| echoes) {
+        if let Some(body) = request.bytes().filter(|_| state.facts.echoes_body) {
+            response.set_content(body.clone());
+        }
+        response.headers = request.headers.clone();
+        // A script of a page must not learn the credentials that the browser has added.
+        for name in [AUTHORIZATION, COOKIE, CONTENT_ENCODING, CONTENT_LENGTH] {
+            response.headers.remove(name);
+        }
+    }
+    response
 }
 
 /// Limits the number of form parameters. Policies build lists of them, which are many times larger
@@ -332,42 +350,8 @@ async fn call_target(
         };
         state.facts.call_permit = Some(Arc::new(cap.try_acquire().ok_or_else(full)?));
     }
-    let message = state
-        .message(VariableId::REQUEST)
-        .cloned()
-        .unwrap_or_else(HttpMessage::request);
-    let variables = state.names().flow;
-    let text = |variable: Option<VariableId>| variable.and_then(|variable| state.text(variable));
-    let is_copied = |variable| text(variable).is_none_or(|value| value != "false");
-    let url_override = variables
-        .target_url
-        .and_then(|url| state.written_text(url))
-        .filter(|url| !url.is_empty());
-    let properties = target.connection.properties();
-    let copies_path = properties.copies_path && url_override.is_none();
-    let prepared = target
-        .connection
-        .prepare(message, url_override.clone(), false, state);
-    state.budget.check()?;
-    let mut call = prepared.map_err(|error| prepare_error_to_fault(&error))?;
-    call.copies = ClientCopies {
-        path: copies_path && is_copied(variables.copies_path),
-        query: url_override.is_none() && is_copied(variables.copies_query),
-    };
-    call.host = text(variables.host_header);
-    if !state.names().reads_response() {
-        call.response = ResponseUse::Streamed;
-    }
-    let reads_failures = state.names().reads_only_failures();
-    if reads_failures {
-        // The server must not compress a failure in a way that the node cannot read.
-        call.message.headers.remove(ACCEPT_ENCODING);
-    }
-    if call.message.content == MessageContent::Streamed {
-        // A large body may need long. Its pauses, and the wait for the response after it, have a
-        // limit of their own.
-        call.timeout = UPLOAD_TIMEOUT;
-    }
+
+    let mut call = prepare_target_call(target, state)?;
     let now = state.clock.now();
     if !call.apply_deadline(state.facts.deadline, now) {
         return Err(FlowFault::timed_out());
@@ -391,12 +375,16 @@ async fn call_target(
         ..
     } = outcome;
     record_target_call(state, url.as_ref().or(balanced.as_deref()), now);
+    let variables = state.names().flow;
     if let Some(facts) = state.facts.target.as_mut().filter(|_| variables.has_target) {
         facts.request_uri = call.request_uri();
     }
     if balancing.is_some() {
         state.facts.balancing = balancing;
     }
+
+    let properties = target.connection.properties();
+    let reads_failures = state.names().reads_only_failures();
     let response = match response {
         Ok(failure) if reads_failures && !properties.success.contains(failure.status.as_u16()) => {
             let remaining_millis =
@@ -428,6 +416,53 @@ async fn call_target(
     result
 }
 
+/// Builds the call to the target from the request and the `target.*` variables.
+fn prepare_target_call<'a>(
+    target: &'a TargetEndpoint,
+    state: &FlowState,
+) -> Result<PreparedCall<'a>, FlowFault> {
+    let message = state
+        .message(VariableId::REQUEST)
+        .cloned()
+        .unwrap_or_else(HttpMessage::request);
+    let variables = state.names().flow;
+    let text = |variable: Option<VariableId>| variable.and_then(|variable| state.text(variable));
+    let is_copied = |variable| text(variable).is_none_or(|value| value != "false");
+    let url_override = variables
+        .target_url
+        .and_then(|url| state.written_text(url))
+        .filter(|url| !url.is_empty());
+    let properties = target.connection.properties();
+    let copies_path = properties.copies_path && url_override.is_none();
+
+    let prepared = target
+        .connection
+        .prepare(message, url_override.clone(), false, state);
+    state.budget.check()?;
+    let mut call = prepared.map_err(|error| prepare_error_to_fault(&error))?;
+    call.copies = ClientCopies {
+        path: copies_path && is_copied(variables.copies_path),
+        query: url_override.is_none() && is_copied(variables.copies_query),
+    };
+    call.host = text(variables.host_header);
+
+    if !state.names().reads_response() {
+        call.response = ResponseUse::Streamed;
+    }
+    let reads_failures = state.names().reads_only_failures();
+    if reads_failures {
+        // The server must not compress a failure in a way that the node cannot read.
+        call.message.headers.remove(ACCEPT_ENCODING);
+    }
+    if call.message.content == MessageContent::Streamed {
+        // A large body may need long. Its pauses, and the wait for the response after it, have a
+        // limit of their own.
+        call.timeout = UPLOAD_TIMEOUT;
+    }
+
+    Ok(call)
+}
+
 /// Turns a response with an error status into a fault, which carries the response for the client.
 fn check_status(response: HttpMessage, success: &SuccessCodes) -> Result<HttpMessage, FlowFault> {
     let status = response.status;
@@ -446,7 +481,8 @@ fn check_status(response: HttpMessage, success: &SuccessCodes) -> Result<HttpMes
 fn record_target_call(state: &mut FlowState, url: Option<&TargetUrl>, sent_at: i64) {
     let received_at = state.clock.now();
     if let Some(target) = &mut state.facts.target {
-        (target.sent_at, target.received_at) = (sent_at, received_at);
+        target.sent_at = sent_at;
+        target.received_at = received_at;
     }
     record_target_url(state, url);
 }

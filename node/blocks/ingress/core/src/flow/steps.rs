@@ -77,7 +77,11 @@ impl StepAction {
     /// count as passed.
     fn settle(&self, size_before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
         // Callouts, scripts and the steps of a shared flow count what they write.
-        if matches!(self, Self::Policy(policy) if !matches!(policy.action, PolicyAction::ServiceCallout(_) | PolicyAction::Javascript(_)))
+        if let Self::Policy(policy) = self
+            && !matches!(
+                policy.action,
+                PolicyAction::ServiceCallout(_) | PolicyAction::Javascript(_)
+            )
         {
             state.hold_growth(size_before)?;
         }
@@ -165,16 +169,9 @@ pub async fn run_steps(
                 .iter()
                 .take_while(|step| step.grouped_callout(group).is_some())
                 .count();
-            prefer_timeout_fault(
-                run_group(
-                    &steps[next - 1..next - 1 + group_len],
-                    state,
-                    outside,
-                    trace,
-                )
-                .await,
-                state,
-            )?;
+            let group_steps = &steps[next - 1..next - 1 + group_len];
+            let result = run_group(group_steps, state, outside, trace).await;
+            prefer_timeout_fault(result, state)?;
             state.budget.check()?;
             next += group_len - 1;
             continue;

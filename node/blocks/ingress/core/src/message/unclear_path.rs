@@ -37,11 +37,9 @@ impl UnclearPath {
         if let Some((start, length)) =
             paths.find_map(|path| Some((lowercase.find(&**path)?, path.len())))
         {
-            let (before, path, after) = (
-                &value[..start],
-                &value[start..start + length],
-                &value[start + length..],
-            );
+            let before = &value[..start];
+            let path = &value[start..start + length];
+            let after = &value[start + length..];
             path_readings::evaluate_unambiguous(path, |reading| {
                 rule(&format!("{before}{reading}{after}"))
             })?;

@@ -25,7 +25,8 @@ pub(super) fn handle_all_apps(
     call: &OrganizationCall<'_>,
     path: &[&str],
 ) -> OrganizationResult {
-    let (directory, mut apps) = (organization.directory(call.file), organization.apps.iter());
+    let directory = organization.directory(call.file);
+    let mut apps = organization.apps.iter();
     match (call.verb, path) {
         ("GET", []) => {
             call.list_response("app", "appId", apps.map(|app| app_json(app, &directory)))
@@ -60,10 +61,9 @@ pub(super) fn handle_developers(
                     .map(|entry| developer_json(entry, &directory)),
             ),
             "POST" => {
-                let (developer_id, created_at) = (uuid(call.clock), call.clock.now());
                 let new = AppDeveloper {
-                    developer_id,
-                    created_at,
+                    developer_id: uuid(call.clock),
+                    created_at: call.clock.now(),
                     ..AppDeveloper::default()
                 };
                 let developer = updated_developer(&new, call, &directory)?;
@@ -171,13 +171,12 @@ fn handle_developer_apps(
                 {
                     return Err(already_exists("app", &name));
                 }
-                let (app_id, developer, created_at) =
-                    (uuid(call.clock), email.to_owned(), call.clock.now());
+
                 let mut app = DeveloperApp {
                     name,
-                    app_id,
-                    developer,
-                    created_at,
+                    app_id: uuid(call.clock),
+                    developer: email.to_owned(),
+                    created_at: call.clock.now(),
                     ..DeveloperApp::default()
                 };
                 update_app(&mut app, call, directory)?;
@@ -271,10 +270,8 @@ fn handle_keys(
 ) -> OrganizationResult {
     if call.verb == "POST" && matches!(path, [] | ["create"]) {
         let body = call.parse_body()?;
-        let (id, secret) = (
-            import_or_generate(&body, "consumerKey", call)?,
-            import_or_generate(&body, "consumerSecret", call)?,
-        );
+        let id = import_or_generate(&body, "consumerKey", call)?;
+        let secret = import_or_generate(&body, "consumerSecret", call)?;
         if directory.find(&id).is_some()
             || call
                 .file

@@ -145,13 +145,11 @@ pub(crate) fn to_xml(name: &str, value: &Value) -> XmlElement {
             _ if is_plain => field.clone(),
             _ => map_first_char(field, char::to_ascii_uppercase),
         };
-        match (
-            value.as_array(),
-            LISTS
-                .iter()
-                .find(|(list, _)| list == field)
-                .filter(|_| !is_plain),
-        ) {
+        let list = LISTS
+            .iter()
+            .find(|(list, _)| list == field)
+            .filter(|_| !is_plain);
+        match (value.as_array(), list) {
             (Some(items), Some((_, item))) => {
                 let children = items.iter().map(|entry| to_xml(item, entry)).collect();
                 element.children.push(XmlElement {

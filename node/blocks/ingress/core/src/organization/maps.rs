@@ -108,10 +108,10 @@ pub(super) fn handle(
                 if find(&name).is_some() {
                     return Err(already_exists(KIND, &name));
                 }
-                let (place, scope) = (place.to_owned(), scope.to_owned());
+
                 let mut map = ManagedMap {
-                    place,
-                    scope,
+                    place: place.to_owned(),
+                    scope: scope.to_owned(),
                     name,
                     entries: BTreeMap::new(),
                 };
@@ -142,7 +142,8 @@ pub(super) fn handle(
         }
         ("POST", ["entries"]) => {
             let body = call.parse_body()?;
-            let (key, value) = (name_field(&body, "name")?, field::<String>(&body, "value")?);
+            let key = name_field(&body, "name")?;
+            let value: String = field(&body, "value")?;
             if current.contains_key(&key) {
                 return Err(already_exists("entry", &key));
             }

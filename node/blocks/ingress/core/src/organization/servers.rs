@@ -106,16 +106,12 @@ fn parse_server(name: String, body: &Value) -> Result<TargetServer, Organization
     let store = |name: &str| {
         field::<String>(ssl_info, name).map(|text| Some(text).filter(|text| !text.is_empty()))
     };
-    let (trust_store, key_store, key_alias) =
-        (store("trustStore")?, store("keyStore")?, store("keyAlias")?);
-    let protocols = field(ssl_info, "protocols")?;
-    let ciphers = field(ssl_info, "ciphers")?;
     let stores = ServerStores {
-        trust_store,
-        key_store,
-        key_alias,
-        protocols,
-        ciphers,
+        trust_store: store("trustStore")?,
+        key_store: store("keyStore")?,
+        key_alias: store("keyAlias")?,
+        protocols: field(ssl_info, "protocols")?,
+        ciphers: field(ssl_info, "ciphers")?,
     };
     let tls = match bool_field(ssl_info, "enabled", false)? {
         true if stores != ServerStores::default() => ServerTls::Stores(stores),
@@ -139,7 +135,13 @@ fn server_json(server: &TargetServer) -> Value {
         is_enabled,
         tls,
     } = server;
-    let mut document = json!({ "name": name, "host": host, "port": port, "isEnabled": is_enabled, "protocol": "HTTP" });
+    let mut document = json!({
+        "name": name,
+        "host": host,
+        "port": port,
+        "isEnabled": is_enabled,
+        "protocol": "HTTP"
+    });
 
     if let ServerTls::Stores(stores) = tls {
         document["sSLInfo"] = json!(stores);

@@ -209,10 +209,8 @@ impl EntityQuery {
                 json!(directory.product(self.get(EntityLookup::ProductName)?)?),
             ),
             EntityKind::Product => {
-                let (key, resource) = (
-                    self.get(EntityLookup::Key),
-                    self.get(EntityLookup::Resource),
-                );
+                let key = self.get(EntityLookup::Key);
+                let resource = self.get(EntityLookup::Resource);
                 let is_selected = |candidate: &&AppCredential| {
                     key.is_none() || candidate.consumer_key.text() == key
                 };
@@ -238,10 +236,8 @@ impl EntityQuery {
     }
 
     fn find_app<'a>(&self, directory: &'a ClientDirectory) -> Option<&'a DeveloperApp> {
-        let (id, name) = (
-            self.get(EntityLookup::AppId),
-            self.get(EntityLookup::AppName),
-        );
+        let id = self.get(EntityLookup::AppId);
+        let name = self.get(EntityLookup::AppName);
         let apps = match self.get(EntityLookup::Key) {
             Some(key) => std::slice::from_ref(directory.find(key)?.app),
             None if id.is_some() || name.is_some() => directory.apps(),

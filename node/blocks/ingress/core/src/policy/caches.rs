@@ -335,10 +335,8 @@ impl CacheKey {
         let context = ["APIProxyName", "ProxyName", "TargetName"]
             .map(|name| TextOrRef::from_nonempty_child(context, name, compiler));
 
-        let scope = match (
-            TextOrRef::from_nonempty_child(key, "Prefix", compiler),
-            element.child_text("Scope"),
-        ) {
+        let prefix = TextOrRef::from_nonempty_child(key, "Prefix", compiler);
+        let scope = match (prefix, element.child_text("Scope")) {
             (Some(prefix), _) => CacheScope::Prefix(prefix),
             (None, Some("Global")) => CacheScope::Global,
             (None, Some("Application")) => CacheScope::Application,

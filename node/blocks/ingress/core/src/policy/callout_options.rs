@@ -220,14 +220,11 @@ impl CalloutGuard {
             if !is_repeatable(&call.message, &outcome.response) {
                 return outcome;
             }
-            let (remaining, server_delay) = (
-                time_until(deadline, clock.now()),
-                retry_after(&outcome.response, clock.now()),
-            );
-            let (now, random) = (
-                clock.instant(),
-                f64::from(clock.random() as u32) / f64::from(u32::MAX),
-            );
+
+            let remaining = time_until(deadline, clock.now());
+            let server_delay = retry_after(&outcome.response, clock.now());
+            let now = clock.instant();
+            let random = f64::from(clock.random() as u32) / f64::from(u32::MAX);
             match attempts.next_within(remaining, FailureKind::NoResponse, now, random) {
                 Some(backoff) if server_delay < remaining && self.budget.lock().withdraw(now) => {
                     outside.sleep(backoff.max(server_delay)).await

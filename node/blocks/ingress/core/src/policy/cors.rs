@@ -81,41 +81,22 @@ impl CorsStep {
         let Some(request) = state.message(VariableId::REQUEST) else {
             return Ok(());
         };
-        let sent = |name: HeaderName| {
-            request
-                .headers
-                .get(name)
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let (origin, requested_method) = (sent(ORIGIN), sent(ACCESS_CONTROL_REQUEST_METHOD));
-        let (requested_headers, is_preflight) = (
-            sent(ACCESS_CONTROL_REQUEST_HEADERS),
-            request.verb == "OPTIONS",
-        );
+        let origin = sanitize_header_value(request, ORIGIN);
+        let requested_method = sanitize_header_value(request, ACCESS_CONTROL_REQUEST_METHOD);
+        let requested_headers = sanitize_header_value(request, ACCESS_CONTROL_REQUEST_HEADERS);
+        let is_preflight = request.verb == "OPTIONS";
 
         let mut added = HeaderMap::new();
         if origin.is_empty() {
             state.facts.cors = Some(Box::new(added));
             return Ok(());
         }
-        // A list may have a line for each entry.
-        let list =
-            |template: &MessageTemplate| match template.render(state, self.ignores_unresolved) {
-                Ok(text) => Ok(text.split_whitespace().collect::<Vec<_>>().join(" ")),
-                Err(error) => Err(FlowFault::for_step(
-                    "cors",
-                    "UnresolvedVariable",
-                    format!("CORS[{step}]: {error}"),
-                )),
-            };
-        let (origins, methods, headers) = (
-            list(&self.origins)?,
-            list(&self.methods)?,
-            list(&self.headers)?,
-        );
-        let (exposed, max_age) = (list(&self.exposed)?, list(&self.max_age)?);
+
+        let origins = self.render_list(&self.origins, step, state)?;
+        let methods = self.render_list(&self.methods, step, state)?;
+        let headers = self.render_list(&self.headers, step, state)?;
+        let exposed = self.render_list(&self.exposed, step, state)?;
+        let max_age = self.render_list(&self.max_age, step, state)?;
 
         let allowed = allowed_origin(&origins, &origin);
         let specific_headers = match is_preflight {
@@ -170,6 +151,33 @@ impl CorsStep {
         }
         Ok(())
     }
+
+    /// Renders a list on one line. The bundle may have a line for each entry.
+    fn render_list(
+        &self,
+        template: &MessageTemplate,
+        step: &str,
+        state: &FlowState,
+    ) -> Result<String, FlowFault> {
+        match template.render(state, self.ignores_unresolved) {
+            Ok(text) => Ok(text.split_whitespace().collect::<Vec<_>>().join(" ")),
+            Err(error) => Err(FlowFault::for_step(
+                "cors",
+                "UnresolvedVariable",
+                format!("CORS[{step}]: {error}"),
+            )),
+        }
+    }
+}
+
+/// Returns a header as text, which is empty if the header is missing or not visible ASCII.
+fn header_text(request: &HttpMessage, name: HeaderName) -> String {
+    request
+        .headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Gives the response the headers of the policy. A target cannot allow an origin that the policy

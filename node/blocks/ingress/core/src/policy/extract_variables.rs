@@ -174,10 +174,10 @@ impl ExtractVariables {
         }
 
         let body = state.text(self.source).unwrap_or_default();
-        match self
+        let result = self
             .extract_json(&body, state)
-            .and_then(|()| self.extract_xml(&body, state))
-        {
+            .and_then(|()| self.extract_xml(&body, state));
+        match result {
             Ok(()) => Ok(()),
             Err(ExtractError::Document(reason)) => fault(
                 "ExecutionFailed",
@@ -433,10 +433,8 @@ fn parse_patterns(
 
     let mut patterns = Vec::new();
     for pattern in element.children_named("Pattern") {
-        let (is_path, ignores_case) = (
-            matches!(source, TextSource::Path),
-            pattern.attribute_flag("ignoreCase", false),
-        );
+        let is_path = matches!(source, TextSource::Path);
+        let ignores_case = pattern.attribute_flag("ignoreCase", false);
         let mut declare_variable = |name: &str| {
             let name = format!("{prefix}{name}");
             compiler.names.sources.write(&name);
@@ -578,10 +576,8 @@ fn parse_namespaces(
         .into_iter()
         .flat_map(|list| list.children_named("Namespace"))
     {
-        let (prefix, uri) = (
-            namespace.attribute("prefix").unwrap_or_default(),
-            namespace.trimmed_text(),
-        );
+        let prefix = namespace.attribute("prefix").unwrap_or_default();
+        let uri = namespace.trimmed_text();
 
         let subject = format!("line {}: the prefix {prefix:?}", namespace.line);
         if namespaces.iter().any(|(other, _)| other == prefix) {

@@ -132,7 +132,8 @@ impl JavascriptPolicy {
         );
         let shared_state = Arc::new(Mutex::new(std::mem::replace(state, placeholder)));
 
-        let (program, variables) = (self.program.clone(), shared_state.clone());
+        let program = self.program.clone();
+        let variables = shared_state.clone();
         let work = Box::new(
             move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
                 realm.run(&program, Rc::new(FlowHost::new(variables, runner)))

@@ -191,16 +191,15 @@ impl KeyValueMapPolicy {
                     let values: Vec<String> =
                         values.iter().map(|value| value.read(state)).collect();
                     check_size(&values, &state.budget)?;
-                    let stored = if *replaces {
-                        Ok(None)
-                    } else {
-                        outside.map_value(&entry).await
-                    };
-                    if stored
-                        .map_err(|reason| fault("GetVariableFailed", reason))?
-                        .is_some()
-                    {
-                        continue;
+
+                    if !*replaces {
+                        let stored = outside
+                            .map_value(&entry)
+                            .await
+                            .map_err(|reason| fault("GetVariableFailed", reason))?;
+                        if stored.is_some() {
+                            continue;
+                        }
                     }
                     Some(values.join(","))
                 }

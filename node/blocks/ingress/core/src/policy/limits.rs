@@ -53,6 +53,24 @@ struct QuotaVariables {
     expiry: VariableId,
 }
 
+impl QuotaVariables {
+    fn declare(allowance: &Allowance, compiler: &mut BundleCompiler<'_>) -> Self {
+        let prefixes = std::iter::once("").chain(allowance.classes.as_ref().map(|_| "class."));
+        let identifier = format!("ratelimit.{}.identifier", compiler.step);
+        compiler.names.sources.write(&identifier);
+
+        let mut own_variable = |name: &str| compiler.policy_variable("ratelimit", name);
+        Self {
+            counts: prefixes
+                .map(|prefix| COUNT_VARIABLES.map(|name| own_variable(&format!("{prefix}{name}"))))
+                .collect(),
+            identifier,
+            class: own_variable("class"),
+            expiry: own_variable("expiry.time"),
+        }
+    }
+}
+
 /// A compiled `Quota` policy, which limits the requests in a time window.
 #[derive(Debug, Clone)]
 pub struct QuotaPolicy {
@@ -153,47 +171,9 @@ impl Allowance {
 
 impl QuotaPolicy {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        for (name, attribute) in [("Allow", "count"), ("Interval", "")] {
-            let Some(child) = element.child(name) else {
-                continue;
-            };
-            let text = child
-                .attribute(attribute)
-                .unwrap_or(child.trimmed_text())
-                .trim();
-            if !text.is_empty() && text.parse::<u64>().is_err() {
-                compiler.problems.error(format!(
-                    "line {}: {name} needs a number, not {text:?}",
-                    child.line
-                ));
-            }
-        }
+        check_quota_settings(element, compiler);
 
-        if let Some(unit) = element
-            .child("TimeUnit")
-            .filter(|unit| time_unit_seconds(unit.trimmed_text()).is_none())
-        {
-            let text = unit.trimmed_text();
-            if !text.is_empty() {
-                compiler.problems.error(format!(
-                    "line {}: there is no time unit {text:?}",
-                    unit.line
-                ));
-            }
-        }
-        let parse_time = |text: &str| NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").ok();
-        let start = element
-            .child_text("StartTime")
-            .and_then(parse_time)
-            .or_else(|| parse_time(DEFAULT_START_TIME));
-
-        let kind = match element.attribute("type").unwrap_or("calendar") {
-            "rollingwindow" => QuotaKind::Rolling,
-            "flexi" => QuotaKind::Flexible,
-            _ => QuotaKind::Calendar {
-                start: start.map_or(0, |start| start.and_utc().timestamp_millis()),
-            },
-        };
+        let kind = parse_quota_kind(element);
         let mode = match (
             element.child_flag("CountOnly", false),
             element.child_flag("EnforceOnly", false),
@@ -229,18 +209,7 @@ impl QuotaPolicy {
             product_variable("limit").as_deref(),
             compiler,
         );
-        let prefixes = std::iter::once("").chain(allowance.classes.as_ref().map(|_| "class."));
-        let identifier = format!("ratelimit.{}.identifier", compiler.step);
-        compiler.names.sources.write(&identifier);
-        let mut own_variable = |name: &str| compiler.policy_variable("ratelimit", name);
-        let variables = QuotaVariables {
-            counts: prefixes
-                .map(|prefix| COUNT_VARIABLES.map(|name| own_variable(&format!("{prefix}{name}"))))
-                .collect(),
-            identifier,
-            class: own_variable("class"),
-            expiry: own_variable("expiry.time"),
-        };
+        let variables = QuotaVariables::declare(&allowance, compiler);
 
         Self {
             name: element
@@ -270,10 +239,8 @@ impl QuotaPolicy {
     ) -> Result<(), FlowFault> {
         let read_number =
             |text: &TextOrRef, default: u64| text.read(state).trim().parse().unwrap_or(default);
-        let (allowed, interval) = (
-            self.allowance.read(state),
-            read_number(&self.interval, 1).max(1),
-        );
+        let allowed = self.allowance.read(state);
+        let interval = read_number(&self.interval, 1).max(1);
         let (kind, window) = current_window(
             self.kind,
             interval,
@@ -284,26 +251,8 @@ impl QuotaPolicy {
             .weight
             .as_ref()
             .map_or(1, |weight| read_number(weight, 1));
-        let identifier = self
-            .identifier
-            .as_ref()
-            .map(|text| text.read(state))
-            .filter(|text| !text.is_empty());
-        let identifier = identifier.or_else(|| state.text(self.product_counter?));
-        let identifier = identifier.unwrap_or_else(|| "_default".to_owned());
-        // Clients of different products may share an identifier, although their windows have
-        // different lengths.
-        let counter = bounded_identifier(&identifier);
-        let counter = if self.uses_product_config {
-            format!("{counter} {window}")
-        } else {
-            counter
-        };
-        let key = ScopedKey {
-            store: self.name.clone(),
-            scope: owner.to_owned(),
-            key: counter,
-        };
+        let identifier = self.read_identifier(state);
+        let key = self.counter_key(owner, &identifier, window);
 
         let response = outside
             .count(QuotaRequest {
@@ -341,6 +290,51 @@ impl QuotaPolicy {
             allowed.saturating_sub(response.used),
             exceeded,
         ];
+        self.set_counts_and_class(counts, state);
+        state.set_named(&self.variables.identifier, identifier.as_str());
+        state.set(self.variables.expiry, response.expires_at);
+
+        if !is_exceeded {
+            return Ok(());
+        }
+        let text =
+            format!("Rate limit quota violation. Quota limit  exceeded. Identifier : {identifier}");
+        Err(FlowFault::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "policies.ratelimit.QuotaViolation",
+            text,
+        ))
+    }
+
+    /// Returns the client's identifier: the configured one, its app and product, or `_default`.
+    fn read_identifier(&self, state: &FlowState) -> String {
+        self.identifier
+            .as_ref()
+            .map(|text| text.read(state))
+            .filter(|text| !text.is_empty())
+            .or_else(|| state.text(self.product_counter?))
+            .unwrap_or_else(|| "_default".to_owned())
+    }
+
+    fn counter_key(&self, owner: &str, identifier: &str, window: u64) -> ScopedKey {
+        // Clients of different products may share an identifier, although their windows have
+        // different lengths.
+        let counter = bounded_identifier(identifier);
+        let counter = if self.uses_product_config {
+            format!("{counter} {window}")
+        } else {
+            counter
+        };
+
+        ScopedKey {
+            store: self.name.clone(),
+            scope: owner.to_owned(),
+            key: counter,
+        }
+    }
+
+    /// Sets the count and class variables. `counts` is in the order of `COUNT_VARIABLES`.
+    fn set_counts_and_class(&self, counts: [u64; 4], state: &mut FlowState) {
         let variables = &self.variables;
         for (variable, count) in variables
             .counts
@@ -358,21 +352,55 @@ impl QuotaPolicy {
         {
             state.set(variables.class, class);
         }
-        state.set_named(&variables.identifier, identifier.as_str());
-        state.set(variables.expiry, response.expires_at);
-        match is_exceeded {
-            true => {
-                let text = format!(
-                    "Rate limit quota violation. Quota limit  exceeded. Identifier : {identifier}"
-                );
-                Err(FlowFault::new(
-                    StatusCode::TOO_MANY_REQUESTS,
-                    "policies.ratelimit.QuotaViolation",
-                    text,
-                ))
-            }
-            false => Ok(()),
+    }
+}
+
+/// Reports a count, an interval or a time unit that is present but invalid.
+fn check_quota_settings(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
+    for (name, attribute) in [("Allow", "count"), ("Interval", "")] {
+        let Some(child) = element.child(name) else {
+            continue;
+        };
+        let text = child
+            .attribute(attribute)
+            .unwrap_or(child.trimmed_text())
+            .trim();
+        if !text.is_empty() && text.parse::<u64>().is_err() {
+            compiler.problems.error(format!(
+                "line {}: {name} needs a number, not {text:?}",
+                child.line
+            ));
         }
+    }
+
+    if let Some(unit) = element
+        .child("TimeUnit")
+        .filter(|unit| time_unit_seconds(unit.trimmed_text()).is_none())
+    {
+        let text = unit.trimmed_text();
+        if !text.is_empty() {
+            compiler.problems.error(format!(
+                "line {}: there is no time unit {text:?}",
+                unit.line
+            ));
+        }
+    }
+}
+
+/// Parses the window type and, for calendar windows, the start time.
+fn parse_quota_kind(element: &XmlElement) -> QuotaKind {
+    let parse_time = |text: &str| NaiveDateTime::parse_from_str(text, "%Y-%m-%d %H:%M:%S").ok();
+    let start = element
+        .child_text("StartTime")
+        .and_then(parse_time)
+        .or_else(|| parse_time(DEFAULT_START_TIME));
+
+    match element.attribute("type").unwrap_or("calendar") {
+        "rollingwindow" => QuotaKind::Rolling,
+        "flexi" => QuotaKind::Flexible,
+        _ => QuotaKind::Calendar {
+            start: start.map_or(0, |start| start.and_utc().timestamp_millis()),
+        },
     }
 }
 
@@ -405,10 +433,8 @@ fn current_window(kind: QuotaKind, interval: u64, unit: &str, now: i64) -> (Quot
 
 /// Returns the start and the end of the window of `interval` months that contains `now`.
 fn month_window(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
-    let (first, today) = (
-        DateTime::from_timestamp_millis(start)?,
-        DateTime::from_timestamp_millis(now)?,
-    );
+    let first = DateTime::from_timestamp_millis(start)?;
+    let today = DateTime::from_timestamp_millis(now)?;
     let time_after = |count: i64| {
         let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
         let date = if count < 0 {

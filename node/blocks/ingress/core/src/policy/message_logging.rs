@@ -50,10 +50,8 @@ impl MessageLogging {
 
             let attribute_or =
                 |name: &str, default: &str| message.attribute(name).unwrap_or(default).to_owned();
-            let (prefix, suffix) = (
-                attribute_or("variablePrefix", "{"),
-                attribute_or("variableSuffix", "}"),
-            );
+            let prefix = attribute_or("variablePrefix", "{");
+            let suffix = attribute_or("variableSuffix", "}");
             let template = compiler.template_with(
                 message.trimmed_text(),
                 &TemplateSyntax {
@@ -77,12 +75,12 @@ impl MessageLogging {
                 element.line
             ));
         }
-        let severity = match element
+
+        let level = element
             .child_text("logLevel")
             .unwrap_or_default()
-            .to_ascii_uppercase()
-            .as_str()
-        {
+            .to_ascii_uppercase();
+        let severity = match level.as_str() {
             "ALERT" => LoggedSeverity::Alert,
             "ERROR" => LoggedSeverity::Error,
             "WARN" | "WARNING" => LoggedSeverity::Warning,

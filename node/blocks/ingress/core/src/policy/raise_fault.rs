@@ -44,11 +44,10 @@ impl RaiseFault {
 
     /// Builds the fault that ends the flow.
     pub fn run(&self, step: &str, state: &mut FlowState) -> FlowFault {
-        let long = || format!("Raising fault. Fault name : {step}");
         let reason = if self.has_short_reason {
             step.to_owned()
         } else {
-            long()
+            format!("Raising fault. Fault name : {step}")
         };
         let default_fault = FlowFault::for_step(KIND.0, KIND.1, reason);
 

@@ -78,10 +78,8 @@ impl ResponseCache {
                 ..XmlElement::default()
             })
         };
-        let (skips_lookup, skips_population) = (
-            parse_condition("SkipCacheLookup"),
-            parse_condition("SkipCachePopulation"),
-        );
+        let skips_lookup = parse_condition("SkipCacheLookup");
+        let skips_population = parse_condition("SkipCachePopulation");
 
         Self {
             key: CacheKey::parse(element, compiler),
@@ -206,10 +204,8 @@ impl ResponseCache {
 
     /// Returns the entry to store and its time to live, or `None` if the response is not cacheable.
     fn cacheable_entry(&self, state: &FlowState) -> Option<(HttpMessage, Duration)> {
-        let (request, response) = (
-            state.message(VariableId::REQUEST)?,
-            state.message(VariableId::MESSAGE)?,
-        );
+        let request = state.message(VariableId::REQUEST)?;
+        let response = state.message(VariableId::MESSAGE)?;
 
         let status = response.status.as_u16();
         // These responses do not have the full body that the next client needs.

@@ -335,64 +335,7 @@ fn parse_properties(
         .map(|list| list.children.as_slice())
         .unwrap_or_default();
     for property in list {
-        let (name, value) = (
-            property.attribute("name").unwrap_or_default(),
-            property.trimmed_text(),
-        );
-        let milliseconds = || {
-            value
-                .parse()
-                .ok()
-                .filter(|time| *time > 0)
-                .map(Duration::from_millis)
-        };
-        let retain = |retained: &mut RetainedNames| {
-            if name.ends_with(".enabled") {
-                retained.set_enabled(parse_switch(value)?);
-            } else {
-                retained.add(value);
-            }
-            Some(())
-        };
-
-        let applied = match name {
-            "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
-            "connect.timeout.millis" => {
-                milliseconds().map(|time| properties.connect_timeout = time)
-            }
-            "io.timeout.millis" => milliseconds().map(|time| properties.idle_timeout = time),
-            "response.payload.parse.limit" => {
-                parse_limit(value).map(|limit| properties.response_bytes = limit)
-            }
-            "target.copy.pathsuffix" => {
-                parse_switch(value).map(|copies| properties.copies_path = copies)
-            }
-            "request.retain.headers" | "request.retain.headers.enabled" => {
-                retain(&mut properties.request_headers)
-            }
-            "response.retain.headers" | "response.retain.headers.enabled" => {
-                retain(&mut properties.response_headers)
-            }
-            "retain.queryparams" | "retain.queryparams.enabled" => retain(&mut properties.query),
-            "open.callbacks" => {
-                OpenCallbacks::parse(value.split(',')).map(|open| properties.open_callbacks = open)
-            }
-            "" => None,
-            _ => {
-                compiler.problems.warn(format!(
-                    "line {}: the property {name} has no effect",
-                    property.line
-                ));
-                Some(())
-            }
-        };
-
-        if applied.is_none() {
-            compiler.problems.error(format!(
-                "line {}: the property {name} cannot be {value:?}",
-                property.line
-            ));
-        }
+        apply_property(&mut properties, property, compiler);
     }
 
     for (name, retained) in [
@@ -412,61 +355,75 @@ fn parse_properties(
     properties
 }
 
+/// Applies one `<Property>`. Warns about an unknown name, and reports an invalid value.
+fn apply_property(
+    properties: &mut ConnectionProperties,
+    property: &XmlElement,
+    compiler: &mut BundleCompiler<'_>,
+) {
+    let name = property.attribute("name").unwrap_or_default();
+    let value = property.trimmed_text();
+    let milliseconds = || {
+        value
+            .parse()
+            .ok()
+            .filter(|time| *time > 0)
+            .map(Duration::from_millis)
+    };
+    let retain = |retained: &mut RetainedNames| {
+        if name.ends_with(".enabled") {
+            retained.set_enabled(parse_switch(value)?);
+        } else {
+            retained.add(value);
+        }
+        Some(())
+    };
+
+    let applied = match name {
+        "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
+        "connect.timeout.millis" => milliseconds().map(|time| properties.connect_timeout = time),
+        "io.timeout.millis" => milliseconds().map(|time| properties.idle_timeout = time),
+        "response.payload.parse.limit" => {
+            parse_limit(value).map(|limit| properties.response_bytes = limit)
+        }
+        "target.copy.pathsuffix" => {
+            parse_switch(value).map(|copies| properties.copies_path = copies)
+        }
+        "request.retain.headers" | "request.retain.headers.enabled" => {
+            retain(&mut properties.request_headers)
+        }
+        "response.retain.headers" | "response.retain.headers.enabled" => {
+            retain(&mut properties.response_headers)
+        }
+        "retain.queryparams" | "retain.queryparams.enabled" => retain(&mut properties.query),
+        "open.callbacks" => {
+            OpenCallbacks::parse(value.split(',')).map(|open| properties.open_callbacks = open)
+        }
+        "" => None,
+        _ => {
+            compiler.problems.warn(format!(
+                "line {}: the property {name} has no effect",
+                property.line
+            ));
+            Some(())
+        }
+    };
+
+    if applied.is_none() {
+        compiler.problems.error(format!(
+            "line {}: the property {name} cannot be {value:?}",
+            property.line
+        ));
+    }
+}
+
 fn parse_load_balancer(
     balancer: &XmlElement,
     connection: &XmlElement,
     tls: Option<&TlsSettings>,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<ConnectionAddress> {
-    let mut servers = Vec::new();
-    for server in balancer.children_named("Server") {
-        let name = server.attribute("name").unwrap_or_default();
-        let Some(target_server) = compiler.environment.target_server(name) else {
-            compiler.problems.error(format!(
-                "line {}: the environment has no target server {name:?}",
-                server.line
-            ));
-            continue;
-        };
-
-        if target_server.is_enabled && server.child_flag("IsEnabled", true) {
-            let is_tls = target_server.tls.is_enabled() || tls.is_some_and(|tls| tls.is_enabled);
-            if let Some(reason) =
-                tls.and_then(|tls| tls.refusal(is_tls, Some(target_server.host.as_str())))
-            {
-                compiler
-                    .problems
-                    .error(format!("line {}: <Server> {name}: {reason}", server.line));
-            }
-
-            let choice = TlsChoice::merged(
-                tls.map(TlsSettings::literal).as_ref(),
-                target_server.tls.choice(),
-            );
-            if choice
-                .as_ref()
-                .is_some_and(|choice| choice.excluded.excludes_all())
-            {
-                let reason = format!("the protocols and ciphers allow no call: {SUPPORTED}");
-                compiler
-                    .problems
-                    .error(format!("line {}: <Server> {name}: {reason}", server.line));
-            }
-
-            servers.push(BalancedServer {
-                name: name.to_owned(),
-                host: target_server.host.clone(),
-                port: target_server.port,
-                is_tls,
-                tls: choice,
-                weight: server
-                    .child_text("Weight")
-                    .and_then(|weight| weight.parse().ok())
-                    .unwrap_or(1),
-                is_fallback: server.child_flag("IsFallback", false),
-            });
-        }
-    }
+    let servers = parse_servers(balancer, tls, compiler);
     if balancer.child("Server").is_none() {
         compiler.problems.error(format!(
             "line {}: a LoadBalancer needs a Server",
@@ -530,6 +487,64 @@ fn parse_load_balancer(
     })
 }
 
+/// Resolves the enabled `<Server>` elements against the environment's target servers.
+fn parse_servers(
+    balancer: &XmlElement,
+    tls: Option<&TlsSettings>,
+    compiler: &mut BundleCompiler<'_>,
+) -> Vec<BalancedServer> {
+    let mut servers = Vec::new();
+    for server in balancer.children_named("Server") {
+        let name = server.attribute("name").unwrap_or_default();
+        let Some(target_server) = compiler.environment.target_server(name) else {
+            compiler.problems.error(format!(
+                "line {}: the environment has no target server {name:?}",
+                server.line
+            ));
+            continue;
+        };
+
+        if target_server.is_enabled && server.child_flag("IsEnabled", true) {
+            let is_tls = target_server.tls.is_enabled() || tls.is_some_and(|tls| tls.is_enabled);
+            if let Some(reason) =
+                tls.and_then(|tls| tls.refusal(is_tls, Some(target_server.host.as_str())))
+            {
+                compiler
+                    .problems
+                    .error(format!("line {}: <Server> {name}: {reason}", server.line));
+            }
+
+            let choice = TlsChoice::merged(
+                tls.map(TlsSettings::literal).as_ref(),
+                target_server.tls.choice(),
+            );
+            if choice
+                .as_ref()
+                .is_some_and(|choice| choice.excluded.excludes_all())
+            {
+                let reason = format!("the protocols and ciphers allow no call: {SUPPORTED}");
+                compiler
+                    .problems
+                    .error(format!("line {}: <Server> {name}: {reason}", server.line));
+            }
+
+            servers.push(BalancedServer {
+                name: name.to_owned(),
+                host: target_server.host.clone(),
+                port: target_server.port,
+                is_tls,
+                tls: choice,
+                weight: server
+                    .child_text("Weight")
+                    .and_then(|weight| weight.parse().ok())
+                    .unwrap_or(1),
+                is_fallback: server.child_flag("IsFallback", false),
+            });
+        }
+    }
+    servers
+}
+
 /// Parses `<HealthMonitor>`. Returns `None` if it is disabled or defines no probe.
 fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
     let seconds = |element: &XmlElement, name: &str, default: u64| {
@@ -562,10 +577,9 @@ fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
 
     let http = element.child("HTTPMonitor")?;
     let empty = XmlElement::default();
-    let (request, success) = (
-        http.child("Request").unwrap_or(&empty),
-        http.child("SuccessResponse").unwrap_or(&empty),
-    );
+    let request = http.child("Request").unwrap_or(&empty);
+    let success = http.child("SuccessResponse").unwrap_or(&empty);
+
     let parse_headers = |element: &XmlElement| -> Vec<(String, String)> {
         let pair = |header: &XmlElement| {
             (

@@ -112,14 +112,13 @@ impl CallOutcome {
             .as_ref()
             .map(|facts| format!(" from {}", facts.server))
             .unwrap_or_default();
-        format!(
-            "{result}{server}{}",
-            if self.is_cached {
-                ", kept from an earlier call"
-            } else {
-                ""
-            }
-        )
+        let cache_note = if self.is_cached {
+            ", kept from an earlier call"
+        } else {
+            ""
+        };
+
+        format!("{result}{server}{cache_note}")
     }
 }
 
@@ -360,15 +359,18 @@ impl PreparedCall<'_> {
     ) -> CallOutcome {
         let mut tried = Vec::new();
         let mut last_result = Err(CallError::NoServer);
-        let (mut facts, mut balanced_url) = (BalancingFacts::default(), None);
+        let mut facts = BalancingFacts::default();
+        let mut balanced_url = None;
 
         loop {
             let remaining_ms = until_ms.saturating_sub(clock.now());
             let is_in_time = remaining_ms > 0 || tried.is_empty();
-            let Some(server) = is_in_time
-                .then(|| balancer.begin(clock.instant(), &tried))
-                .flatten()
-            else {
+            let next_server = if is_in_time {
+                balancer.begin(clock.instant(), &tried)
+            } else {
+                None
+            };
+            let Some(server) = next_server else {
                 return CallOutcome {
                     balancing: Some(facts),
                     balanced_url,
@@ -383,7 +385,8 @@ impl PreparedCall<'_> {
                 has_failed: None,
             };
             let chosen = &balancer.servers[server];
-            (facts.server, facts.is_fallback) = (chosen.name.clone(), chosen.is_fallback);
+            facts.server.clone_from(&chosen.name);
+            facts.is_fallback = chosen.is_fallback;
             let url = server_url(
                 chosen,
                 path,

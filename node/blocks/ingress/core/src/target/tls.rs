@@ -76,7 +76,7 @@ impl TlsSettings {
         ] {
             if let Some(name) = configured.as_ref().and_then(MessageTemplate::as_plain) {
                 let store = compiler.environment.store_name(name);
-                if !store_names.iter().any(|store_names| *store_names == store) {
+                if !store_names.iter().any(|existing| *existing == store) {
                     compiler.problems.warn(format!(
                         "the environment has no store {store:?}, so calls will fail"
                     ));
@@ -168,7 +168,9 @@ fn parse_switch(
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<bool> {
     let child = info.child(name).filter(|child| !child.is_blank())?;
-    let (line, text) = (child.line, child.trimmed_text());
+    let line = child.line;
+    let text = child.trimmed_text();
+
     let value = parse_bool(text);
     if value.is_none() && text.contains('{') {
         compiler.problems.warn(format!(

@@ -78,13 +78,12 @@ impl TargetUrl {
     /// Creates the URL of another proxy on this node.
     pub fn for_proxy(choice: ProxyChoice, target: &str) -> Self {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let (path, query, text) = (path.to_owned(), query.to_owned(), format!("local:{target}"));
         Self {
             destination: CallDestination::Proxy(choice),
             is_trusted: true,
-            path,
-            query,
-            text,
+            path: path.to_owned(),
+            query: query.to_owned(),
+            text: format!("local:{target}"),
         }
     }
 

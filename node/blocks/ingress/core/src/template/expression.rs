@@ -108,10 +108,8 @@ impl FunctionExpression {
         let argument = |index: usize| arguments.get(index).and_then(Option::as_deref);
         match self {
             Self::Replace { pattern, all } => {
-                let (text, replacement) = (
-                    argument(0).unwrap_or_default(),
-                    argument(2).unwrap_or_default(),
-                );
+                let text = argument(0).unwrap_or_default();
+                let replacement = argument(2).unwrap_or_default();
                 let replacement = java_replacement(replacement, pattern.group_count());
                 pattern
                     .replace(text, if *all { 0 } else { 1 }, &replacement, &state.budget)
@@ -150,12 +148,11 @@ fn compile_text_generator(pattern: &str) -> Result<rand_regex::Regex, String> {
 
     // This parser limits the product of the repetitions that have a count.
     regex::Regex::new(pattern).map_err(|error| error.to_string())?;
-    if pattern
+    let open_repeats = pattern
         .matches(['*', '+'])
         .chain(pattern.matches(",}"))
-        .count()
-        > MAX_OPEN_REPEATS
-    {
+        .count();
+    if open_repeats > MAX_OPEN_REPEATS {
         return Err(too_long());
     }
 
@@ -209,7 +206,8 @@ fn compile_xpath(
     expression: &str,
     options: &[Option<String>],
 ) -> Result<FunctionExpression, String> {
-    let (mut namespaces, mut result_type) = (Vec::new(), XpathType::Text);
+    let mut namespaces = Vec::new();
+    let mut result_type = XpathType::Text;
     for option in options
         .iter()
         .flatten()

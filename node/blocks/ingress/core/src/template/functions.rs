@@ -272,7 +272,9 @@ fn substring(text: &str, start: &str, end: Option<&str>) -> String {
         })
         .clamp(0, length) as usize
     };
-    let (start, end) = (position(start), end.map_or(length as usize, position));
+    let start = position(start);
+    let end = end.map_or(length as usize, position);
+
     text.chars()
         .skip(start)
         .take(end.saturating_sub(start))

@@ -96,7 +96,8 @@ impl TemplateParser<'_> {
     fn parse_braces(&mut self, text: &str, is_url: bool) {
         let mut rest = text;
         while let Some(index) = rest.find('{') {
-            let (before, after) = (&rest[..index], &rest[index + 1..]);
+            let before = &rest[..index];
+            let after = &rest[index + 1..];
             if let Some(before) = before.strip_suffix('\\') {
                 self.pending_text.push_str(before);
                 self.pending_text.push('{');
@@ -147,8 +148,9 @@ impl TemplateParser<'_> {
     }
 
     fn parse_expression(&mut self, text: &str) -> Result<TemplatePart, String> {
-        let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-        let name_end = text.find(|letter| !is_inner(letter)).unwrap_or(text.len());
+        let name_end = text
+            .find(|letter| !is_name_char(letter))
+            .unwrap_or(text.len());
         let (name, rest) = text.split_at(name_end);
         if rest.is_empty() {
             return Ok(self.variable(name, None));
@@ -242,8 +244,7 @@ impl TemplateParser<'_> {
 
     /// Parses an unquoted argument: a number, `true`, `false` or the name of a variable.
     fn parse_bare_argument(&mut self, text: &str) -> Result<FunctionArgument, String> {
-        let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-        if text.is_empty() || !text.chars().all(is_inner) {
+        if text.is_empty() || !text.chars().all(is_name_char) {
             return Err(format!("'{text}' is no argument"));
         }
         if text.parse::<f64>().is_ok() || text == "true" || text == "false" {
@@ -261,9 +262,9 @@ impl TemplateParser<'_> {
         {
             let after = &rest[index + prefix.len()..];
             self.pending_text.push_str(&rest[..index]);
-            let is_inner = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+
             let name = after.find(suffix).map(|end| &after[..end]);
-            match name.filter(|name| !name.is_empty() && name.chars().all(is_inner)) {
+            match name.filter(|name| !name.is_empty() && name.chars().all(is_name_char)) {
                 Some(name) => {
                     self.flush_text();
                     let part = self.variable(name, None);
@@ -278,6 +279,10 @@ impl TemplateParser<'_> {
         }
         self.pending_text.push_str(rest);
     }
+}
+
+fn is_name_char(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "._-".contains(letter)
 }
 
 /// The position of the closing brace. Braces in quoted arguments do not count.

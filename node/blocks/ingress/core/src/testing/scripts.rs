@@ -49,12 +49,11 @@ impl ScriptRunner for TestScriptRunner {
 
 impl TestIngress {
     fn run_script_inline(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
-        let (queries, calls, responses) = (Cell::new(0), RefCell::default(), RefCell::default());
         let runner = Rc::new(TestScriptRunner {
             server: self.server.clone(),
-            queries,
-            calls,
-            responses,
+            interrupt_checks: Cell::new(0),
+            calls: RefCell::default(),
+            responses: RefCell::default(),
         });
 
         let result = (step.work)(&mut ScriptRealm::new()?, runner.clone());

@@ -260,18 +260,12 @@ fn target_reader(name: &str) -> Option<ContextReader> {
                 .map(|network| network.to_string().into())
         },
         "ingress.actor.id" => |facts, _| {
-            Some(
-                id_and_method(facts.path_suffix.trim_start_matches('/'))?
-                    .0
-                    .into(),
-            )
+            let (id, _) = id_and_method(facts.path_suffix.trim_start_matches('/'))?;
+            Some(id.into())
         },
         "ingress.actor.method" => |facts, _| {
-            Some(
-                id_and_method(facts.path_suffix.trim_start_matches('/'))?
-                    .1
-                    .into(),
-            )
+            let (_, method) = id_and_method(facts.path_suffix.trim_start_matches('/'))?;
+            Some(method.into())
         },
         "route.name" => |facts, _| facts.route.as_ref().and_then(|(name, _)| text(name)),
         "route.target" => |facts, _| facts.route.as_ref().and_then(|(_, target)| text(target)),

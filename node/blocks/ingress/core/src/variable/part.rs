@@ -267,12 +267,8 @@ impl HttpMessage {
                 self.headers.insert(name.clone(), header_value(value)?);
             }
             MessagePart::Status => {
-                if let Some(status) = value
-                    .trim()
-                    .parse()
-                    .ok()
-                    .and_then(|code| StatusCode::from_u16(code).ok())
-                {
+                let code = value.trim().parse::<u16>().ok();
+                if let Some(status) = code.and_then(|code| StatusCode::from_u16(code).ok()) {
                     self.status = status;
                 }
             }

@@ -54,17 +54,17 @@ impl FlowState {
         let values = vec![None; names.len()];
         let accesses =
             is_traced.then(|| Mutex::new(RecordedAccesses::with_secrets(names.secrets.clone())));
-        let (unlisted, callout_urls) = (BTreeMap::new(), Vec::new());
+
         Self {
             names,
             values,
-            unlisted,
+            unlisted: BTreeMap::new(),
             ambient: VariableId::REQUEST,
             facts,
             clock,
             budget,
             memory: Vec::new(),
-            callout_urls,
+            callout_urls: Vec::new(),
             verbs_in_form: OnceLock::new(),
             accesses,
         }
@@ -283,7 +283,9 @@ impl FlowState {
                 true,
             );
         }
-        let (id, names) = (self.resolve(id), self.names.clone());
+
+        let id = self.resolve(id);
+        let names = self.names.clone();
         if let Some((message, part)) = &names.entry(id).part
             && let Some(message) = self.message_mut(*message)
         {

@@ -84,10 +84,9 @@ async fn attempt(
         .await;
     let environment =
         environment.ok_or_else(|| unavailable("this node cannot read the environment file"))?;
-    let (file, mut written) = (
-        environment.with_managed(&Organization::default()),
-        WrittenEntries::new(),
-    );
+
+    let file = environment.with_managed(&Organization::default());
+    let mut written = WrittenEntries::new();
     let map = to_organization_call(call, &file, &written).map();
     if let Some((environment_name, key)) = &map {
         written = api

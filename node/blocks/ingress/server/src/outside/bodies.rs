@@ -41,7 +41,8 @@ impl RequestOutside {
         headers: &mut HeaderMap,
         routed: &RoutedEndpoint,
     ) -> Result<MessageContent, FlowFault> {
-        let (entry, length) = (routed.entry(), body.known_length());
+        let entry = routed.entry();
+        let length = body.known_length();
         if length == Some(0) {
             return Ok(MessageContent::Absent);
         }
@@ -49,8 +50,6 @@ impl RequestOutside {
         let limit = entry
             .request_bytes
             .unwrap_or(self.ingress.max_parsed_body());
-        // A request can be sent to another server only if the node still has its body.
-        let is_kept = || entry.may_repeat() && length.is_some_and(|length| length <= limit);
         if routed.proxy.names.reads_request(headers) {
             return self
                 .read_body(body, headers, limit)
@@ -59,7 +58,8 @@ impl RequestOutside {
                 .map_err(request_body_fault);
         }
 
-        if is_kept() {
+        // A request can be sent to another server only if the node still has its body.
+        if entry.may_repeat() && length.is_some_and(|length| length <= limit) {
             // The body is not decompressed, because no policy reads it.
             return self
                 .read_body(body, &mut HeaderMap::new(), limit)
@@ -177,24 +177,19 @@ fn request_body_fault(error: FlowBodyError) -> FlowFault {
     };
 
     match error {
-        body::Error::TooLarge => {
-            let (status, text) = (StatusCode::PAYLOAD_TOO_LARGE, "Body buffer overflow");
-            FlowFault::new(status, "protocol.http.TooBigBody", text)
-        }
+        body::Error::TooLarge => FlowFault::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "protocol.http.TooBigBody",
+            "Body buffer overflow",
+        ),
         body::Error::Stalled
         | body::Error::Slow
         | body::Error::Read(_)
-        | body::Error::Aborted(_) => {
-            let (status, text) = (
-                StatusCode::BAD_REQUEST,
-                format!("The body of the request cannot be read: {error}"),
-            );
-            FlowFault::new(
-                status,
-                "messaging.adaptors.http.flow.UnexpectedEOFAtClient",
-                text,
-            )
-        }
+        | body::Error::Aborted(_) => FlowFault::new(
+            StatusCode::BAD_REQUEST,
+            "messaging.adaptors.http.flow.UnexpectedEOFAtClient",
+            format!("The body of the request cannot be read: {error}"),
+        ),
         body::Error::NoMemory(full) => FlowFault::overloaded(&full.to_string()),
     }
 }

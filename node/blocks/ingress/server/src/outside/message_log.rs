@@ -37,10 +37,11 @@ impl MessageLog for RequestOutside {
             queues.insert(server.clone(), queue);
             self.start_delivery(server.clone(), lines);
         }
-        if queues
+
+        let is_queued = queues
             .get(server)
-            .is_none_or(|queue| queue.try_send(line).is_err())
-        {
+            .is_some_and(|queue| queue.try_send(line).is_ok());
+        if !is_queued {
             syslog.dropped.inc();
         }
     }
@@ -52,21 +53,29 @@ impl RequestOutside {
         let ingress = self.ingress.clone();
         let environment = self.served.environment.clone();
 
-        self.ingress.context.tasks.spawn(TaskKind::Work, "syslog", async move {
-            let delivery = async {
-                if let Err(error) = deliver(&server, &environment, &mut lines).await {
-                    tracing::warn!(host = %server.host, port = server.port, %error, "a syslog server misses lines");
-                    tokio::time::sleep(RECONNECT_DELAY).await;
-                    lines.close();
-                    ingress.syslog.failed.inc_by(lines.len().max(1) as u64);
-                }
-            };
+        self.ingress
+            .context
+            .tasks
+            .spawn(TaskKind::Work, "syslog", async move {
+                let delivery = async {
+                    if let Err(error) = deliver(&server, &environment, &mut lines).await {
+                        tracing::warn!(
+                            host = %server.host,
+                            port = server.port,
+                            %error,
+                            "a syslog server misses lines"
+                        );
+                        tokio::time::sleep(RECONNECT_DELAY).await;
+                        lines.close();
+                        ingress.syslog.failed.inc_by(lines.len().max(1) as u64);
+                    }
+                };
 
-            tokio::select! {
-                biased;
-                () = ingress.context.tasks.stopping() => {}
-                () = delivery => {}
-            }
-        });
+                tokio::select! {
+                    biased;
+                    () = ingress.context.tasks.stopping() => {}
+                    () = delivery => {}
+                }
+            });
     }
 }

@@ -240,7 +240,11 @@ impl ScriptRunner for RunningScript {
             sender,
             ..
         } = &*self.realm;
-        let number = Some(calls.get()).filter(|number| *number < MAX_CALLS)?;
+
+        let number = calls.get();
+        if number >= MAX_CALLS {
+            return None;
+        }
         calls.set(number + 1);
 
         let Some(response) = outside.clone().begin_call(call) else {

@@ -120,12 +120,13 @@ impl EventClassifier {
             actor_lane,
         ];
 
-        budget
-            .check()
-            .map_or_else(EventClass::OverBudget, |()| EventClass::Wanted {
+        match budget.check() {
+            Ok(()) => EventClass::Wanted {
                 lanes,
                 size: stored.event.size(),
-            })
+            },
+            Err(over) => EventClass::OverBudget(over),
+        }
     }
 
     fn is_for_group(&self, stored: &StoredEvent) -> bool {

@@ -40,6 +40,14 @@ pub(super) enum NextAttempt {
     },
 }
 
+/// Least loaded first, then the local node, then round robin. Fields compare in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct InstanceRank {
+    in_flight: u32,
+    is_remote: bool,
+    was_used_in_this_round: bool,
+}
+
 /// The instances of one group, and the deliveries that one shard has in flight to each.
 #[derive(Debug)]
 pub(super) struct GroupInstances {
@@ -92,12 +100,10 @@ impl GroupInstances {
     pub fn choose(&self, attempt: NextAttempt, now: Instant) -> Option<(NodeId, &SubscriberOffer)> {
         self.available(now)
             .filter(|(node, _)| self.is_eligible(*node, attempt, now))
-            .min_by_key(|(node, _)| {
-                (
-                    self.load(*node),
-                    *node != self.local_node,
-                    Some(*node) <= self.last_used,
-                )
+            .min_by_key(|(node, _)| InstanceRank {
+                in_flight: self.load(*node),
+                is_remote: *node != self.local_node,
+                was_used_in_this_round: Some(*node) <= self.last_used,
             })
     }
 
@@ -127,12 +133,12 @@ impl GroupInstances {
                 let is_awaited = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
                     let is_only_slow = self.is_failing(node) && self.load(other) > 0;
-                    now.saturating_since(since)
-                        < if is_only_slow {
-                            BUSY_RETRY_WAIT_TIMEOUT
-                        } else {
-                            RETRY_WAIT_TIMEOUT
-                        }
+                    let timeout = if is_only_slow {
+                        BUSY_RETRY_WAIT_TIMEOUT
+                    } else {
+                        RETRY_WAIT_TIMEOUT
+                    };
+                    now.saturating_since(since) < timeout
                 };
                 !nodes.any(|other| risk(other) < risk(node) && is_awaited(other))
             }

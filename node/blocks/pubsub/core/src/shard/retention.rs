@@ -135,38 +135,7 @@ impl RetentionFacts<'_> {
             .filter(|group| !groups.contains_key(*group));
         let joining = joining.cloned().collect();
 
-        let mut ops = Vec::new();
-
-        let slowest = groups
-            .values()
-            .map(|progress| progress.cursor)
-            .min()
-            .unwrap_or(head.first_waiting());
-        let trimmed = slowest
-            .min(self.aged_before.max(self.expired_before))
-            .max(head.first);
-        if trimmed > head.first {
-            ops.push(TopicOp::Trim { before: trimmed });
-        }
-
-        let time = retention_time(self.registry, self.topic, *head);
-        if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time))
-        {
-            ops.push(TopicOp::Retain {
-                before: slowest,
-                time,
-            });
-        }
-
-        let cursors = self.running.iter().map(|group| {
-            groups
-                .get(group)
-                .map_or(head.first, |progress| progress.cursor)
-        });
-        let before = cursors.fold(self.expired_before, u64::min);
-        if before > slowest {
-            ops.push(TopicOp::Purge { before });
-        }
+        let mut ops = self.trim_ops();
 
         // Last, because a shard without a cursor does not know which events were delivered.
         let mut lost = Vec::new();
@@ -204,6 +173,45 @@ impl RetentionFacts<'_> {
             forgotten: forgotten.cloned().collect(),
             lost,
         }
+    }
+
+    /// Returns the operations that trim old events, retain delivered ones, and purge expired ones.
+    fn trim_ops(&self) -> Vec<TopicOp> {
+        let ShardProgress { head, groups } = self.progress;
+        let mut ops = Vec::new();
+
+        let slowest = groups
+            .values()
+            .map(|progress| progress.cursor)
+            .min()
+            .unwrap_or(head.first_waiting());
+        let trimmed = slowest
+            .min(self.aged_before.max(self.expired_before))
+            .max(head.first);
+        if trimmed > head.first {
+            ops.push(TopicOp::Trim { before: trimmed });
+        }
+
+        let time = retention_time(self.registry, self.topic, *head);
+        if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time))
+        {
+            ops.push(TopicOp::Retain {
+                before: slowest,
+                time,
+            });
+        }
+
+        let cursors = self.running.iter().map(|group| {
+            groups
+                .get(group)
+                .map_or(head.first, |progress| progress.cursor)
+        });
+        let before = cursors.fold(self.expired_before, u64::min);
+        if before > slowest {
+            ops.push(TopicOp::Purge { before });
+        }
+
+        ops
     }
 }
 

@@ -7,9 +7,12 @@
 //! each of its lanes.
 //!
 //! ```text
-//!   read -> blocked -> (resting) -> ready -> at work -+- Done -> closed; its acknowledgement is gathered
-//!                          ^          ^               +- GivenBack -> ready
-//!                          +--------- recorded <------+- Retry, Interrupted, Failed, Dropped -> recorded -> closed
+//!   read -> blocked -> (delayed) -> ready -> in flight
+//!
+//!   in flight -+- Done -> closed; its acknowledgement is buffered
+//!              +- GivenBack -> ready
+//!              +- Retry, Interrupted -> recorded -> (delayed) -> ready
+//!              +- Failed, Dropped -> recorded -> closed
 //! ```
 //!
 //! # Invariants
@@ -183,15 +186,12 @@ impl GroupOutcomes {
             .failures
             .iter()
             .filter_map(|failure| match failure.fate {
-                EventFate::Retry(next_at) => {
-                    let (position, attempts) = (failure.position, failure.attempts);
-                    Some(TopicOp::Attempt {
-                        group: group.to_owned(),
-                        position,
-                        attempts,
-                        next_at,
-                    })
-                }
+                EventFate::Retry(next_at) => Some(TopicOp::Attempt {
+                    group: group.to_owned(),
+                    position: failure.position,
+                    attempts: failure.attempts,
+                    next_at,
+                }),
                 EventFate::Park => Some(failure.park(group)),
                 EventFate::DeadLetter(..) => None,
             });
@@ -212,11 +212,10 @@ impl GroupOutcomes {
 impl EventFailure {
     /// Returns the operation that parks the event.
     pub fn park(&self, group: &str) -> TopicOp {
-        let (position, attempts) = (self.position, self.attempts);
         TopicOp::Park {
             group: group.to_owned(),
-            position,
-            attempts,
+            position: self.position,
+            attempts: self.attempts,
             reason: self.reason.clone(),
         }
     }
@@ -291,8 +290,9 @@ impl GroupWindow {
             .unwrap_or(0);
         let has_capacity =
             self.open.len() + MAX_READ_EVENTS <= MAX_OPEN && self.unrecorded < MAX_OPEN;
-        (self.read_to < shard_end && self.ready.len() < batch + self.passed_over && has_capacity)
-            .then_some(self.read_to)
+        let needs_events = self.ready.len() < batch + self.passed_over;
+
+        (self.read_to < shard_end && needs_events && has_capacity).then_some(self.read_to)
     }
 
     /// Adds the stored events from [`Self::next_read_position`] on, in order, and at most

@@ -194,13 +194,13 @@ impl AliasRows<'_> {
         ];
 
         let storage_key = table_key(namespace);
-        match self
+        let result = self
             .0
             .actors
             .write(&storage_key, ops, clock::wall())
             .boxed()
-            .await
-        {
+            .await;
+        match result {
             Ok(()) => Ok(true),
             Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => {
                 Ok(false)

@@ -87,7 +87,11 @@ impl DeliveryLinks {
         match call.await {
             Ok(response) => response.outcomes.into_iter().map(decode_outcome).collect(),
             Err(error) => {
-                tracing::debug!(node = %to, %error, "a delivery has no answer; its events are delivered again");
+                tracing::debug!(
+                    node = %to,
+                    %error,
+                    "a delivery has no answer; its events are delivered again"
+                );
                 Vec::new()
             }
         }
@@ -118,12 +122,27 @@ fn encode_request(
         events,
     }: DeliveryRequest,
 ) -> wire::DeliverEvents {
-    let encode = |DeliveredEvent {
-                      position,
-                      revision,
-                      attempt,
-                      event,
-                  }: DeliveredEvent| wire::EventAttempt {
+    wire::DeliverEvents {
+        namespace: shard.topic.namespace.to_string(),
+        pubsub: shard.topic.pubsub.to_string(),
+        topic: shard.topic.name.to_string(),
+        shard: shard.number,
+        group,
+        marks,
+        actor_id,
+        is_isolated,
+        events: events.into_iter().map(encode_event).collect(),
+    }
+}
+
+fn encode_event(delivered: DeliveredEvent) -> wire::EventAttempt {
+    let DeliveredEvent {
+        position,
+        revision,
+        attempt,
+        event,
+    } = delivered;
+    wire::EventAttempt {
         position,
         revision,
         attempt,
@@ -135,53 +154,13 @@ fn encode_request(
             .into_iter()
             .map(|(name, value)| wire::MetadataEntry { name, value })
             .collect(),
-    };
-
-    wire::DeliverEvents {
-        namespace: shard.topic.namespace.to_string(),
-        pubsub: shard.topic.pubsub.to_string(),
-        topic: shard.topic.name.to_string(),
-        shard: shard.number,
-        group,
-        marks,
-        actor_id,
-        is_isolated,
-        events: events.into_iter().map(encode).collect(),
     }
 }
 
 fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
-    let decode = |wire::EventAttempt {
-                      position,
-                      revision,
-                      attempt,
-                      payload,
-                      key,
-                      expires_at,
-                      metadata,
-                  }: wire::EventAttempt| {
-        let metadata = metadata
-            .into_iter()
-            .map(|entry| (entry.name, entry.value))
-            .collect();
-        let event = OutgoingEvent {
-            payload,
-            metadata,
-            key,
-            expires_at: expires_at.map(Timestamp::from_micros),
-            due_at: None,
-        };
-        DeliveredEvent {
-            position,
-            revision,
-            attempt,
-            event,
-        }
-    };
-
     let shard =
         TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
-    let events = request.events.into_iter().map(decode).collect();
+    let events = request.events.into_iter().map(decode_event).collect();
     DeliveryRequest {
         shard,
         group: request.group,
@@ -189,6 +168,36 @@ fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
         actor_id: request.actor_id,
         is_isolated: request.is_isolated,
         events,
+    }
+}
+
+fn decode_event(message: wire::EventAttempt) -> DeliveredEvent {
+    let wire::EventAttempt {
+        position,
+        revision,
+        attempt,
+        payload,
+        key,
+        expires_at,
+        metadata,
+    } = message;
+
+    let metadata = metadata
+        .into_iter()
+        .map(|entry| (entry.name, entry.value))
+        .collect();
+    let event = OutgoingEvent {
+        payload,
+        metadata,
+        key,
+        expires_at: expires_at.map(Timestamp::from_micros),
+        due_at: None,
+    };
+    DeliveredEvent {
+        position,
+        revision,
+        attempt,
+        event,
     }
 }
 

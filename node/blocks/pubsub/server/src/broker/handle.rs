@@ -134,10 +134,9 @@ impl Broker {
         } else {
             0
         };
-        let (now, mut shards) = (
-            clock::wall(),
-            BTreeMap::<u32, (Vec<usize>, Vec<EventRecord>)>::new(),
-        );
+        let now = clock::wall();
+
+        let mut shards = BTreeMap::<u32, (Vec<usize>, Vec<EventRecord>)>::new();
         for (index, event) in events.into_iter().enumerate() {
             let (indexes, events) = shards
                 .entry(choose_shard(topic, event.key.as_deref(), settings, random))

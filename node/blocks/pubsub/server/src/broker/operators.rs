@@ -198,17 +198,17 @@ pub(super) async fn events(
     after: Option<EventAddress>,
     limit: usize,
 ) -> Result<EventPage, Error> {
-    let (parked_group, limit) = (parked_group.map(str::to_owned), limit.clamp(1, MAX_PAGE));
+    let parked_group = parked_group.map(str::to_owned);
+    let limit = limit.clamp(1, MAX_PAGE);
     let request = TopicOwnerRequest::Page {
         topic: topic_names(topic),
         parked_of: parked_group,
         after,
         limit,
     };
-    Ok(merge_into_page::<EventAddress>(
-        query_all_owners(context, &request).await?,
-        limit,
-    ))
+
+    let parts = query_all_owners(context, &request).await?;
+    Ok(merge_into_page::<EventAddress>(parts, limit))
 }
 
 pub(super) async fn delayed_events(
@@ -223,10 +223,9 @@ pub(super) async fn delayed_events(
         after,
         limit,
     };
-    Ok(merge_into_page::<DelayedAddress>(
-        query_all_owners(context, &request).await?,
-        limit,
-    ))
+
+    let parts = query_all_owners(context, &request).await?;
+    Ok(merge_into_page::<DelayedAddress>(parts, limit))
 }
 
 pub(super) async fn delayed_event(
@@ -479,35 +478,30 @@ pub(super) async fn handle_request(
         .map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
 
     let range = epoch.range();
-    // A shard has the number of a key's hash, or that of the actor or bucket that has published
-    // beside its state.
-    let shards_of = move |[namespace, pubsub, name]: [String; 3]| -> Vec<ShardKey> {
-        let topic = TopicKey::new(namespace, pubsub, name);
-        (0..MAX_PARTITIONS)
-            .filter(|number| range.has_shard(*number))
-            .map(|number| topic.shard(number))
-            .collect()
+    let open_log = |shard: ShardKey| ShardLog {
+        shard,
+        epoch: epoch.clone(),
+        context: context.clone(),
     };
 
     match request {
-        TopicOwnerRequest::List(filter) => Ok(to_json(
-            &epoch
+        TopicOwnerRequest::List(filter) => {
+            let part = epoch
                 .read(move |reader| list(reader, range, &filter))
-                .await?,
-        )),
+                .await?;
+            Ok(to_json(&part))
+        }
         TopicOwnerRequest::DelayedPage {
             topic,
             after,
             limit,
         } => {
-            let shards = shards_of(topic);
-            Ok(to_json(
-                &epoch
-                    .read(move |reader| {
-                        delayed_page(reader, &shards, after, limit.clamp(1, MAX_PAGE))
-                    })
-                    .await?,
-            ))
+            let shards = shards_in_range(topic, range);
+            let limit = limit.clamp(1, MAX_PAGE);
+            let part = epoch
+                .read(move |reader| delayed_page(reader, &shards, after, limit))
+                .await?;
+            Ok(to_json(&part))
         }
         TopicOwnerRequest::DelayedEvent {
             topic: [namespace, pubsub, name],
@@ -527,14 +521,12 @@ pub(super) async fn handle_request(
             after,
             limit,
         } => {
-            let (shards, limit) = (shards_of(topic), limit.clamp(1, MAX_PAGE));
-            Ok(to_json(
-                &epoch
-                    .read(move |reader| {
-                        page(reader, &shards, parked_group.as_deref(), after, limit)
-                    })
-                    .await?,
-            ))
+            let shards = shards_in_range(topic, range);
+            let limit = limit.clamp(1, MAX_PAGE);
+            let part = epoch
+                .read(move |reader| page(reader, &shards, parked_group.as_deref(), after, limit))
+                .await?;
+            Ok(to_json(&part))
         }
         TopicOwnerRequest::Event {
             topic: [namespace, pubsub, name],
@@ -556,26 +548,15 @@ pub(super) async fn handle_request(
         }
         TopicOwnerRequest::Seek { topic, seek } => {
             let mut counts = Vec::new();
-            for shard in shards_of(topic) {
-                counts.push(
-                    seek.run(&ShardLog {
-                        shard,
-                        epoch: epoch.clone(),
-                        context: context.clone(),
-                    })
-                    .await?,
-                );
+            for shard in shards_in_range(topic, range) {
+                counts.push(seek.run(&open_log(shard)).await?);
             }
             Ok(to_json(&counts))
         }
         TopicOwnerRequest::Change { topic, edit } => {
             let mut count = 0_u64;
-            for shard in shards_of(topic) {
-                let log = ShardLog {
-                    shard,
-                    epoch: epoch.clone(),
-                    context: context.clone(),
-                };
+            for shard in shards_in_range(topic, range) {
+                let log = open_log(shard);
                 // Delayed events go first. Otherwise one could be released between the two steps,
                 // and stay.
                 if matches!(edit, TopicEdit::Purge) {
@@ -588,6 +569,18 @@ pub(super) async fn handle_request(
     }
 }
 
+/// Returns all shards of the topic that may exist in `range`.
+///
+/// A shard has the number of a key's hash, or that of the actor or bucket that has published
+/// beside its state.
+fn shards_in_range([namespace, pubsub, name]: [String; 3], range: HashRange) -> Vec<ShardKey> {
+    let topic = TopicKey::new(namespace, pubsub, name);
+    (0..MAX_PARTITIONS)
+        .filter(|number| range.has_shard(*number))
+        .map(|number| topic.shard(number))
+        .collect()
+}
+
 /// Lists the matching shards of one partition, and the registered groups if it holds the registry.
 fn list(
     reader: &PartitionReader,
@@ -595,7 +588,8 @@ fn list(
     filter: &TopicFilter,
 ) -> Result<ListPart, StoreError> {
     let max_lines = MAX_LISTED_TOPICS * SHARDS.div_ceil(range.modulus) as usize;
-    let (mut found, mut after) = (Vec::new(), None::<ShardKey>);
+    let mut found = Vec::new();
+    let mut after: Option<ShardKey> = None;
     while found.len() < max_lines {
         let shards = reader.shards(after.as_ref(), MAX_PAGE)?;
         let Some((last, _)) = shards.last() else {
@@ -667,7 +661,8 @@ fn page(
                 break;
             }
             for (stored, line) in found {
-                (last, bytes) = (Some(stored.position), bytes + stored.event.size() as u64);
+                last = Some(stored.position);
+                bytes += stored.event.size() as u64;
                 part.events.push((
                     EventAddress {
                         shard: shard.number,
@@ -723,12 +718,13 @@ fn read_event_lines(
         (stored, line)
     };
 
-    let describe_parked = |ParkedRecord {
-                               stored,
-                               attempts,
-                               parked_at,
-                               reason,
-                           }: ParkedRecord| {
+    let describe_parked = |record: ParkedRecord| {
+        let ParkedRecord {
+            stored,
+            attempts,
+            parked_at,
+            reason,
+        } = record;
         let (stored, line) = describe_stored(stored);
         (
             stored,
@@ -771,9 +767,8 @@ fn event_content(event: EventRecord, line: EventLine) -> EventContent {
 /// again.
 async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerError> {
     let progress = log.progress().await?;
-    let (head, parked) = (progress.head, |group: &String| {
-        progress.groups.get(group).map(|group| group.parked)
-    });
+    let head = progress.head;
+    let parked = |group: &String| progress.groups.get(group).map(|group| group.parked);
 
     let (op, count) = match edit {
         TopicEdit::Purge => (
@@ -837,14 +832,16 @@ async fn redeliver(
     event: Option<EventAddress>,
     next: u64,
 ) -> Result<u64, OwnerError> {
-    let (mut count, mut from) = (0, 0);
+    let mut count = 0;
+    let mut from = 0;
     loop {
         let mut positions = parked_positions(log, group, event, from).await?;
         positions.retain(|position| (from..next).contains(position));
         let Some(last) = positions.last() else {
             return Ok(count);
         };
-        (count, from) = (count + positions.len() as u64, last + 1);
+        count += positions.len() as u64;
+        from = last + 1;
 
         let redeliver_op = |position: u64| TopicOp::Redeliver {
             group: group.to_owned(),
@@ -863,7 +860,9 @@ async fn parked_positions(
     only: Option<EventAddress>,
     from: u64,
 ) -> Result<Vec<u64>, OwnerError> {
-    let (shard, group, number) = (log.shard.clone(), group.to_owned(), log.shard.number);
+    let shard = log.shard.clone();
+    let group = group.to_owned();
+    let number = log.shard.number;
     let (from, limit) = only.map_or((from, MAX_PAGE), |only| (only.position, 1));
     let parked = log
         .epoch

@@ -222,10 +222,10 @@ impl ShardRunner {
         match step {
             ShardStep::Opened(group, window) => {
                 self.reading.remove(&group);
-                if window
+                let is_redundant = window
                     .as_ref()
-                    .is_some_and(|window| self.serves_target(&window.classifier().terms))
-                {
+                    .is_some_and(|window| self.serves_target(&window.classifier().terms));
+                if is_redundant {
                     self.standby.insert(group);
                 } else if let Some(mut window) = window {
                     window.set_offers(self.offers.get(&group).cloned().unwrap_or_default());
@@ -355,7 +355,12 @@ impl ShardRunner {
             let (log, group) = (self.log.clone(), group.clone());
             self.steps.push(Box::pin(async move {
                 let window = log.open(terms).await.unwrap_or_else(|error| {
-                    tracing::debug!(shard = %log.shard, %group, %error, "cannot read a cursor yet; trying again");
+                    tracing::debug!(
+                        shard = %log.shard,
+                        %group,
+                        %error,
+                        "cannot read a cursor yet; trying again"
+                    );
                     None
                 });
                 if window.is_none() {
@@ -374,8 +379,10 @@ impl ShardRunner {
                 let Ok(job) = self.log.epoch.begin_work() else {
                     return now.saturating_add(HANDOVER_POLL_INTERVAL);
                 };
-                let (log, group, planned) =
-                    (self.log.clone(), group.clone(), window.begin(node, now));
+
+                let log = self.log.clone();
+                let group = group.clone();
+                let planned = window.begin(node, now);
                 let job = planned.actor_id.is_none().then_some(job);
                 // A delivery to an actor has one event.
                 let history = &window.classifier().stored.history;
@@ -444,7 +451,11 @@ impl ShardRunner {
             let outcome = log.commit(vec![TopicOp::Release { until }]).await;
             drop(job);
             if let Err(error) = outcome {
-                tracing::debug!(shard = %log.shard, %error, "cannot release delayed events yet; trying again");
+                tracing::debug!(
+                    shard = %log.shard,
+                    %error,
+                    "cannot release delayed events yet; trying again"
+                );
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             ShardStep::Released
@@ -483,7 +494,8 @@ impl ShardRunner {
             .filter_map(|(group, _)| Some(self.windows.get(group)?.classifier().clone()))
             .collect();
 
-        let (log, jobs) = (self.log.clone(), std::mem::take(&mut self.jobs));
+        let log = self.log.clone();
+        let jobs = std::mem::take(&mut self.jobs);
         self.recording = RecordPhase::Committing;
         self.steps.push(Box::pin(async move {
             log.record(&outcomes).await;
@@ -511,7 +523,8 @@ impl ShardRunner {
             return self.upkeep_at();
         }
 
-        (self.last_upkeep_at, self.changed_at) = (None, None);
+        self.last_upkeep_at = None;
+        self.changed_at = None;
         // A seek may have come while a window was opened, or may have committed after its request
         // had failed.
         self.check_for_seeks();
@@ -527,7 +540,11 @@ impl ShardRunner {
         self.steps.push(Box::pin(async move {
             let end = upkeep.run(&log).await;
             if let Err(error) = &end {
-                tracing::debug!(shard = %log.shard, %error, "cannot trim a shard yet; trying again");
+                tracing::debug!(
+                    shard = %log.shard,
+                    %error,
+                    "cannot trim a shard yet; trying again"
+                );
             }
             ShardStep::UpkeepEnded(end.ok())
         }));

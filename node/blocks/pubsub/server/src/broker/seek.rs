@@ -50,9 +50,10 @@ impl SeekTime {
             ("now", _) => Some(Self::Now),
             // Other brokers mean the oldest event by this. As a duration it would skip all events.
             ("0", _) => None,
-            (_, Ok(Some(DueTime::At(time)))) => (time.saturating_since(now).as_secs()
-                <= MAX_AHEAD_SECS)
-                .then_some(Self::At(time.as_micros())),
+            (_, Ok(Some(DueTime::At(time)))) => {
+                let ahead_secs = time.saturating_since(now).as_secs();
+                (ahead_secs <= MAX_AHEAD_SECS).then_some(Self::At(time.as_micros()))
+            }
             (_, _) => {
                 let ago = i64::try_from(parse_go_duration(text).ok()?.as_micros()).ok()?;
                 Some(Self::At(now.as_micros().saturating_sub(ago)))

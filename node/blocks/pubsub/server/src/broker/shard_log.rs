@@ -71,7 +71,8 @@ impl ShardLog {
         &self,
         terms: SubscriberOffer,
     ) -> Result<Option<GroupWindow>, callboard_actors::Error> {
-        let (topic, group) = (&self.shard.topic, terms.group.clone());
+        let topic = &self.shard.topic;
+        let group = terms.group.clone();
 
         let mut actor_id = None;
         if let Some(text) = terms.actor_id.clone() {
@@ -227,8 +228,9 @@ impl ShardLog {
         marks: Option<String>,
         planned: &PlannedDelivery,
     ) -> Vec<DeliveryOutcome> {
-        let (mut events, mut is_stored, mut batch) =
-            (Vec::new(), Vec::new(), EventBatch::default());
+        let mut events = Vec::new();
+        let mut is_stored = Vec::new();
+        let mut batch = EventBatch::default();
         for &(position, attempt) in &planned.events {
             let Ok(record) = self.event(position, &mut batch).await else {
                 return Vec::new();
@@ -248,37 +250,17 @@ impl ShardLog {
             }
 
             is_stored.push(record.is_some());
-            events.extend(record.map(
-                |StoredEvent {
-                     revision,
-                     event,
-                     origin,
-                     ..
-                 }| {
-                    let mut event = to_outgoing(event);
-                    dead_letter::label(
-                        &mut event.metadata,
-                        origin.and_then(|origin| origin.letter).as_ref(),
-                    );
-                    DeliveredEvent {
-                        position,
-                        revision,
-                        attempt,
-                        event,
-                    }
-                },
-            ));
+            events.extend(record.map(|stored| to_delivered(stored, position, attempt)));
         }
         drop(batch);
 
         let mut responses = Vec::new();
         if !events.is_empty() {
-            let (shard, actor_id) = (self.shard.clone(), planned.actor_id.clone());
             let request = DeliveryRequest {
-                shard,
+                shard: self.shard.clone(),
                 group,
                 marks,
-                actor_id,
+                actor_id: planned.actor_id.clone(),
                 is_isolated: planned.is_isolated,
                 events,
             };
@@ -302,7 +284,8 @@ impl ShardLog {
 
     /// Commits these outcomes, and retries until the log has all of them.
     pub async fn record(&self, outcomes: &[(String, GroupOutcomes)]) {
-        let (mut ops, mut dead_letters) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut dead_letters = Vec::new();
         for (group, outcomes) in outcomes {
             let generation = outcomes.generation;
             ops.push(TopicOp::Guard {
@@ -340,7 +323,11 @@ impl ShardLog {
                 .or(guard);
 
             while let Err(error) = self.commit(command.clone()).await {
-                tracing::debug!(shard = %self.shard, %error, "cannot commit the outcomes of events yet; trying again");
+                tracing::debug!(
+                    shard = %self.shard,
+                    %error,
+                    "cannot commit the outcomes of events yet; trying again"
+                );
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -351,7 +338,11 @@ impl ShardLog {
             .count();
         if parked > 0 {
             self.context.counts.lock().parked += parked as u64;
-            tracing::warn!(shard = %self.shard, parked, "events are parked: see `callboard topics`");
+            tracing::warn!(
+                shard = %self.shard,
+                parked,
+                "events are parked: see `callboard topics`"
+            );
         }
     }
 
@@ -385,7 +376,12 @@ impl ShardLog {
                 return Vec::new();
             };
             if error.class() == ErrorClass::Rejected {
-                tracing::warn!(shard = %self.shard, group, %error, "a dead letter is refused; the event is parked");
+                tracing::warn!(
+                    shard = %self.shard,
+                    group,
+                    %error,
+                    "a dead letter is refused; the event is parked"
+                );
                 return vec![guard, failure.park(group)];
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -478,5 +474,27 @@ impl ShardLog {
             *batch = found;
             batch.take(position)
         })
+    }
+}
+
+/// Prepares a stored event for one attempt, with the metadata of a dead letter if it is one.
+fn to_delivered(stored: StoredEvent, position: u64, attempt: u32) -> DeliveredEvent {
+    let StoredEvent {
+        revision,
+        event,
+        origin,
+        ..
+    } = stored;
+
+    let mut event = to_outgoing(event);
+    dead_letter::label(
+        &mut event.metadata,
+        origin.and_then(|origin| origin.letter).as_ref(),
+    );
+    DeliveredEvent {
+        position,
+        revision,
+        attempt,
+        event,
     }
 }

@@ -68,17 +68,16 @@ pub(super) fn shard_line(
     shard: &ShardKey,
     ShardProgress { head, groups }: &ShardProgress,
 ) -> Result<TopicLine, callboard_storage::Error> {
-    let (events, bytes, dropped) = (head.events(), head.bytes(), head.dropped);
     let mut line = TopicLine {
-        events,
-        bytes,
-        dropped,
+        events: head.events(),
+        bytes: head.bytes(),
+        dropped: head.dropped,
+        retained: head.retained.events,
+        retained_bytes: head.retained.bytes,
+        delayed: head.delayed.events,
+        next_due_at: head.delayed.first.map(|first| rfc3339(first.due_at)),
         ..topic_line(&shard.topic)
     };
-    line.retained = head.retained.events;
-    line.retained_bytes = head.retained.bytes;
-    line.delayed = head.delayed.events;
-    line.next_due_at = head.delayed.first.map(|first| rfc3339(first.due_at));
 
     for (group, progress) in groups {
         let lag = progress.lag(head.next);
@@ -195,7 +194,8 @@ fn sum_lines(
     lines: Vec<TopicLine>,
     directory: &SubscriberDirectory,
 ) -> TopicLine {
-    let (mut sum, running) = (topic_line(topic), directory.groups_for(topic));
+    let mut sum = topic_line(topic);
+    let running = directory.groups_for(topic);
     let mut groups: BTreeMap<String, ConsumerGroupLine> = BTreeMap::new();
     for line in lines {
         sum.delayed += line.delayed;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_actors::Error;
 use callboard_base::clock;
 use callboard_machine::partition::topic::{GroupRecord, ShardHead, ShardProgress, TopicOp};
-use callboard_pubsub_core::shard::retention::{self, RetentionFacts};
+use callboard_pubsub_core::shard::retention::{self, RetentionFacts, RetentionPlan};
 use callboard_pubsub_core::shard::window::MAX_READ_EVENTS;
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
@@ -107,38 +107,7 @@ impl ShardUpkeep {
             now: clock::wall(),
         };
         let plan = facts.plan();
-        let mut ops = Vec::new();
-        for group in plan.joining {
-            ops.push(log.join_op(&registry, group, head).await?);
-        }
-        ops.extend(plan.ops);
-
-        // A restore may have begun meanwhile.
-        drop(log.epoch.begin_work()?);
-        if !ops.is_empty() {
-            log.commit(ops).await?;
-        }
-        for (group, count) in plan.lost {
-            dropped::record(
-                log.context.tasks.problems(),
-                topic,
-                DropCause::GroupRemoved(&group),
-                count,
-            );
-        }
-
-        for GroupRecord {
-            topic: name, group, ..
-        } in plan.forgotten
-        {
-            tracing::warn!(
-                %topic, %group,
-                "a consumer group has not run for 7 days; its waiting and parked events are deleted"
-            );
-            log.context
-                .change_registry(topic, TopicOp::Unregister { topic: name, group })
-                .await?;
-        }
+        apply_plan(log, plan, &registry, head).await?;
 
         Ok(UpkeepEnd::Done(self.next_round(&progress, trim_due)))
     }
@@ -173,6 +142,50 @@ impl ShardUpkeep {
         }
         next
     }
+}
+
+/// Commits a retention plan, reports the events that it loses, and unregisters forgotten groups.
+async fn apply_plan(
+    log: &ShardLog,
+    plan: RetentionPlan,
+    registry: &[GroupRecord],
+    head: ShardHead,
+) -> Result<(), Error> {
+    let mut ops = Vec::new();
+    for group in plan.joining {
+        ops.push(log.join_op(registry, group, head).await?);
+    }
+    ops.extend(plan.ops);
+
+    // A restore may have begun meanwhile.
+    drop(log.epoch.begin_work()?);
+    if !ops.is_empty() {
+        log.commit(ops).await?;
+    }
+
+    let topic = &log.shard.topic;
+    for (group, count) in plan.lost {
+        dropped::record(
+            log.context.tasks.problems(),
+            topic,
+            DropCause::GroupRemoved(&group),
+            count,
+        );
+    }
+
+    for GroupRecord {
+        topic: name, group, ..
+    } in plan.forgotten
+    {
+        tracing::warn!(
+            %topic, %group,
+            "a consumer group has not run for 7 days; its waiting and parked events are deleted"
+        );
+        log.context
+            .change_registry(topic, TopicOp::Unregister { topic: name, group })
+            .await?;
+    }
+    Ok(())
 }
 
 /// Returns the position before which events are older than the retention `time`, and when the
@@ -210,7 +223,9 @@ fn expired_before(
     shard: &ShardKey,
     head: ShardHead,
 ) -> Result<u64, StoreError> {
-    let (mut before, now) = (head.first, clock::wall());
+    let mut before = head.first;
+    let now = clock::wall();
+
     for limit in std::iter::once(1).chain([MAX_READ_EVENTS; MAX_EXPIRED_READS]) {
         let Some(later) = retention::expired_before(&reader.events(shard, before, limit)?, now)
         else {

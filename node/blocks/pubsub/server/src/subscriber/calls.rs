@@ -228,7 +228,8 @@ impl EventCall<'_> {
         mut trace: HeaderMap,
         timeout: Option<Duration>,
     ) -> AppVerdict {
-        let (shard, position) = (event.pending.shard.clone(), event.pending.position);
+        let shard = event.pending.shard.clone();
+        let position = event.pending.position;
         let group = target.marks_name(event.pending.marks.as_deref().unwrap_or(self.group));
         let mark = (!self.component.is_local).then_some(EventMark {
             shard,
@@ -372,7 +373,8 @@ impl EventCall<'_> {
         event: &RoutedEvent<'_>,
         trace: HeaderMap,
     ) -> Result<AppVerdict, AppVerdict> {
-        let (message, mut metadata) = (self.grpc_request(event)?, self.headers(event, trace));
+        let message = self.grpc_request(event)?;
+        let mut metadata = self.headers(event, trace);
         headers::write_trace(&mut metadata);
 
         let response = self
@@ -390,7 +392,8 @@ impl EventCall<'_> {
         first: &RoutedEvent<'_>,
     ) -> Result<Vec<AppVerdict>, AppVerdict> {
         let ids = self.entry_ids();
-        let (mut entries, mut unusable) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut unusable = Vec::new();
         for (event, id) in self.events.iter().zip(&ids) {
             match self.grpc_bulk_entry(event, id) {
                 Ok(entry) => entries.push(entry),

@@ -116,73 +116,9 @@ impl TopicHandler {
         terms: SubscriptionTerms,
         stream: Option<Arc<TopicStream>>,
     ) -> Self {
-        let settings = &component.settings;
-        let default_concurrency = if subscription.actor.is_some() {
-            DEFAULT_ACTOR_CONCURRENCY
-        } else {
-            DEFAULT_CONCURRENCY
-        };
-        let window = settings
-            .concurrency
-            .unwrap_or(default_concurrency)
-            .min(terms.max_calls)
-            .clamp(1, MAX_CONCURRENCY);
-        // Other instances work at the same time, and a failed event holds no others back.
-        let is_serial = component.rules.is_serial
-            && settings.concurrency.is_none()
-            && subscription.actor.is_none();
-        let is_ordered = window == 1 || terms.is_ordered;
-        let window = if is_serial { 1 } else { window };
-
-        let subscription_group = terms.group.as_ref();
-        let is_ephemeral = subscription_group.map_or(component.is_group_ephemeral, |group| {
-            group.contains(UUID_PLACEHOLDER)
-        });
-        let start = settings.start.unwrap_or(GroupStart::default_for(
-            BrokerKind::from_component_type(&component.kind),
-            is_ephemeral,
-        ));
-        let actor_target = subscription
-            .actor
-            .as_ref()
-            .map(|target| target.fingerprint());
-        let offer = SubscriberOffer {
-            namespace: parts.namespace.clone(),
-            app_id: parts.app_id.clone(),
-            pubsub: component.stored_name().to_owned(),
-            topic: component.stored_topic(&terms.pattern),
-            group: subscription_group
-                .unwrap_or(&component.group)
-                .replace(UUID_PLACEHOLDER, &parts.resources.current().uuid),
-            window,
-            batch: subscription
-                .bulk
-                .map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
-            linger: subscription
-                .bulk
-                .map_or(Duration::ZERO, |bulk| bulk.max_wait),
-            is_ordered,
-            is_single_active: terms.is_single_active,
-            bindings: terms.bindings,
-            actor_id: subscription
-                .actor
-                .as_ref()
-                .map(|target| target.id.as_str().to_owned()),
-            is_raw: subscription.is_raw,
-            group_settings: GroupSettings {
-                start,
-                retention: settings.retention,
-                is_ephemeral,
-                actor_target,
-            },
-            max_events: settings.max_events,
-            max_bytes: settings.max_bytes,
-            drops_oldest: settings.drops_oldest,
-        };
-        let (closed, slots) = (
-            parts.draining.child_token(),
-            Arc::new(Semaphore::new(window as usize)),
-        );
+        let offer = build_offer(&parts, &subscription, &component, terms);
+        let closed = parts.draining.child_token();
+        let slots = Arc::new(Semaphore::new(offer.window as usize));
         // Actors may be in other apps, so the events of this app do not wait for them.
         let isolation = if subscription.actor.is_some() {
             Arc::default()
@@ -265,11 +201,11 @@ impl TopicHandler {
     }
 
     async fn attempt_among_others(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
-        match self
+        let entered = self
             .closed
             .run_until_cancelled(self.isolation.enter())
-            .await
-        {
+            .await;
+        match entered {
             Some(_in_flight) => self.attempt_now(events).await,
             None => vec![DeliveryOutcome::GivenBack; events.len()],
         }
@@ -409,10 +345,10 @@ impl TopicHandler {
                             && first.target == event.target
                             && first.topic == event.topic
                     };
-                    match batches
+                    let existing = batches
                         .iter()
-                        .position(|batch| batch.first().is_some_and(can_share_call))
-                    {
+                        .position(|batch| batch.first().is_some_and(can_share_call));
+                    match existing {
                         Some(batch_index) => batches[batch_index].push(event),
                         None => batches.push(vec![event]),
                     }
@@ -520,41 +456,7 @@ impl TopicHandler {
             AppVerdict::Success => return DeliveryOutcome::Done,
             AppVerdict::Unavailable => return DeliveryOutcome::GivenBack,
             AppVerdict::Interrupted => return DeliveryOutcome::Interrupted,
-            AppVerdict::Drop(cause) => {
-                let has_dead_letter_topic = self.subscription.dead_letter_topic.is_some();
-                let dead_letter = self.dead_letter_topic(pending);
-                if has_dead_letter_topic && dead_letter.is_none() {
-                    let reason =
-                        format!("{cause}, and the dead letter topic cannot take the event");
-                    tracing::warn!(%shard, position, "an event is given up: {reason}");
-                    return DeliveryOutcome::Failed {
-                        reason,
-                        dead_letter,
-                    };
-                }
-
-                if cause.is_parked() {
-                    tracing::warn!(%shard, position, "an event is given up: {cause}");
-                    return DeliveryOutcome::Failed {
-                        reason: cause.to_string(),
-                        dead_letter,
-                    };
-                }
-
-                if !has_dead_letter_topic && cause == DropReason::NoRoute {
-                    dropped::record(
-                        &self.parts.problems,
-                        &shard.topic,
-                        DropCause::NoRoute(&self.offer.group),
-                        1,
-                    );
-                }
-                tracing::warn!(%shard, position, ?dead_letter, "an event is dropped: {cause}");
-                return DeliveryOutcome::Dropped {
-                    reason: cause.to_string(),
-                    dead_letter,
-                };
-            }
+            AppVerdict::Drop(cause) => return self.drop_outcome(pending, cause),
             AppVerdict::Unusable(reason) => reason,
             AppVerdict::Failure(kind, reason) => {
                 let settings = &self.component.settings;
@@ -573,7 +475,12 @@ impl TopicHandler {
                 };
                 if let Some(after) = delay {
                     if attempt == 1 {
-                        tracing::warn!(%shard, position, ?after, "an event has failed and is retried: {reason}");
+                        tracing::warn!(
+                            %shard,
+                            position,
+                            ?after,
+                            "an event has failed and is retried: {reason}"
+                        );
                     }
                     return DeliveryOutcome::Retry { after, reason };
                 }
@@ -582,9 +489,54 @@ impl TopicHandler {
         };
 
         let dead_letter = self.dead_letter_topic(pending);
-        tracing::warn!(%shard, position, attempt, ?dead_letter, "the last attempt for an event has failed: {reason}");
+        tracing::warn!(
+            %shard,
+            position,
+            attempt,
+            ?dead_letter,
+            "the last attempt for an event has failed: {reason}"
+        );
         DeliveryOutcome::Failed {
             reason,
+            dead_letter,
+        }
+    }
+
+    /// Decides whether an unwanted event is dropped, parked, or becomes a dead letter.
+    fn drop_outcome(&self, pending: &PendingEvent, cause: DropReason) -> DeliveryOutcome {
+        let shard = &pending.shard;
+        let position = pending.position;
+
+        let has_dead_letter_topic = self.subscription.dead_letter_topic.is_some();
+        let dead_letter = self.dead_letter_topic(pending);
+        if has_dead_letter_topic && dead_letter.is_none() {
+            let reason = format!("{cause}, and the dead letter topic cannot take the event");
+            tracing::warn!(%shard, position, "an event is given up: {reason}");
+            return DeliveryOutcome::Failed {
+                reason,
+                dead_letter,
+            };
+        }
+
+        if cause.is_parked() {
+            tracing::warn!(%shard, position, "an event is given up: {cause}");
+            return DeliveryOutcome::Failed {
+                reason: cause.to_string(),
+                dead_letter,
+            };
+        }
+
+        if !has_dead_letter_topic && cause == DropReason::NoRoute {
+            dropped::record(
+                &self.parts.problems,
+                &shard.topic,
+                DropCause::NoRoute(&self.offer.group),
+                1,
+            );
+        }
+        tracing::warn!(%shard, position, ?dead_letter, "an event is dropped: {cause}");
+        DeliveryOutcome::Dropped {
+            reason: cause.to_string(),
             dead_letter,
         }
     }
@@ -599,6 +551,78 @@ impl TopicHandler {
             .filter(|topic| self.component.may_publish(topic))?;
         Some(self.component.stored_topic(topic))
             .filter(|stored| **stored != *pending.shard.topic.name)
+    }
+}
+
+/// Builds the offer that the node announces for a subscription.
+fn build_offer(
+    parts: &SubscriberParts,
+    subscription: &TopicSubscription,
+    component: &PubsubComponent,
+    terms: SubscriptionTerms,
+) -> SubscriberOffer {
+    let settings = &component.settings;
+    let default_concurrency = if subscription.actor.is_some() {
+        DEFAULT_ACTOR_CONCURRENCY
+    } else {
+        DEFAULT_CONCURRENCY
+    };
+    let window = settings
+        .concurrency
+        .unwrap_or(default_concurrency)
+        .min(terms.max_calls)
+        .clamp(1, MAX_CONCURRENCY);
+    // Other instances work at the same time, and a failed event holds no others back.
+    let is_serial =
+        component.rules.is_serial && settings.concurrency.is_none() && subscription.actor.is_none();
+    let is_ordered = window == 1 || terms.is_ordered;
+    let window = if is_serial { 1 } else { window };
+
+    let subscription_group = terms.group.as_ref();
+    let is_ephemeral = subscription_group.map_or(component.is_group_ephemeral, |group| {
+        group.contains(UUID_PLACEHOLDER)
+    });
+    let start = settings.start.unwrap_or(GroupStart::default_for(
+        BrokerKind::from_component_type(&component.kind),
+        is_ephemeral,
+    ));
+    let actor_target = subscription
+        .actor
+        .as_ref()
+        .map(|target| target.fingerprint());
+
+    SubscriberOffer {
+        namespace: parts.namespace.clone(),
+        app_id: parts.app_id.clone(),
+        pubsub: component.stored_name().to_owned(),
+        topic: component.stored_topic(&terms.pattern),
+        group: subscription_group
+            .unwrap_or(&component.group)
+            .replace(UUID_PLACEHOLDER, &parts.resources.current().uuid),
+        window,
+        batch: subscription
+            .bulk
+            .map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
+        linger: subscription
+            .bulk
+            .map_or(Duration::ZERO, |bulk| bulk.max_wait),
+        is_ordered,
+        is_single_active: terms.is_single_active,
+        bindings: terms.bindings,
+        actor_id: subscription
+            .actor
+            .as_ref()
+            .map(|target| target.id.as_str().to_owned()),
+        is_raw: subscription.is_raw,
+        group_settings: GroupSettings {
+            start,
+            retention: settings.retention,
+            is_ephemeral,
+            actor_target,
+        },
+        max_events: settings.max_events,
+        max_bytes: settings.max_bytes,
+        drops_oldest: settings.drops_oldest,
     }
 }
 

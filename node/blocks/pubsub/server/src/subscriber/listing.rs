@@ -206,16 +206,13 @@ async fn follow_reloads(
 
         let requested = *requests.requested.borrow();
         if let Ok(SubscribeResponse::List(list)) = fetch_list(app, tasks, &mut last_list).await {
-            let known = Some(routes.listed().borrow().clone())
-                .filter(|known| known.len() <= MAX_KEPT_ROUTES);
-            routes.set_listed(
-                known
-                    .as_ref()
-                    .unwrap_or(&first)
-                    .iter()
-                    .chain(&routes_in(&list))
-                    .map(String::as_str),
-            );
+            let current = routes.listed().borrow().clone();
+            let closed = if current.len() <= MAX_KEPT_ROUTES {
+                &current
+            } else {
+                &first
+            };
+            routes.set_listed(closed.iter().chain(&routes_in(&list)).map(String::as_str));
             on_list(Some(list));
         }
         requests.served.send_replace(requested);
@@ -285,13 +282,13 @@ async fn read_response(
         }
         ListedSubscriptions::Json(body) => {
             let is_array = body.trim_ascii().starts_with(b"[");
-            match compile(tasks, move |budget| {
+            let parsed = compile(tasks, move |budget| {
                 budget
                     .hold_json(&body)
                     .map(|_memory| read_list(&body, budget))
             })
-            .await?
-            {
+            .await?;
+            match parsed {
                 Ok(list) => return Ok(SubscribeResponse::List(list)),
                 Err(error) if is_array => return Err(error.to_string()),
                 Err(error) => error.to_string(),

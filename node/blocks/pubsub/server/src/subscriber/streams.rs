@@ -67,7 +67,9 @@ impl TopicStream {
     /// Sends an event, and waits for its response. If the stream ends first, the attempt does not
     /// count: SDKs read ahead, so the handler may never have seen the event.
     pub async fn deliver(&self, event: TopicEventRequest, is_isolated: bool) -> AppVerdict {
-        let (id, size) = (event.id.clone(), event.data.len());
+        let id = event.id.clone();
+        let size = event.data.len();
+
         let exchange = async {
             let permit = self.events.reserve().await.ok()?;
             let (sender, receiver) = oneshot::channel();

@@ -61,38 +61,24 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
         changeable: grant_for(&permissions, "service", &["create", "update"]),
         namespace: None,
     };
-    let check = |verb: &str, grant: &ServiceGrant, services: Vec<ServiceLabels>| {
-        services
-            .into_iter()
-            .find(|service| !grant.covers(service))
-            .map_or(Ok(()), |service| {
-                let ServiceLabels {
-                    environment,
-                    app_id,
-                    service_name,
-                } = service;
-                let labels =
-                    format!("appId:{app_id} environment:{environment} serviceName:{service_name}");
-                Err(refusal(resource, verb, &format!(" for labels [{labels}]")))
-            })
-    };
-    required_domain(call).map_or(Ok(()), |domain| access.check_domain(domain))?;
+
+    if let Some(domain) = required_domain(call) {
+        access.check_domain(domain)?;
+    }
+
     match (&access.grant, reach) {
         (ServiceGrant::Nothing, _) => return Err(refusal(resource, verb, "")),
         (_, ScopeReach::Registration(find)) => {
-            check(verb, &access.grant, find(call, draft)?)?;
-            check(
-                "update",
-                &grant_for(&permissions, resource, &["update"]),
-                find(call, draft)?,
-            )?;
+            check_services(resource, verb, &access.grant, find(call, draft)?)?;
+            let update_grant = grant_for(&permissions, resource, &["update"]);
+            check_services(resource, "update", &update_grant, find(call, draft)?)?;
         }
         (ServiceGrant::Everything, _) | (ServiceGrant::Matching(_), ScopeReach::Listed) => {}
         (ServiceGrant::Matching(_), ScopeReach::Whole) => {
             return Err(refusal(resource, verb, " for all services"));
         }
         (ServiceGrant::Matching(_), ScopeReach::Services(find)) => {
-            check(verb, &access.grant, find(call, draft)?)?
+            check_services(resource, verb, &access.grant, find(call, draft)?)?;
         }
         (
             ServiceGrant::Matching(_),
@@ -101,16 +87,33 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
                 providers,
             },
         ) => {
-            check(verb, &access.grant, consumers(call, draft)?)?;
-            check(
-                "get",
-                &grant_for(&permissions, resource, &["get"]),
-                providers(call, draft)?,
-            )?;
+            check_services(resource, verb, &access.grant, consumers(call, draft)?)?;
+            let get_grant = grant_for(&permissions, resource, &["get"]);
+            check_services(resource, "get", &get_grant, providers(call, draft)?)?;
         }
     }
 
     Ok(access)
+}
+
+/// Refuses the call unless `grant` covers all `services`.
+fn check_services(
+    resource: &str,
+    verb: &str,
+    grant: &ServiceGrant,
+    services: Vec<ServiceLabels>,
+) -> Result<(), Failure> {
+    let Some(service) = services.into_iter().find(|service| !grant.covers(service)) else {
+        return Ok(());
+    };
+
+    let ServiceLabels {
+        environment,
+        app_id,
+        service_name,
+    } = service;
+    let labels = format!("appId:{app_id} environment:{environment} serviceName:{service_name}");
+    Err(refusal(resource, verb, &format!(" for labels [{labels}]")))
 }
 
 /// Checks that the caller has `update` on the whole resource. Handlers that create or replace

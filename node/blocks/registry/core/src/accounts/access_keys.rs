@@ -38,7 +38,11 @@ pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         secret,
         create_time: call.request.now.to_string(),
     };
-    let response = json!({"accessKeyId": key.id, "accessKeySecret": key.secret, "createTime": key.create_time});
+    let response = json!({
+        "accessKeyId": key.id,
+        "accessKeySecret": key.secret,
+        "createTime": key.create_time,
+    });
 
     account.access_keys.push(key);
     draft.put(&account_key(&account.name), &account);
@@ -60,13 +64,13 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `DELETE /v4/accounts/{name}/access-keys/{id}`
 pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut account = managed_account(call, draft)?;
-    let at = account
+    let index = account
         .access_keys
         .iter()
-        .position(|key| key.id == call.parameter(3));
-    account
-        .access_keys
-        .remove(at.ok_or_else(|| RegistryError::invalid("the account has no such access key"))?);
+        .position(|key| key.id == call.parameter(3))
+        .ok_or_else(|| RegistryError::invalid("the account has no such access key"))?;
+
+    account.access_keys.remove(index);
     draft.put(&account_key(&account.name), &account);
     Ok(HandlerResponse::empty())
 }

@@ -39,10 +39,9 @@ pub fn create_root(password: &str, now: i64, draft: &mut Draft<'_>) -> Result<()
             resources: resources.collect(),
             verbs: vec!["*".to_owned()],
         }];
-        let (id, name) = (draft.new_id(), name.to_owned());
         let role = RoleRecord {
-            id,
-            name,
+            id: draft.new_id(),
+            name: name.to_owned(),
             perms,
             create_time: now.to_string(),
             update_time: now.to_string(),

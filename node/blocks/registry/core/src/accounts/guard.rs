@@ -42,12 +42,12 @@ impl FailedLogin {
     }
 
     fn expires_at(self) -> i64 {
-        self.last_failure_at
-            + if self.is_locked() {
-                LOCKOUT_SECONDS
-            } else {
-                FAILURE_TTL_SECONDS
-            }
+        let ttl = if self.is_locked() {
+            LOCKOUT_SECONDS
+        } else {
+            FAILURE_TTL_SECONDS
+        };
+        self.last_failure_at + ttl
     }
 }
 
@@ -112,8 +112,9 @@ impl LoginGuard {
                 .failed
                 .iter()
                 .min_by_key(|(_, failed)| (failed.is_locked(), failed.last_failure_at));
-            let oldest = oldest.map(|(key, _)| key.clone());
-            oldest.and_then(|key| self.failed.remove(&key));
+            if let Some(key) = oldest.map(|(key, _)| key.clone()) {
+                self.failed.remove(&key);
+            }
         }
     }
 }

@@ -47,16 +47,13 @@ pub fn sign_in(
         token_stamp: stamp,
         ..
     } = account;
-    Ok(settings.tokens.sign(
-        TokenClaims {
-            account: name,
-            roles,
-            id,
-            stamp,
-        },
-        lifetime,
-        call.request.now,
-    ))
+    let claims = TokenClaims {
+        account: name,
+        roles,
+        id,
+        stamp,
+    };
+    Ok(settings.tokens.sign(claims, lifetime, call.request.now))
 }
 
 /// Returns the account if the password is correct and the client is not locked out. Reports the

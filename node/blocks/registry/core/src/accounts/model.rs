@@ -174,27 +174,19 @@ pub fn required_account(name: &str, draft: &mut Draft<'_>) -> Result<AccountReco
 pub fn permissions(roles: &[String], draft: &Draft<'_>) -> Result<Vec<RolePermission>, Failure> {
     let mut permissions = Vec::new();
     for role in roles {
-        permissions.extend(
-            draft
-                .peek(&role_key(role))?
-                .map(|role| role.perms)
-                .unwrap_or_default(),
-        );
+        if let Some(record) = draft.peek(&role_key(role))? {
+            permissions.extend(record.perms);
+        }
     }
     Ok(permissions)
 }
 
 /// Refuses an inactive account with error 403201.
 pub fn check_active(account: &AccountRecord) -> Result<(), RegistryError> {
-    let blocked = || {
-        RegistryError::new(
-            ErrorCode::AccountBlocked,
-            format!("account [{}] is inactive", account.name),
-        )
-    };
     if account.is_active() {
-        Ok(())
-    } else {
-        Err(blocked())
+        return Ok(());
     }
+
+    let detail = format!("account [{}] is inactive", account.name);
+    Err(RegistryError::new(ErrorCode::AccountBlocked, detail))
 }

@@ -77,16 +77,18 @@ pub fn hashes_passwords(request: &RegistryRequest) -> bool {
     if is_nacos_login(&path) {
         return is_post;
     }
-    is_post
+
+    let is_password_post = is_post
         && matches!(
             &*path,
             ["v4", "token" | "accounts"]
                 | ["v4", "accounts", "batch-create"]
                 | ["v4", "accounts", _, "password"]
                 | ["v3", "auth", "tokens"]
-        )
-        || request.verb == Some(Verb::Put)
-            && matches!(&*path, ["internal", "accounts" | "root-password"])
+        );
+    let is_password_put = request.verb == Some(Verb::Put)
+        && matches!(&*path, ["internal", "accounts" | "root-password"]);
+    is_password_post || is_password_put
 }
 
 pub(crate) fn is_nacos_login(path: &[&str]) -> bool {

@@ -219,11 +219,11 @@ fn labels_by_name(
         service_name,
         ..
     } = key;
-    if draft.has_prefix(
-        &call
-            .tenant
-            .versions_of_name(&environment, &app_id, &service_name),
-    ) {
+
+    let versions = call
+        .tenant
+        .versions_of_name(&environment, &app_id, &service_name);
+    if draft.has_prefix(&versions) {
         return Ok(vec![ServiceLabels {
             environment,
             app_id,
@@ -269,16 +269,13 @@ fn existence_targets(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ServiceLa
 
     let [environment, app_id, service_name] =
         [query("env"), query("appId"), query("serviceName")].map(str::to_owned);
-    labels_by_name(
-        call,
-        ServiceKey {
-            environment,
-            app_id,
-            service_name,
-            ..Default::default()
-        },
-        draft,
-    )
+    let key = ServiceKey {
+        environment,
+        app_id,
+        service_name,
+        ..Default::default()
+    };
+    labels_by_name(call, key, draft)
 }
 
 /// Returns the services that `GET /instances` looks up. A lookup always uses the consumer's
@@ -363,16 +360,13 @@ fn touched_by_creation(
         )?);
     }
     // A name shadows the same alias of another service.
-    touched.extend(labels_by_name(
-        call,
-        ServiceKey {
-            environment,
-            app_id,
-            service_name,
-            ..Default::default()
-        },
-        draft,
-    )?);
+    let key = ServiceKey {
+        environment,
+        app_id,
+        service_name,
+        ..Default::default()
+    };
+    touched.extend(labels_by_name(call, key, draft)?);
     if !is_shared {
         return Ok(touched);
     }
@@ -440,11 +434,8 @@ fn batch_discovery_targets(
 
     let mut targets = Vec::new();
     for FoundItem { service, .. } in services {
-        targets.extend(labels_by_name(
-            call,
-            with_consumer_environment(call, service, draft)?,
-            draft,
-        )?);
+        let key = with_consumer_environment(call, service, draft)?;
+        targets.extend(labels_by_name(call, key, draft)?);
     }
     for FoundItem { instance, .. } in instances {
         targets.push(labels_by_id(call, &instance.service_id, draft)?);

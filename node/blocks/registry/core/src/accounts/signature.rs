@@ -41,10 +41,10 @@ enum SignatureVersion<'r> {
 impl<'r> RequestSignature<'r> {
     /// Parses the request's signature. Returns `None` if it has none.
     pub fn from_request(request: &'r RegistryRequest) -> Result<Option<Self>, RegistryError> {
-        let signature = match request
+        let authorization = request
             .header("authorization")
-            .and_then(|header| header.split_once(' '))
-        {
+            .and_then(|header| header.split_once(' '));
+        let signature = match authorization {
             Some(("acs", credentials)) => Self::parse_v2(request, credentials),
             Some((V3_ALGORITHM, credentials)) => Self::parse_v3(request, credentials),
             Some((algorithm, _)) if algorithm.starts_with("ACS") => None,

@@ -88,10 +88,11 @@ pub fn create_many(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         } else {
             password::check_new(&name, &body.password)
         };
-        match password_check
+        let result = password_check
             .map_err(CreateAccountError::from)
-            .and_then(|()| insert_account(call, body, existing, draft))
-        {
+            .and_then(|()| insert_account(call, body, existing, draft));
+
+        match result {
             Ok(()) => {
                 existing += 1;
                 results.push((name, None));
@@ -235,10 +236,8 @@ pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `GET /v4/accounts/{name}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(HandlerResponse::json(&redact(required_account(
-        call.parameter(1),
-        draft,
-    )?)))
+    let account = required_account(call.parameter(1), draft)?;
+    Ok(HandlerResponse::json(&redact(account)))
 }
 
 /// Loads the account named in the path, if the caller may change or delete it.

@@ -199,10 +199,8 @@ fn to_method_detail(method: ServiceMethod, double_encoded: bool) -> MethodDetail
     let collect_field = |field: fn(&MethodParameter) -> &String| {
         method.parameters.iter().map(field).cloned().collect()
     };
-    let (types, details) = (
-        collect_field(|parameter| &parameter.java_type),
-        collect_field(|parameter| &parameter.detail),
-    );
+    let types = collect_field(|parameter| &parameter.java_type);
+    let details = collect_field(|parameter| &parameter.detail);
     let definition = |parameter: MethodParameter| {
         let MethodParameter {
             name,

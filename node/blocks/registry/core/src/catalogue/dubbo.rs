@@ -167,11 +167,12 @@ impl<'f> InterfaceFinder<'f> {
             }
         } else if let Some(defined) = index.values.get(name) {
             for key in defined.keys() {
-                let own = self.sibling(service, &format!("{PROVIDER_PREFIX}{key}"))?;
-                if !own.is_some_and(|own| {
+                let provider = self.sibling(service, &format!("{PROVIDER_PREFIX}{key}"))?;
+                let has_own_instances = provider.is_some_and(|provider| {
                     self.draft
-                        .has_prefix(&self.tenant.instances(&own.service_id))
-                }) {
+                        .has_prefix(&self.tenant.instances(&provider.service_id))
+                });
+                if !has_own_instances {
                     interfaces.push(index.interface(key, Some(name), service));
                 }
             }

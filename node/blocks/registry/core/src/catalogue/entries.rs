@@ -67,7 +67,8 @@ fn read_all<'d>(
     call: &'d Call<'_>,
     draft: &'d Draft<'_>,
 ) -> Result<impl Iterator<Item = Result<CatalogueEntry, Failure>> + use<'d>, Failure> {
-    let (access, environment) = (&call.access, query::optional(call, "Environment"));
+    let access = &call.access;
+    let environment = query::optional(call, "Environment");
     access.check_domain(&tenant.domain)?;
 
     let finder = InterfaceFinder::new(tenant.clone(), access, draft);
@@ -107,7 +108,9 @@ impl CatalogueEntry {
             definition: None,
             dubbo,
         };
-        let (mut entries, mut others): (Vec<Self>, _) = (Vec::new(), Vec::new());
+
+        let mut entries: Vec<Self> = Vec::new();
+        let mut others = Vec::new();
         for (mut key_parts, record) in draft.scan_with_keys(&tenant.schemas(&service.service_id))? {
             let dubbo = draft.peek(&contract::dubbo_key(&record.digest))?;
             let contract = (key_parts.pop().unwrap_or_default(), record.digest);
@@ -239,12 +242,8 @@ impl CatalogueEntry {
     }
 
     pub fn deployment(&self, draft: &Draft<'_>) -> Result<Deployment, Failure> {
-        let mut instances = draft.scan(
-            &self
-                .application
-                .tenant()
-                .instances(&self.service.service_id),
-        )?;
+        let tenant = self.application.tenant();
+        let mut instances = draft.scan(&tenant.instances(&self.service.service_id))?;
         if self.service.is_from_nacos() {
             instances.retain(|instance| {
                 is_dubbo_instance(&self.service, instance) == self.dubbo.is_some()

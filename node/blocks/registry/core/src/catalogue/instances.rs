@@ -65,10 +65,8 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// `GroupId` is either a service's id, which selects one version, or its name, which selects all
 /// versions in one environment.
 fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, CatalogueFailure> {
-    let (app_id, group) = (
-        query::required(call, "AppId")?,
-        query::required(call, "GroupId")?,
-    );
+    let app_id = query::required(call, "AppId")?;
+    let group = query::required(call, "GroupId")?;
     let page = Page::read(call, "CurrentPage", 1..=999_999_999)?;
     let reverse = query::boolean(call, "Reverse")?;
     let id_filter = query::optional(call, "InstanceId");
@@ -77,13 +75,12 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Cat
     let mut services = BTreeMap::new();
     for entry in entries::for_application(&application, call, draft)? {
         let entry = entry?;
-        if [
+        let names = [
             &*entry.service.service_id,
             &*entry.service.service_name,
             entry.name(),
-        ]
-        .contains(&group)
-        {
+        ];
+        if names.contains(&group) {
             let rank = entry.rank(&entry.deployment(draft)?);
             services.insert(
                 entry.service.service_id.clone(),
@@ -95,7 +92,9 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Cat
         .values()
         .max()
         .ok_or_else(|| CatalogueError::InvalidValue(group.to_owned()))?;
-    let (tenant, mut matches) = (application.tenant(), Vec::new());
+
+    let tenant = application.tenant();
+    let mut matches = Vec::new();
     for (service_id, _) in services
         .iter()
         .filter(|(_, (_, environment))| environment == best_environment)

@@ -122,8 +122,10 @@ fn uploaded_methods<'e>(
     entry: &'e CatalogueEntry,
     draft: &mut Draft<'_>,
 ) -> Result<WithWarnings<(&'e str, ServiceMethod)>, Failure> {
-    let (mut methods, mut warnings, mut size, mut missing_rows) =
-        (Vec::new(), Vec::new(), 0, Vec::new());
+    let mut methods = Vec::new();
+    let mut warnings = Vec::new();
+    let mut size = 0;
+    let mut missing_rows = Vec::new();
 
     for (schema_id, digest) in &entry.contracts {
         let key = contract::methods_key(digest);
@@ -217,13 +219,9 @@ fn learned_methods(
         &service.app_id,
         &service.service_name,
     ];
-    Ok(draft
-        .get_large(
-            &ContractQuery {
-                service: names.map(String::clone),
-                sources,
-            }
-            .key(),
-        )?
-        .unwrap_or_default())
+    let query = ContractQuery {
+        service: names.map(String::clone),
+        sources,
+    };
+    Ok(draft.get_large(&query.key())?.unwrap_or_default())
 }

@@ -23,7 +23,8 @@ impl<'a> ContractReader<'a> {
     /// Rewrites a Swagger 2 or OpenAPI 3 contract for the chassis.
     pub fn chassis_contract(&mut self, title: &str) -> Value {
         let root = self.root;
-        let (mut paths, mut ids) = (Map::new(), BTreeSet::new());
+        let mut paths = Map::new();
+        let mut ids = BTreeSet::new();
 
         let path_items = root["paths"].as_object().into_iter().flatten();
         'paths: for (path, item) in path_items.filter(|(path, _)| path.starts_with('/')) {
@@ -59,13 +60,18 @@ impl<'a> ContractReader<'a> {
         let base = base_path(root);
         let base = if base.is_empty() { "/" } else { base.as_str() };
         json!({
-            "openapi": "3.0.1", "info": {"title": title, "version": "1.0.0"}, "servers": [{"url": base}],
-            "paths": paths, "components": {"schemas": {}},
+            "openapi": "3.0.1",
+            "info": {"title": title, "version": "1.0.0"},
+            "servers": [{"url": base}],
+            "paths": paths,
+            "components": {"schemas": {}},
         })
     }
 
     fn chassis_operation(&mut self, item: &'a Value, operation: &'a Value) -> Value {
-        let (mut converted, mut parameters, mut form) = (json!({}), Vec::new(), Map::new());
+        let mut converted = json!({});
+        let mut parameters = Vec::new();
+        let mut form = Map::new();
 
         for parameter in self.declared_parameters(item, operation) {
             let Some(name) = short_text(parameter, "name") else {
@@ -82,7 +88,12 @@ impl<'a> ContractReader<'a> {
                 }
                 location @ ("path" | "query" | "header" | "cookie") => {
                     let schema = self.plain_schema(schema, MAX_LIST_DEPTH);
-                    let mut plain = json!({"name": name, "in": location, "required": location == "path", "schema": schema});
+                    let mut plain = json!({
+                        "name": name,
+                        "in": location,
+                        "required": location == "path",
+                        "schema": schema,
+                    });
                     if location == "query" && is_comma_separated(parameter) {
                         plain["style"] = json!("form");
                         plain["explode"] = json!(false);

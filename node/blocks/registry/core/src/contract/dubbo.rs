@@ -96,15 +96,13 @@ fn from_parameters(
     methods.sort_by(|left, right| left.name.cmp(&right.name));
 
     let [application, group, version] = ["application", "group", "version"].map(label);
-    Some(reader.finish(
-        methods,
-        Some(DubboService {
-            interface: Some(interface),
-            application,
-            group,
-            version,
-        }),
-    ))
+    let service = DubboService {
+        interface: Some(interface),
+        application,
+        group,
+        version,
+    };
+    Some(reader.finish(methods, Some(service)))
 }
 
 impl ContractReader<'_> {

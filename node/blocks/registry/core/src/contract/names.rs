@@ -68,17 +68,13 @@ pub fn pair_methods(described: Vec<ServiceMethod>, named: Vec<ServiceMethod>) ->
     for mut method in named {
         let mut is_paired = false;
         for path in method.paths.clone() {
-            for (other, is_used) in by_path
-                .get_mut(&path)
-                .into_iter()
-                .flatten()
-                .take(MAX_METHODS_PER_PATH)
-            {
-                if other
+            let candidates = by_path.get_mut(&path).into_iter().flatten();
+            for (other, is_used) in candidates.take(MAX_METHODS_PER_PATH) {
+                let shares_verb = other
                     .verbs
                     .iter()
-                    .any(|verb| verb == ANY_VERB || accepts(&method, verb))
-                {
+                    .any(|verb| verb == ANY_VERB || accepts(&method, verb));
+                if shares_verb {
                     if !is_paired && !*is_used {
                         take_descriptions(&mut method, other);
                     }

@@ -193,8 +193,9 @@ pub fn method_name<'v>(operation: &'v Value, path: &str) -> &'v str {
 
 /// Strips the patterns from path variables: `/a/{id:[0-9]{3}}` becomes `/a/{id}`.
 pub fn without_patterns(path: &str) -> String {
-    let (mut plain, mut depth, mut in_pattern) =
-        (String::with_capacity(path.len()), 0_usize, false);
+    let mut plain = String::with_capacity(path.len());
+    let mut depth = 0_usize;
+    let mut in_pattern = false;
 
     for letter in path.chars() {
         match letter {
@@ -238,12 +239,12 @@ fn merge_unrestricted(mut methods: Vec<ServiceMethod>) -> Vec<ServiceMethod> {
             && method.return_type == first.return_type
             && types(method) == types(&first)
     };
-    if methods
+
+    let matching = methods
         .iter()
         .filter(|method| is_same_handler(method) && method.verbs != ["TRACE"])
-        .count()
-        == verb_count
-    {
+        .count();
+    if matching == verb_count {
         methods.retain(|method| !is_same_handler(method));
         methods.insert(
             0,

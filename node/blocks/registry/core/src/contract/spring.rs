@@ -52,10 +52,8 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
 /// Converts a mapping to a method. Returns `None` unless one of the app's own controllers handles
 /// it.
 fn parse_mapping(mapping: &Value) -> Option<ServiceMethod> {
-    let (method, conditions) = (
-        &mapping["details"]["handlerMethod"],
-        &mapping["details"]["requestMappingConditions"],
-    );
+    let method = &mapping["details"]["handlerMethod"];
+    let conditions = &mapping["details"]["requestMappingConditions"];
     let class = text(method, "className")
         .filter(|class| !LIBRARIES.iter().any(|name| class.starts_with(name)))?;
 
@@ -64,10 +62,8 @@ fn parse_mapping(mapping: &Value) -> Option<ServiceMethod> {
         .split_once(')')?;
     let mut parameters = Vec::new();
     while !arguments.is_empty() && parameters.len() < MAX_PARAMETERS {
-        let (name, java_type) = (
-            format!("arg{}", parameters.len()),
-            take_type(&mut arguments)?,
-        );
+        let name = format!("arg{}", parameters.len());
+        let java_type = take_type(&mut arguments)?;
         parameters.push(MethodParameter {
             name,
             java_type,

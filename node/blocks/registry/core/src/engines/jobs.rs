@@ -20,7 +20,8 @@ pub fn finish(
     draft: &mut Draft<'_>,
 ) -> HandlerResponse {
     engine.last_job += 1;
-    let (id, time) = (engine.id(), call.request.now * 1000);
+    let id = engine.id();
+    let time = call.request.now * 1000;
     let job = json!({
         "id": engine.last_job,
         "engineId": id,

@@ -161,15 +161,12 @@ pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     draft.expect_empty_prefix(&engine.instances());
     rows::clear_domain(&engine.name, draft)?;
-    Ok(jobs::finish(
-        "Delete",
-        EngineRow {
-            deleted: Some(call.request.now),
-            ..engine
-        },
-        call,
-        draft,
-    ))
+
+    let deleted = EngineRow {
+        deleted: Some(call.request.now),
+        ..engine
+    };
+    Ok(jobs::finish("Delete", deleted, call, draft))
 }
 
 /// `PUT engines/{id}/resize`

@@ -32,7 +32,8 @@ pub fn flavors(call: &Call<'_>, _: &mut Draft<'_>) -> Handled {
 
 /// `GET quotas`
 pub fn quotas(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (used, quota) = (rows::existing(draft)?.len(), call.settings.quotas.engines);
+    let used = rows::existing(draft)?.len();
+    let quota = call.settings.quotas.engines;
     Ok(HandlerResponse::json(
         &json!({"quotas": {"resources": [{"type": "Engine", "used": used, "quota": quota}]}}),
     ))

@@ -17,10 +17,8 @@ use crate::response::{Handled, HandlerResponse};
 
 /// `GET engines?offset=&limit=&type=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (offset, limit) = (
-        query_number(call, "offset", 0)?,
-        query_number(call, "limit", usize::MAX)?,
-    );
+    let offset = query_number(call, "offset", 0)?;
+    let limit = query_number(call, "limit", usize::MAX)?;
     let type_filter = call.request.query("type").unwrap_or_default();
 
     let mut engines = rows::existing(draft)?;
@@ -73,7 +71,9 @@ fn list_item(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
 /// `GET engines/{id}`
 pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let engine = rows::required(call, draft)?;
-    let (cluster, history) = (&call.settings.cluster, &call.settings.history);
+    let cluster = &call.settings.cluster;
+    let history = &call.settings.history;
+    let nodes: Vec<Value> = cluster.nodes.iter().map(render_node).collect();
 
     let mut detail = common_fields(&engine, call);
     extend(
@@ -87,7 +87,7 @@ pub fn detail(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
                 "specType": SPEC_TYPE,
                 "cluster": cluster.name,
                 "clusterId": history,
-                "clusterNodes": {"clusterNodes": cluster.nodes.iter().map(node).collect::<Vec<_>>()},
+                "clusterNodes": {"clusterNodes": nodes},
                 "flavor": engine.flavor,
                 "region": null,
                 "version": call.settings.version,
@@ -181,8 +181,9 @@ fn entrypoint(engine: &EngineRow, call: &Call<'_>, draft: &Draft<'_>) -> Value {
     })
 }
 
-fn node(node: &EngineNode) -> Value {
-    let (ip, status) = (bare_host(&node.host), status(node.alive));
+fn render_node(node: &EngineNode) -> Value {
+    let ip = bare_host(&node.host);
+    let status = status(node.alive);
     json!({"id": node.name, "az": node.zone, "ip": ip, "label": null, "status": status})
 }
 

@@ -30,7 +30,10 @@ pub fn parse_read(request: &RegistryRequest) -> Option<(Tenant, &str)> {
 
 /// Whether a request is for configuration values: `/v1/{project}/kie/kv`, or below.
 pub fn is_for_values(request: &RegistryRequest) -> bool {
-    matches!(&*request.path, [version, _, api, endpoint, ..] if version == "v1" && api == "kie" && endpoint == "kv")
+    matches!(
+        &*request.path,
+        [version, _, api, endpoint, ..] if version == "v1" && api == "kie" && endpoint == "kv"
+    )
 }
 
 /// Whether a request only reads values of the domain `default`. The operator may allow this without

@@ -78,20 +78,15 @@ pub(crate) fn count_restored(
 ) -> Result<(), Failure> {
     let key = RowKey::<DomainSummary>::new(RegistryTable::ConfigurationChange, &[domain]);
     let before = raised_summary(call, &key, draft)?;
-    let values = draft
-        .scan(&RowKey::<IgnoredAny>::new(
-            RegistryTable::Configuration,
-            &[domain],
-        ))?
-        .len();
-    draft.put(
-        &key,
-        &DomainSummary {
-            changes: before.changes + 1,
-            values,
-            ..before
-        },
-    );
+    let prefix = RowKey::<IgnoredAny>::new(RegistryTable::Configuration, &[domain]);
+    let values = draft.scan(&prefix)?.len();
+
+    let after = DomainSummary {
+        changes: before.changes + 1,
+        values,
+        ..before
+    };
+    draft.put(&key, &after);
     Ok(())
 }
 

@@ -66,7 +66,8 @@ impl KieError {
         let number = self.code as u32;
         let status = StatusCode::from_u16((number / 1000) as u16)
             .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let (code, message) = (number.to_string(), self.code.message());
+        let code = number.to_string();
+        let message = self.code.message();
 
         let body = json!({
             "errorCode": code, "errorMessage": message, "detail": self.detail,

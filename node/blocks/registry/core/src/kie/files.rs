@@ -136,10 +136,9 @@ fn imported_file(call: &Call<'_>) -> Result<ImportedFile, Failure> {
         .unwrap_or_default()
         .trim()
         .trim_matches('"');
-    let file = uploaded_file(&call.request.body, boundary);
-    Ok(read(file.ok_or_else(|| {
-        KieError::invalid("the form has no upload_file")
-    })?)?)
+    let file = uploaded_file(&call.request.body, boundary)
+        .ok_or_else(|| KieError::invalid("the form has no upload_file"))?;
+    Ok(read(file)?)
 }
 
 /// Extracts the part `upload_file` from a multipart form.

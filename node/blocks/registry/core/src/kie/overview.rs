@@ -61,7 +61,8 @@ impl KieListing<'_> {
         let row_key =
             |parts: &[&str]| RowKey::<ConfigRow>::new(RegistryTable::Configuration, parts);
         let after: Vec<&str> = self.after.iter().flatten().map(String::as_str).collect();
-        let (prefix, first) = (row_key(self.domain.as_slice()), row_key(&after));
+        let prefix = row_key(self.domain.as_slice());
+        let first = row_key(&after);
         let rows = store
             .scan_from(prefix.bytes(), first.bytes())
             .filter(|row| row.key() != first.bytes());
@@ -73,7 +74,9 @@ impl KieListing<'_> {
             };
             if self.project.is_none_or(|project| project == cursor[1]) {
                 let value = overview(&cursor, read(row.value())?);
-                values.extend(self.key.is_none_or(|key| key == value.key).then_some(value));
+                if self.key.is_none_or(|key| key == value.key) {
+                    values.push(value);
+                }
             }
             if values.len() >= self.limit || visited >= MAX_VISITED {
                 return Ok((values, Some(cursor)));
@@ -95,7 +98,9 @@ pub fn value_id(tenant: &Tenant, key: &str, labels: &BTreeMap<String, String>) -
 
 fn overview(cursor: &KieCursor, row: ConfigRow) -> KieOverview {
     let [domain, project, id] = cursor.clone();
-    let (size, is_long, value) = (row.text_length(), row.is_long(), row.shown);
+    let size = row.text_length();
+    let is_long = row.is_long();
+    let value = row.shown;
 
     KieOverview {
         tenant: Tenant { domain, project },

@@ -81,16 +81,14 @@ fn policy_text(kind: &PolicyKind, name: &str, mut spec: Map<String, Value>) -> S
 
 /// `POST {kind}`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (
-        kind,
-        GovernancePolicy {
-            mut name,
-            spec,
-            selector,
-            status,
-            ..
-        },
-    ) = policy_body(call)?;
+    let (kind, policy) = policy_body(call)?;
+    let GovernancePolicy {
+        mut name,
+        spec,
+        selector,
+        status,
+        ..
+    } = policy;
 
     if name.is_empty() && kind.name == MATCH_GROUP {
         name = format!("scene-{}", &draft.new_id()[..8]);
@@ -121,10 +119,8 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 fn required_policy(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<GovernancePolicy, Failure> {
     let kind = PolicyKind::from_name(call.parameter(1))?;
-    Ok(
-        GovernancePolicy::from_value(required(call, draft)?, kind, draft)
-            .ok_or_else(KieError::not_found)?,
-    )
+    let value = required(call, draft)?;
+    Ok(GovernancePolicy::from_value(value, kind, draft).ok_or_else(KieError::not_found)?)
 }
 
 /// `PUT {kind}/{id}`: updates the specification and status. Name and selector stay, because the id
@@ -202,11 +198,8 @@ fn find_policies(
 
 /// `GET {kind}?app=&environment=`
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(HandlerResponse::json(&find_policies(
-        call,
-        PolicyKind::from_name(call.parameter(1))?,
-        draft,
-    )?))
+    let kind = PolicyKind::from_name(call.parameter(1))?;
+    Ok(HandlerResponse::json(&find_policies(call, kind, draft)?))
 }
 
 #[derive(Serialize)]
@@ -218,7 +211,8 @@ struct GroupPolicies {
 
 /// `GET display?app=&environment=`: each match group with the policies of its name and selector.
 pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (mut groups, mut others) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut others = Vec::new();
     for kind in &POLICY_KINDS {
         let kind_policies = find_policies(call, kind, draft)?;
         if kind.name == MATCH_GROUP {

@@ -62,12 +62,9 @@ impl PollWait {
             let stored = serde_json::from_slice::<ConfigRow>(row.value());
             stored.is_ok_and(|stored| self.labels.accepts(&stored.shown.labels))
         };
-        change.key.starts_with(&self.prefix)
-            && change
-                .after
-                .as_ref()
-                .or(change.before.as_ref())
-                .is_some_and(has_labels)
+
+        let row = change.after.as_ref().or(change.before.as_ref());
+        change.key.starts_with(&self.prefix) && row.is_some_and(has_labels)
     }
 }
 

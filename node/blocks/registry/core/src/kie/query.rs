@@ -85,10 +85,8 @@ pub struct ValueQuery {
 impl ValueQuery {
     pub fn from_request(request: &RegistryRequest) -> Result<Self, KieError> {
         let parameter = |name| request.query(name).filter(|value| !value.is_empty());
-        let (status, text) = (
-            parameter("status").unwrap_or_default(),
-            parameter("value").unwrap_or_default(),
-        );
+        let status = parameter("status").unwrap_or_default();
+        let text = parameter("value").unwrap_or_default();
         check_status(status)?;
 
         let query = Self {

@@ -15,10 +15,8 @@ pub fn request(line: &str, body: &Value) -> RegistryRequest {
     } else {
         body.to_string()
     };
-    let (method, uri) = (
-        method.parse::<Method>().unwrap(),
-        path.parse::<Uri>().unwrap(),
-    );
+    let method = method.parse::<Method>().unwrap();
+    let uri = path.parse::<Uri>().unwrap();
 
     RegistryRequest::new(
         &method,

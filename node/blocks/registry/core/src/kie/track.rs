@@ -101,15 +101,12 @@ impl PollLog {
             (&other.tenant, &other.session, &other.labels)
                 == (&poll.tenant, &poll.session, &poll.labels)
         };
-        if let Some(previous) = self
-            .polls
-            .iter()
-            .position(is_same)
-            .and_then(|at| self.polls.remove(at))
-        {
+        let index = self.polls.iter().position(is_same);
+        if let Some(previous) = index.and_then(|index| self.polls.remove(index)) {
             self.bytes -= previous.size();
             if poll.status == StatusCode::NOT_MODIFIED {
-                (poll.revision, poll.body) = (previous.revision, previous.body);
+                poll.revision = previous.revision;
+                poll.body = previous.body;
             }
         }
 
@@ -137,15 +134,15 @@ impl PollLog {
                     .iter()
                     .all(|(name, text)| filter(name).is_none_or(|filter| filter == *text))
         };
-        poll_list(
-            &self
-                .polls
-                .iter()
-                .rev()
-                .filter(is_match)
-                .map(TrackedPoll::to_json)
-                .collect::<Vec<_>>(),
-        )
+
+        let polls: Vec<_> = self
+            .polls
+            .iter()
+            .rev()
+            .filter(is_match)
+            .map(TrackedPoll::to_json)
+            .collect();
+        poll_list(&polls)
     }
 }
 
@@ -216,7 +213,11 @@ impl TrackedPoll {
             "session_id": self.session,
             "domain": self.tenant.domain,
             "project": self.tenant.project,
-            "polling_data": { "labels": self.labels, "revision": self.parameters[0], "wait": self.parameters[1] },
+            "polling_data": {
+                "labels": self.labels,
+                "revision": self.parameters[0],
+                "wait": self.parameters[1],
+            },
             "revision": self.revision,
             "ip": self.client,
             "user_agent": self.user_agent,

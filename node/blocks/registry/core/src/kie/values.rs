@@ -27,11 +27,8 @@ struct ValueList {
 
 /// `POST kv`
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(HandlerResponse::json(&create_value(
-        call,
-        json_body(call)?,
-        draft,
-    )?))
+    let created = create_value(call, json_body(call)?, draft)?;
+    Ok(HandlerResponse::json(&created))
 }
 
 /// Creates a value, unless there is one with its key and labels.
@@ -76,9 +73,8 @@ struct ChangeBody {
 /// `PUT kv/{id}`: updates the text or the status. An empty field is left unchanged.
 pub fn change(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let ChangeBody { value, status } = json_body(call)?;
-    Ok(HandlerResponse::json(&change_value(
-        call, value, status, draft,
-    )?))
+    let changed = change_value(call, value, status, draft)?;
+    Ok(HandlerResponse::json(&changed))
 }
 
 /// Changes the value named in the path.

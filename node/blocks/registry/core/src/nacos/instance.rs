@@ -87,12 +87,11 @@ impl NacosInstance {
             .iter()
             .map(|(name, value)| (name.clone(), text(value)))
             .collect();
-        if properties
+        let metadata_bytes: usize = properties
             .iter()
             .map(|(name, value)| name.len() + value.len())
-            .sum::<usize>()
-            > MAX_METADATA
-        {
+            .sum();
+        if metadata_bytes > MAX_METADATA {
             return Err(RegistryError::invalid(format!(
                 "the metadata of an instance has {MAX_METADATA} bytes at most"
             )));
@@ -242,7 +241,8 @@ fn protocol_at(port: u16, metadata: &BTreeMap<String, String>) -> Option<String>
         .cloned()
         .or_else(from_endpoints)?
         .to_ascii_lowercase();
-    ((1..=32).contains(&protocol.len())
-        && protocol.bytes().all(|byte| byte.is_ascii_alphanumeric()))
-    .then_some(protocol)
+
+    let is_valid = (1..=32).contains(&protocol.len())
+        && protocol.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    is_valid.then_some(protocol)
 }

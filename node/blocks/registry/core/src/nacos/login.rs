@@ -24,16 +24,15 @@ pub fn log_in(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             |(_, value)| value,
         )
     };
-    Ok(token_response(
-        &sign_in(
-            call,
-            &field("username"),
-            &field("password"),
-            TOKEN_LIFETIME,
-            draft,
-        )?,
+
+    let token = sign_in(
+        call,
+        &field("username"),
+        &field("password"),
         TOKEN_LIFETIME,
-    ))
+        draft,
+    )?;
+    Ok(token_response(&token, TOKEN_LIFETIME))
 }
 
 /// Accepts any login while accounts are off. Many programs send credentials even though their
@@ -54,7 +53,8 @@ fn token_response(token: &str, lifetime: Duration) -> HandlerResponse {
 /// Responds with 501 to every other path under `/nacos`. A client would take 404 to mean that its
 /// configuration does not exist.
 pub fn refuse(_: &Call<'_>, _: &mut Draft<'_>) -> Handled {
-    let reason = "Callboard serves clients of Nacos 2 and 3 over gRPC, at --nacos-port + 1000. It does not serve clients of \
-               Nacos 1.x, persistent instances, the admin API or the console of Nacos. See `callboard help nacos`.\n";
+    let reason = "Callboard serves clients of Nacos 2 and 3 over gRPC, at --nacos-port + 1000. It \
+                  does not serve clients of Nacos 1.x, persistent instances, the admin API or the \
+                  console of Nacos. See `callboard help nacos`.\n";
     Ok(HandlerResponse::text(StatusCode::NOT_IMPLEMENTED, reason))
 }

@@ -192,7 +192,12 @@ impl NacosMessage {
             ),
             Err(NacosRefusal { code, message }) => Self::new(
                 kind,
-                &json!({ "resultCode": 500, "errorCode": code, "success": false, "message": message }),
+                &json!({
+                    "resultCode": 500,
+                    "errorCode": code,
+                    "success": false,
+                    "message": message,
+                }),
                 b"{}",
             ),
         }
@@ -201,7 +206,12 @@ impl NacosMessage {
     /// Builds the message that notifies a client that its connection is set up, and that the node
     /// has none of the optional abilities.
     pub fn setup_ack() -> Self {
-        let abilities = json!({ "supportPersistentInstanceByGrpc": false, "fuzzyWatch": false, "lock": false, "mcp": false });
+        let abilities = json!({
+            "supportPersistentInstanceByGrpc": false,
+            "fuzzyWatch": false,
+            "lock": false,
+            "mcp": false,
+        });
         Self::new(
             "SetupAckRequest",
             &json!({ "requestId": "0", "abilityTable": abilities }),
@@ -226,13 +236,23 @@ impl NacosMessage {
             group,
             name,
         } = name;
-        let head = json!({ "requestId": "0", "namespace": namespace, "groupName": group, "serviceName": name });
+        let head = json!({
+            "requestId": "0",
+            "namespace": namespace,
+            "groupName": group,
+            "serviceName": name,
+        });
         Self::new("NotifySubscriberRequest", &head, fields)
     }
 
     /// Builds the push that makes a listener read a configuration again.
     pub fn config_changed(name: &NacosName) -> Self {
-        let head = json!({ "requestId": "0", "tenant": name.namespace, "group": name.group, "dataId": name.name });
+        let head = json!({
+            "requestId": "0",
+            "tenant": name.namespace,
+            "group": name.group,
+            "dataId": name.name,
+        });
         Self::new("ConfigChangeNotifyRequest", &head, b"{}")
     }
 

@@ -117,8 +117,14 @@ impl NacosOperation {
             Self::Register | Self::Deregister => Bytes::from_static(b"{}"),
             Self::Find { clusters, .. } => {
                 let service_info = json!({
-                    "name": name.name, "groupName": name.group, "clusters": clusters, "lastRefTime": now.as_micros() / 1_000,
-                    "cacheMillis": 10_000, "checksum": "", "allIPs": false, "reachProtectionThreshold": false,
+                    "name": name.name,
+                    "groupName": name.group,
+                    "clusters": clusters,
+                    "lastRefTime": now.as_micros() / 1_000,
+                    "cacheMillis": 10_000,
+                    "checksum": "",
+                    "allIPs": false,
+                    "reachProtectionThreshold": false,
                 });
                 let service_info = service_info.to_string();
 

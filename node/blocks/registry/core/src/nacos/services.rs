@@ -128,10 +128,8 @@ fn remove_others(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let connection = call.parameter(3);
-    for row in draft
-        .stored()
-        .scan(call.tenant.instances(service_id).bytes())
-    {
+    let prefix = call.tenant.instances(service_id);
+    for row in draft.stored().scan(prefix.bytes()) {
         // A service may have thousands of instances, and a search is much faster than a parser.
         draft
             .budget()

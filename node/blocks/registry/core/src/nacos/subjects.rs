@@ -43,12 +43,10 @@ impl NacosInterest {
             Self::Service(name, _) => {
                 NacosSubject::service(&tenant, ["", name.application(), &name.name])
             }
-            Self::Config(name) => NacosSubject(
-                tenant
-                    .key_value(&config_id(&tenant, &name.group, &name.name))
-                    .bytes()[..]
-                    .into(),
-            ),
+            Self::Config(name) => {
+                let key = tenant.key_value(&config_id(&tenant, &name.group, &name.name));
+                NacosSubject(key.bytes()[..].into())
+            }
         }
     }
 }
@@ -83,11 +81,7 @@ impl NacosSubject {
     }
 
     fn service(tenant: &Tenant, [environment, application, name]: [&str; 3]) -> Self {
-        Self(
-            tenant
-                .versions_of_name(environment, application, name)
-                .bytes()[..]
-                .into(),
-        )
+        let prefix = tenant.versions_of_name(environment, application, name);
+        Self(prefix.bytes()[..].into())
     }
 }

@@ -340,13 +340,12 @@ impl<'a> NameClaimant<'a> {
         let mut count = taken.len();
 
         if count >= MAX_NAMES && kind == OwnedKind::ConsumerGroup {
-            for key in taken
-                .keys()
-                .map(|text| OwnedName::new(kind, text).key(&self.app.namespace))
-            {
-                if draft.get(&key)?.is_some_and(|owners| {
+            for text in taken.keys() {
+                let key = OwnedName::new(kind, text).key(&self.app.namespace);
+                let is_idle = draft.get(&key)?.is_some_and(|owners| {
                     self.now.saturating_sub(owners.written_at) >= GROUP_IDLE_SECONDS
-                }) {
+                });
+                if is_idle {
                     draft.delete(&key);
                     count -= 1;
                 }

@@ -160,12 +160,8 @@ pub fn list(
             .clone()
     };
     let prefix = key(namespace.as_slice());
-    let after = key(&after
-        .iter()
-        .flatten()
-        .map(String::as_str)
-        .collect::<Vec<_>>())
-    .max(prefix.clone());
+    let cursor: Vec<&str> = after.iter().flatten().map(String::as_str).collect();
+    let after = key(&cursor).max(prefix.clone());
 
     let mut lines = Vec::new();
     for row in rows

@@ -135,14 +135,17 @@ fn find(
     let mut services = BTreeSet::new();
     for table in [RegistryTable::ServiceName, RegistryTable::ServiceAlias] {
         for row in rows.scan(RowKey::<()>::new(table, &[namespace]).bytes()) {
-            if let Ok([domain, project, _, _, name, _]) =
+            let Ok([domain, project, _, _, name, _]) =
                 <[String; 6]>::try_from(decode_parts(row.key()))
-                && is_match(if table == RegistryTable::ServiceAlias {
-                    without_application(&name)
-                } else {
-                    &name
-                })
-            {
+            else {
+                continue;
+            };
+            let name: &str = if table == RegistryTable::ServiceAlias {
+                without_application(&name)
+            } else {
+                &name
+            };
+            if is_match(name) {
                 services.insert((Tenant { domain, project }, read(row.value())?));
             }
         }

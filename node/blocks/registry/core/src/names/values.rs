@@ -49,10 +49,8 @@ pub fn exceeded_limit(
     }
 
     let mut before = ValueUsage::default();
-    for row in draft.scan(&RowKey::<ConfigRow>::new(
-        RegistryTable::Configuration,
-        &[&app.namespace],
-    ))? {
+    let prefix = RowKey::<ConfigRow>::new(RegistryTable::Configuration, &[&app.namespace]);
+    for row in draft.scan(&prefix)? {
         before.count(app, &row);
     }
 

@@ -40,11 +40,10 @@ pub fn calling_service(
             format!("Consumer[{consumer_id}] does not exist."),
         )
     };
-    Ok(Some(
-        draft
-            .peek(&call.tenant.service(consumer_id))?
-            .ok_or_else(unknown)?,
-    ))
+    let consumer = draft
+        .peek(&call.tenant.service(consumer_id))?
+        .ok_or_else(unknown)?;
+    Ok(Some(consumer))
 }
 
 /// Whether the consumer may use a provider of its tenant.

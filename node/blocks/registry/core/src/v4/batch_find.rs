@@ -206,11 +206,11 @@ impl BatchResults {
         };
 
         let error: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        match self
+        let same_code = self
             .failed
             .iter_mut()
-            .find(|failed| failed.error["errorCode"] == error["errorCode"])
-        {
+            .find(|failed| failed.error["errorCode"] == error["errorCode"]);
+        match same_code {
             Some(failed) => failed.indexes.push(index),
             None => self.failed.push(FailedItems {
                 indexes: vec![index],

@@ -53,7 +53,8 @@ pub fn find_callable(
     draft: &Draft<'_>,
 ) -> Result<CallableService, Failure> {
     let mut instances = Vec::new();
-    let (mut is_known, mut is_admitted_to_any) = (false, false);
+    let mut is_known = false;
+    let mut is_admitted_to_any = false;
     let caller = service_for_app(tenant, [environment, caller_app, caller], draft)?;
 
     for (_, service_id) in find_versions(tenant, [environment, app_id, name], draft)? {
@@ -67,12 +68,8 @@ pub fn find_callable(
         is_known = true;
         if is_admitted(tenant, &caller, &service, draft)? {
             is_admitted_to_any = true;
-            instances.extend(
-                draft
-                    .scan(&tenant.instances(&service_id))?
-                    .into_iter()
-                    .filter_map(to_callable),
-            );
+            let rows = draft.scan(&tenant.instances(&service_id))?;
+            instances.extend(rows.into_iter().filter_map(to_callable));
         }
     }
 
@@ -110,9 +107,9 @@ pub fn callable_revision(
             draft.revision(&tenant.service(service_id)),
             draft.revision(&tenant.instance_change(service_id)),
         ];
-        revisions
-            .iter()
-            .for_each(|revision| hash.update(&revision.unwrap_or_default().to_be_bytes()));
+        for revision in revisions {
+            hash.update(&revision.unwrap_or_default().to_be_bytes());
+        }
     }
     Ok(hash.digest())
 }

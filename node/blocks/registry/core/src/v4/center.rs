@@ -42,8 +42,13 @@ pub fn self_registration(node: &RegistryNode, now: i64) -> RegistryRequest {
     } = node;
     let body = json!({
         "service": {
-            "appId": APP, "serviceName": NAME, "alias": NAME, "version": version, "environment": ENVIRONMENT,
-            "level": "BACK", "properties": { "allowCrossApp": "true" },
+            "appId": APP,
+            "serviceName": NAME,
+            "alias": NAME,
+            "version": version,
+            "environment": ENVIRONMENT,
+            "level": "BACK",
+            "properties": { "allowCrossApp": "true" },
         },
         "instances": [{
             "instanceId": instance_id, "hostName": node_host_name(host_name), "endpoints": endpoints,
@@ -120,21 +125,19 @@ pub(crate) fn shared_rows(
     tenant: &Tenant,
     draft: &Draft<'_>,
 ) -> Result<Vec<Vec<u8>>, Failure> {
+    if *tenant != registry_tenant() {
+        return Ok(Vec::new());
+    }
+
     let mut rows = Vec::new();
-    if *tenant == registry_tenant() {
-        for name in settings
-            .shared_services
-            .iter()
-            .map(String::as_str)
-            .chain([NAME])
-        {
-            for (_, service_id) in versions_anywhere(name, draft)? {
-                rows.extend(
-                    draft
-                        .scan_raw(&tenant.service(&service_id))
-                        .map(<[u8]>::to_vec),
-                );
-            }
+    let names = settings.shared_services.iter().map(String::as_str);
+    for name in names.chain([NAME]) {
+        for (_, service_id) in versions_anywhere(name, draft)? {
+            rows.extend(
+                draft
+                    .scan_raw(&tenant.service(&service_id))
+                    .map(<[u8]>::to_vec),
+            );
         }
     }
     Ok(rows)

@@ -97,7 +97,8 @@ pub fn read_texts<'r>(
     draft: &mut Draft<'_>,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let digests: BTreeSet<&str> = records.into_iter().map(|record| &*record.digest).collect();
-    let (mut texts, mut missing) = (BTreeMap::new(), Vec::new());
+    let mut texts = BTreeMap::new();
+    let mut missing = Vec::new();
     for digest in digests {
         let key = contract(digest);
         match draft.get_large(&key) {

@@ -264,16 +264,19 @@ pub(crate) fn read_declared(
         return Err(RegistryError::invalid(detail));
     }
 
-    let declared = |DependencyItem {
-                        mut consumer,
-                        providers,
-                    }| {
+    let mut declared = Vec::new();
+    for DependencyItem {
+        mut consumer,
+        providers,
+    } in dependencies
+    {
         if consumer.app_id.is_empty() {
             "default".clone_into(&mut consumer.app_id);
         }
-        provider_names(&consumer, &providers).map(|names| (consumer, names))
-    };
-    dependencies.into_iter().map(declared).collect()
+        let names = provider_names(&consumer, &providers)?;
+        declared.push((consumer, names));
+    }
+    Ok(declared)
 }
 
 /// Validates the key of a consumer and looks up its service id.

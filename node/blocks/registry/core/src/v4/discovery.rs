@@ -196,10 +196,9 @@ pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let service_id = call.parameter(1);
     validate::service_id(service_id)?;
-    let (tags, caller) = (
-        parse_tags(call.request)?,
-        DiscoveryCaller::from_call(call, draft)?,
-    );
+    let tags = parse_tags(call.request)?;
+    let caller = DiscoveryCaller::from_call(call, draft)?;
+
     if !is_visible(
         call.settings,
         &call.tenant,
@@ -222,10 +221,9 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `GET microservices/{id}/instances/{id}?tags=&rev=`. Its revision is that of the list.
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (tags, caller) = (
-        parse_tags(call.request)?,
-        DiscoveryCaller::from_call(call, draft)?,
-    );
+    let tags = parse_tags(call.request)?;
+    let caller = DiscoveryCaller::from_call(call, draft)?;
+
     let key = [call.parameter(1), call.parameter(3)];
     let (providers, instance) = find_instance(call, &caller, key, &tags, draft)?;
     Ok(conditional_response(call, &providers, draft, || {
@@ -285,10 +283,9 @@ pub fn find_providers(
         .map_or(query.environment, |consumer| &consumer.environment);
     let versions = find_versions(&call.tenant, [environment, app_id, name], draft)?;
     let providers = select_providers(call, call.tenant.clone(), caller, query, versions, draft)?;
-    if let Some(consumer) = caller
-        .consumer
-        .as_ref()
-        .filter(|consumer| call.access.may_change(consumer))
+
+    if let Some(consumer) = &caller.consumer
+        && call.access.may_change(consumer)
     {
         draft.record_dependencies(new_dependencies(consumer, query, &providers, draft)?);
     }
@@ -305,14 +302,12 @@ fn new_dependencies(
     providers: &FoundProviders,
     draft: &Draft<'_>,
 ) -> Result<Vec<NewDependency>, Failure> {
-    let (
-        FoundProviders {
-            tenant,
-            service_ids,
-            ..
-        },
-        consumer_id,
-    ) = (providers, &consumer.service_id);
+    let FoundProviders {
+        tenant,
+        service_ids,
+        ..
+    } = providers;
+    let consumer_id = &consumer.service_id;
     let is_stored = |name: [&str; 3]| {
         draft
             .revision(&tenant.provider(consumer_id, name))
@@ -324,12 +319,8 @@ fn new_dependencies(
 
     let mut names = BTreeSet::new();
     for service_id in service_ids {
-        names.extend(
-            draft
-                .peek(&tenant.service(service_id))?
-                .as_ref()
-                .map(to_provider_name),
-        );
+        let service = draft.peek(&tenant.service(service_id))?;
+        names.extend(service.as_ref().map(to_provider_name));
     }
 
     let new_names = names

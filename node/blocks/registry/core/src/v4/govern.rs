@@ -31,7 +31,8 @@ struct DetailList {
 
 /// `GET govern/microservices/{id}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (service, tenant) = (require_service(call, draft)?, &call.tenant);
+    let service = require_service(call, draft)?;
+    let tenant = &call.tenant;
     let MicroService {
         service_id,
         environment,
@@ -125,18 +126,7 @@ fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
             .is_none_or(|filter| [value, ""].contains(&filter))
     };
     let with_shared = matches!(call.request.query("withShared"), Some("true" | "1"));
-    let mut properties = Vec::new();
-    for (_, property) in call
-        .request
-        .query
-        .iter()
-        .filter(|(name, _)| name == "property")
-    {
-        let split = property.split_once(':');
-        properties.push(
-            split.ok_or_else(|| RegistryError::invalid("parameter property must be name:value"))?,
-        );
-    }
+    let properties = parse_property_filters(call)?;
 
     let mut services = draft.scan(&call.tenant.services())?;
     services.retain(|service| {
@@ -153,6 +143,21 @@ fn filter_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<MicroServic
             && (with_shared || !is_shared(call.settings, &call.tenant, service))
     });
     Ok(services)
+}
+
+/// Parses all `property=name:value` query parameters.
+fn parse_property_filters<'a>(
+    call: &'a Call<'_>,
+) -> Result<Vec<(&'a str, &'a str)>, RegistryError> {
+    let query = &call.request.query;
+    let mut properties = Vec::new();
+    for (_, property) in query.iter().filter(|(name, _)| name == "property") {
+        let filter = property
+            .split_once(':')
+            .ok_or_else(|| RegistryError::invalid("parameter property must be name:value"))?;
+        properties.push(filter);
+    }
+    Ok(properties)
 }
 
 /// Loads the contracts of these services by digest, or none if together they are too large for one
@@ -182,7 +187,8 @@ fn build_detail(
     parts: &DetailParts<'_>,
     draft: &Draft<'_>,
 ) -> Result<ServiceDetail, Failure> {
-    let (mut detail, tenant) = (ServiceDetail::default(), &call.tenant);
+    let mut detail = ServiceDetail::default();
+    let tenant = &call.tenant;
     let service_id = &service.service_id;
 
     if parts.includes("tags") {

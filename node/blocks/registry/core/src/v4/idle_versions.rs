@@ -76,10 +76,11 @@ fn idle_versions(
 ) -> impl Iterator<Item = (ServiceVersion, Option<u64>)> {
     let mut versions_by_service: HashMap<[String; 5], Vec<(String, String)>> = HashMap::new();
     for row in store.scan(&[RegistryTable::ServiceName as u8]) {
-        if let (Ok([domain, project, environment, application, name, version]), Ok(service_id)) = (
-            <[String; 6]>::try_from(keys::decode_parts(row.key())),
-            read(row.value()),
-        ) {
+        let key_parts = <[String; 6]>::try_from(keys::decode_parts(row.key()));
+        let value = read(row.value());
+        if let Ok([domain, project, environment, application, name, version]) = key_parts
+            && let Ok(service_id) = value
+        {
             let service = [domain, project, environment, application, name];
             versions_by_service
                 .entry(service)

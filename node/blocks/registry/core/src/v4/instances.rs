@@ -106,13 +106,17 @@ pub(crate) fn put_all(
     should_replace: impl Fn(&MicroServiceInstance, &MicroServiceInstance) -> bool,
     draft: &mut Draft<'_>,
 ) -> Result<Vec<String>, Failure> {
-    let (tenant, service_id) = (&call.tenant, &service.service_id);
+    let tenant = &call.tenant;
+    let service_id = &service.service_id;
     check_count(instances.len())?;
     if call.request.is_internal && !instances.is_empty() && !is_center(tenant, service) {
         transfer_to_nodes(tenant, service_id, draft)?;
     }
     draft.expect_present(&tenant.service(service_id));
-    let (mut ids, mut new_count, mut changed) = (Vec::new(), 0, false);
+
+    let mut ids = Vec::new();
+    let mut new_count = 0;
+    let mut changed = false;
     for mut instance in instances {
         validate_instance(&instance)?;
         if instance.instance_id.is_empty() {
@@ -153,7 +157,8 @@ fn transfer_to_nodes(
     service_id: &str,
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
-    let (key, instances) = (tenant.service(service_id), tenant.instances(service_id));
+    let key = tenant.service(service_id);
+    let instances = tenant.instances(service_id);
     if draft.has_prefix(&instances)
         || draft
             .peek(&key)?

@@ -169,10 +169,9 @@ impl LeaseTable {
     pub fn begin(&mut self, key: &[u8], time_to_live: Duration, now: Duration) {
         self.end(key);
         let key: Arc<[u8]> = key.into();
-        let (timer, expires_at) = (
-            now.saturating_add(time_to_live / 2),
-            now.saturating_add(time_to_live),
-        );
+        let timer = now.saturating_add(time_to_live / 2);
+        let expires_at = now.saturating_add(time_to_live);
+
         self.timers.insert((timer, key.clone()));
         self.leases.insert(
             key,

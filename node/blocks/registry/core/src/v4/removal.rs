@@ -152,10 +152,9 @@ pub(crate) fn restore_service(
     if is_center(tenant, service) {
         return Ok(());
     }
-    let (id, name_key) = (
-        &service.service_id,
-        tenant.service_name(VersionKey::for_service(service)),
-    );
+
+    let id = &service.service_id;
+    let name_key = tenant.service_name(VersionKey::for_service(service));
     if let Some(other_id) = draft.get(&name_key)?.filter(|other_id| other_id != id)
         && let Some(replaced) = draft.get(&tenant.service(&other_id))?
     {
@@ -227,7 +226,9 @@ fn delete_dependencies(
     service: &MicroService,
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
-    let (service_id, name) = (&service.service_id, provider_name(service));
+    let service_id = &service.service_id;
+    let name = provider_name(service);
+
     for (key_parts, ()) in draft.scan_with_keys(&tenant.providers(service_id))? {
         if let [.., environment, app_id, name] = &*key_parts {
             draft.delete(&tenant.consumer([environment, app_id, name], service_id));

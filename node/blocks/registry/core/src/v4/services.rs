@@ -50,15 +50,13 @@ struct ListServicesBody {
 /// `POST microservices`: creates a service, with tags, rules and instances if they are in the body.
 /// A service that exists keeps its content.
 pub fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (
-        mut service,
-        CreateBody {
-            rules,
-            tags,
-            instances,
-            ..
-        },
-    ) = parse_create_body(call)?;
+    let (mut service, body) = parse_create_body(call)?;
+    let CreateBody {
+        rules,
+        tags,
+        instances,
+        ..
+    } = body;
     validate_service(&service, call.settings.quotas.schemas.max(MIN_SCHEMA_LIMIT))?;
 
     service.service_id = put_if_absent(call, service.clone(), draft)?;
@@ -154,10 +152,8 @@ pub fn derive_id(tenant: &Tenant, key: VersionKey<'_>) -> String {
 /// Whether the service requests an id that [`derive_id`] could give to another service. That
 /// service could then not register, and clients that know its id would find this one.
 pub fn has_id_of_another(tenant: &Tenant, service: &MicroService) -> bool {
-    let (requested, derived) = (
-        &service.service_id,
-        derive_id(tenant, VersionKey::for_service(service)),
-    );
+    let requested = &service.service_id;
+    let derived = derive_id(tenant, VersionKey::for_service(service));
     *requested != derived
         && requested.len() == derived.len()
         && requested.bytes().all(|digit| digit.is_ascii_hexdigit())

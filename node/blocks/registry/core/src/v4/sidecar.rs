@@ -73,12 +73,19 @@ impl SidecarApp {
     pub fn registration(&self, status: RegisteredStatus, now: i64) -> RegistryRequest {
         let body = json!({
             "service": {
-                "environment": self.environment, "appId": self.application, "serviceName": self.name,
-                "version": VERSION, "registerBy": SIDECAR, "framework": { "name": CALLBOARD, "version": "" },
+                "environment": self.environment,
+                "appId": self.application,
+                "serviceName": self.name,
+                "version": VERSION,
+                "registerBy": SIDECAR,
+                "framework": { "name": CALLBOARD, "version": "" },
             },
             "instances": [{
-                "instanceId": self.instance_id, "hostName": node_host_name(&self.host_name),
-                "endpoints": Vec::from_iter(&self.endpoint), "status": status.as_str(), "properties": self.properties,
+                "instanceId": self.instance_id,
+                "hostName": node_host_name(&self.host_name),
+                "endpoints": Vec::from_iter(&self.endpoint),
+                "status": status.as_str(),
+                "properties": self.properties,
                 "healthCheck": { "mode": "push", "interval": 30, "times": 3 },
             }],
         });

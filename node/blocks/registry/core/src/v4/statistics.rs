@@ -70,7 +70,10 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// Counts the tenant's services, instances and applications.
 pub fn count_all(call: &Call<'_>, draft: &Draft<'_>) -> Result<RegistryStatistics, Failure> {
-    let (services, tenant) = (unshared_services(call, draft)?, &call.tenant);
+    let services = unshared_services(call, draft)?;
+    let tenant = &call.tenant;
+
+    // All versions of a name count as one service.
     let mut instance_counts = BTreeMap::new();
     for service in &services {
         let MicroService {
@@ -117,7 +120,8 @@ pub fn apps(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `GET govern/relations`
 pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (mut nodes, mut lines) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut lines = Vec::new();
     for service in unshared_services(call, draft)? {
         let provider_ids = find_provider_ids(&call.tenant, &service.service_id, draft)?;
         let providers = load_services(&call.tenant, &provider_ids, draft)?;
@@ -137,10 +141,9 @@ pub fn relations(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
             ..RelationNode::default()
         };
         lines.extend(providers.into_iter().map(|provider| {
-            let (id, name) = (provider.service_id, provider.service_name);
             let to = RelationNode {
-                id,
-                name,
+                id: provider.service_id,
+                name: provider.service_name,
                 ..RelationNode::default()
             };
             RelationLine {

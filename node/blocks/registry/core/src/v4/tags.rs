@@ -39,10 +39,8 @@ pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// `PUT microservices/{id}/tags/{key}?value=`: changes a tag that the service has.
 pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let (key, value) = (
-        call.parameter(3),
-        call.request.query("value").unwrap_or_default(),
-    );
+    let key = call.parameter(3);
+    let value = call.request.query("value").unwrap_or_default();
     validate::tag(key)?;
     validate::tag(value)?;
 

@@ -28,14 +28,12 @@ impl TestClient {
     /// Sends a request such as `GET microservices`, and returns status and body. A null `body` is
     /// sent as an empty one.
     pub fn send(&mut self, line: &str, body: &Value) -> (u16, Value) {
-        self.send_text(
-            line,
-            &if body.is_null() {
-                String::new()
-            } else {
-                body.to_string()
-            },
-        )
+        let text = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        self.send_text(line, &text)
     }
 
     /// Sends a request like [`TestClient::send`], but with any text as its body.

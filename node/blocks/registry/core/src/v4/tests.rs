@@ -44,7 +44,11 @@ impl TestClient {
 
     /// Registers an instance with this id.
     fn register(&mut self, service_id: &str, instance_id: &str) {
-        let instance = json!({ "instanceId": instance_id, "hostName": "host", "endpoints": ["rest://10.0.0.1:8080"] });
+        let instance = json!({
+            "instanceId": instance_id,
+            "hostName": "host",
+            "endpoints": ["rest://10.0.0.1:8080"]
+        });
         self.expect_ok(
             &format!("POST microservices/{service_id}/instances"),
             &json!({ "instance": instance }),

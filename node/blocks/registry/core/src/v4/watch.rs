@@ -168,7 +168,8 @@ pub fn frames_for_changes(
     rows: &Draft<'_>,
     is_watched: IsWatched<'_>,
 ) -> Result<Vec<WatchFrame>, Failure> {
-    let (removed, no_large_rows) = (removed_rows(changes), |_: &Bytes| None);
+    let removed = removed_rows(changes);
+    let no_large_rows = |_: &Bytes| None;
     let removed = Draft::new(&removed, &no_large_rows, 0);
 
     let mut frames = Vec::new();
@@ -188,8 +189,22 @@ pub fn frames_for_changes(
                 .filter_map(|change| audience.instance_frame(change)),
         );
     }
-    // A dependency is stored shortly after a find has shown it. The consumer may have missed a
-    // change since then.
+
+    push_dependency_frames(&mut frames, changes, rows, is_watched)?;
+    push_access_frames(&mut frames, changes, rows, is_watched)?;
+    Ok(frames)
+}
+
+/// Adds frames for the existing instances of providers on which a consumer newly depends.
+///
+/// A dependency is stored shortly after discovery has revealed it, so the consumer may have missed
+/// a change in between.
+fn push_dependency_frames(
+    frames: &mut Vec<WatchFrame>,
+    changes: &[RowChange],
+    rows: &Draft<'_>,
+    is_watched: IsWatched<'_>,
+) -> Result<(), Failure> {
     for ((tenant, consumer_id), changes) in group_by_service(RegistryTable::Provider, changes) {
         let new_keys: BTreeSet<_> = changes
             .iter()
@@ -217,10 +232,18 @@ pub fn frames_for_changes(
             }
         }
     }
-    let (rules, tags) = (
-        group_by_service(RegistryTable::Rule, changes),
-        group_by_service(RegistryTable::Tags, changes),
-    );
+    Ok(())
+}
+
+/// Adds `EXPIRE` frames for the consumers that a change of access rules or tags may affect.
+fn push_access_frames(
+    frames: &mut Vec<WatchFrame>,
+    changes: &[RowChange],
+    rows: &Draft<'_>,
+    is_watched: IsWatched<'_>,
+) -> Result<(), Failure> {
+    let rules = group_by_service(RegistryTable::Rule, changes);
+    let tags = group_by_service(RegistryTable::Tags, changes);
     for provider in rules.keys().chain(tags.keys()).collect::<BTreeSet<_>>() {
         frames.extend(
             Audience::for_provider(provider, &[rows], is_watched)?
@@ -237,7 +260,7 @@ pub fn frames_for_changes(
             true
         })?);
     }
-    Ok(frames)
+    Ok(())
 }
 
 /// Synthesizes changes for the untouched instances of services that were added or removed.

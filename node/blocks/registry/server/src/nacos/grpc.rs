@@ -69,15 +69,12 @@ impl NacosConnection {
 
         let (envelope, _memory) = frame::decode::<NacosEnvelope>(request?)?;
         let (message, token) = envelope.open()?;
-        let result = self
-            .handle_message(
-                &message,
-                &NacosLogin {
-                    token,
-                    received_at: clock::wall().as_secs(),
-                },
-            )
-            .await;
+
+        let login = NacosLogin {
+            token,
+            received_at: clock::wall().as_secs(),
+        };
+        let result = self.handle_message(&message, &login).await;
         Ok(Body::with_trailers(
             NacosEnvelope::frame(message.response(result))?,
             trailers(Code::Ok, ""),
@@ -129,14 +126,31 @@ impl NacosConnection {
 
         let (frames, mut pushed) = mpsc::channel(1);
         let sessions = self.sessions.clone();
-        parts.context.tasks.spawn(TaskKind::Work, "nacos-session", async move {
-            let end = SessionStream { session: &session, frames }.run(messages).await;
-            tracing::debug!(client = %session.client, ?end, "the session of a client of Nacos has ended");
-            sessions.close(&session);
-            if end == SessionEnd::Left {
-                sessions.parts.context.shutdown.run_until_cancelled(session.withdraw()).await;
-            }
-        });
+        parts
+            .context
+            .tasks
+            .spawn(TaskKind::Work, "nacos-session", async move {
+                let end = SessionStream {
+                    session: &session,
+                    frames,
+                }
+                .run(messages)
+                .await;
+                tracing::debug!(
+                    client = %session.client,
+                    ?end,
+                    "the session of a client of Nacos has ended"
+                );
+                sessions.close(&session);
+                if end == SessionEnd::Left {
+                    sessions
+                        .parts
+                        .context
+                        .shutdown
+                        .run_until_cancelled(session.withdraw())
+                        .await;
+                }
+            });
 
         let frames = stream::iter(ack)
             .chain(stream::poll_fn(move |cx| pushed.poll_recv(cx)))

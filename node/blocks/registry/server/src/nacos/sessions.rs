@@ -135,7 +135,10 @@ impl NacosSessions {
         }
 
         for session in sessions.iter().filter(|session| session.relies_on(&gone)) {
-            tracing::info!(client = %session.client, "an instance of a client of Nacos is gone: it must register again");
+            tracing::info!(
+                client = %session.client,
+                "an instance of a client of Nacos is gone: it must register again"
+            );
             session.dismissed.cancel();
         }
         true

@@ -235,14 +235,23 @@ impl InstanceFlights {
             let source = self.key.clone();
             self.messages.push(Box::pin(async move {
                 let send = || deliver(&context, &source, &message).boxed();
-                let lane = (source.workflow_app(), MessageLane::for_change(&message.change));
+                let lane = (
+                    source.workflow_app(),
+                    MessageLane::for_change(&message.change),
+                );
                 let sent = context.message_lanes.run(lane, MAX_LANE_HOLD, send).await;
                 let outcome = sent.unwrap_or_else(outcome_for_error);
 
                 if let MessageOutcome::Refused(refusal) = &outcome
-                    && (message.change.parent_execution.is_none() || refusal.kind() != InstanceRefusalKind::NotFound)
+                    && (message.change.parent_execution.is_none()
+                        || refusal.kind() != InstanceRefusalKind::NotFound)
                 {
-                    tracing::warn!(from = &*source.id, to = message.target.id, %refusal, "the message of a workflow is refused");
+                    tracing::warn!(
+                        from = &*source.id,
+                        to = message.target.id,
+                        %refusal,
+                        "the message of a workflow is refused"
+                    );
                 }
                 FlightEnd::Message(Box::new(message), outcome)
             }));

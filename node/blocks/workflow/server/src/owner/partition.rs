@@ -426,7 +426,13 @@ impl PartitionWorkflows {
         if !matches!(failure, InstanceFailure::Owner(Error::NotServing(_)))
             && let Some(left_out) = self.failure_log.record()
         {
-            tracing::warn!(app = &*key.app, id = &*key.id, error = %failure, left_out, "a workflow cannot take its next step");
+            tracing::warn!(
+                app = &*key.app,
+                id = &*key.id,
+                error = %failure,
+                left_out,
+                "a workflow cannot take its next step"
+            );
         }
 
         self.residents.lock().remove(&key);

@@ -166,13 +166,9 @@ impl<'a> InstanceRunner<'a> {
                 self.replies.push((sender, reply));
             }
             InstanceMail::Alarm(due, sender) => {
-                self.instance.on_alarm(
-                    self.shared
-                        .store
-                        .epoch
-                        .trusted_time()
-                        .map_or(due, |now| now.max(due)),
-                );
+                let trusted_time = self.shared.store.epoch.trusted_time();
+                self.instance
+                    .on_alarm(trusted_time.map_or(due, |now| now.max(due)));
                 self.replies.push((sender, InstanceReply::default()));
             }
             InstanceMail::WakeUp(app, sender) => {
@@ -260,10 +256,9 @@ impl<'a> InstanceRunner<'a> {
                 .context
                 .memory
                 .allows(&self.key.workflow_app(), MemoryPurpose::BeginWork);
-        self.is_admitted = self
-            .charge
-            .resize(self.instance.memory() + self.flights.memory())
-            && may_begin;
+        let bytes = self.instance.memory() + self.flights.memory();
+        self.is_admitted = self.charge.resize(bytes) && may_begin;
+
         if !self.is_admitted {
             self.flights.drop_work();
             self.shared.postpone(self.key.workflow_app());

@@ -66,12 +66,13 @@ impl InstanceStore {
         let actor = key.actor();
         self.epoch.check_not_held(&actor)?;
 
-        let load = match self.epoch.reader().try_actor_state(
+        let cached = self.epoch.reader().try_actor_state(
             &actor,
             MAX_INLINE_SIZE,
             ScanReach::Memory,
             clock::wall(),
-        ) {
+        );
+        let load = match cached {
             Ok(CacheLookup::Hit(Some(rows))) => InstanceLoad::from_rows(key, rows),
             Ok(CacheLookup::Hit(None) | CacheLookup::Miss) | Err(_) => {
                 let _permit = self.blocking_loads.acquire().await;

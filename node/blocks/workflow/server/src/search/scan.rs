@@ -106,21 +106,16 @@ impl PartitionScanner {
 
     /// Tries all repairs, and returns the first error.
     async fn commit(&self, repairs: Vec<CompanionRepair>) -> Result<(), OwnerError> {
-        let commit = |CompanionRepair {
-                          instance,
-                          revision,
-                          change,
-                      }| {
-            self.epoch.commit_with(
-                instance,
-                vec![ActorOp::Expect {
-                    key: META_KEY.to_owned(),
-                    revision,
-                }],
-                vec![change],
-            )
-        };
-        join_all(Vec::from_iter(repairs.into_iter().map(commit)))
+        let commits = repairs.into_iter().map(|repair| {
+            let expect_unchanged = ActorOp::Expect {
+                key: META_KEY.to_owned(),
+                revision: repair.revision,
+            };
+            self.epoch
+                .commit_with(repair.instance, vec![expect_unchanged], vec![repair.change])
+        });
+
+        join_all(Vec::from_iter(commits))
             .await
             .into_iter()
             .collect()
@@ -135,32 +130,25 @@ impl InstanceScan<'_> {
             match search.listing() {
                 Listing::Instances => self.find_in_app(search, &app, &mut best)?,
                 Listing::Ids => {
-                    for key in
-                        self.instances(&app, &search.id_prefix, &search.from, page_limit(search))?
-                    {
-                        insert_match(
-                            search,
-                            WorkflowMatch {
-                                position: key.id.to_string(),
-                                ..Default::default()
-                            },
-                            &mut best,
-                        );
+                    let limit = page_limit(search);
+                    for key in self.instances(&app, &search.id_prefix, &search.from, limit)? {
+                        let candidate = WorkflowMatch {
+                            position: key.id.to_string(),
+                            ..Default::default()
+                        };
+                        insert_match(search, candidate, &mut best);
                     }
                 }
                 Listing::Apps => {
                     let [namespace, app] = [&*app.namespace, &*app.app].map(str::to_owned);
                     let position = format!("{namespace}\0{app}");
-                    insert_match(
-                        search,
-                        WorkflowMatch {
-                            position,
-                            namespace,
-                            app,
-                            ..Default::default()
-                        },
-                        &mut best,
-                    );
+                    let candidate = WorkflowMatch {
+                        position,
+                        namespace,
+                        app,
+                        ..Default::default()
+                    };
+                    insert_match(search, candidate, &mut best);
                 }
             }
         }
@@ -181,12 +169,9 @@ impl InstanceScan<'_> {
         for app in self.apps(&search)? {
             let mut best = BestMatches::new();
             self.find_in_app(&search, &app, &mut best)?;
-            stalled.extend(
-                best.values()
-                    .map(|found| found.updated)
-                    .min()
-                    .map(|at| (app, Timestamp::from_micros(at))),
-            );
+            if let Some(since) = best.values().map(|instance| instance.updated).min() {
+                stalled.push((app, Timestamp::from_micros(since)));
+            }
         }
         Ok(stalled)
     }
@@ -393,50 +378,38 @@ impl InstanceScan<'_> {
                 .state(entry, ENTRY_KEY, Timestamp::default())?
                 .is_some()
         {
-            self.repair(
-                key,
-                revision,
-                (
-                    entry.clone(),
-                    ActorOp::Delete {
-                        key: ENTRY_KEY.to_owned(),
-                    },
-                ),
-            );
+            let delete = ActorOp::Delete {
+                key: ENTRY_KEY.to_owned(),
+            };
+            self.repair(key, revision, (entry.clone(), delete));
         }
-        let Some((
-            InstanceMeta {
-                name,
-                status,
-                created,
-                updated,
-                ..
-            },
-            current_entry,
-        )) = meta.zip(current_entry)
-        else {
+
+        let Some((meta, current_entry)) = meta.zip(current_entry) else {
             return Ok(());
         };
-
+        let InstanceMeta {
+            name,
+            status,
+            created,
+            updated,
+            ..
+        } = meta;
         if matches_filter(search.name.as_deref(), &name)
             && selected_statuses(search).any(|selected| selected == status)
         {
             let [position, namespace, app, id] =
                 [&*current_entry.actor_id, &key.namespace, &key.app, &key.id].map(str::to_owned);
-            insert_match(
-                search,
-                WorkflowMatch {
-                    position,
-                    namespace,
-                    app,
-                    id,
-                    name,
-                    status,
-                    created,
-                    updated,
-                },
-                best,
-            );
+            let candidate = WorkflowMatch {
+                position,
+                namespace,
+                app,
+                id,
+                name,
+                status,
+                created,
+                updated,
+            };
+            insert_match(search, candidate, best);
         }
         Ok(())
     }

@@ -92,8 +92,14 @@ impl PartitionSearch {
                 .scanner
                 .repair(|scan| corruption::check_range(scan, step))
                 .await;
-            let CheckedRange { unchecked, has_corruption: has_damage } = result.map_err(|error| {
-                tracing::debug!(%error, "the check for damaged workflows has failed, and will be retried");
+            let CheckedRange {
+                unchecked,
+                has_corruption: has_damage,
+            } = result.map_err(|error| {
+                tracing::debug!(
+                    %error,
+                    "the check for damaged workflows has failed, and will be retried"
+                );
                 range
             })?;
 
@@ -121,10 +127,10 @@ impl EpochService for PartitionSearch {
     }
 
     fn on_applied(&self, effects: &[PartitionEffect]) {
-        if effects
-            .iter()
-            .any(|effect| matches!(effect, PartitionEffect::ReminderSet { actor, .. } if actor.is_companion()))
-        {
+        let sets_wake_up = effects.iter().any(|effect| {
+matches!(effect, PartitionEffect::ReminderSet { actor, .. } if actor.is_companion())
+});
+        if sets_wake_up {
             self.new_work.notify_one();
         }
     }

@@ -329,14 +329,12 @@ impl Workers {
         client: Option<SocketAddr>,
         response: WorkOutcome,
     ) {
-        let found = self.intake.streams.match_response(
-            ResponseKey {
-                task: None,
-                instance,
-            },
-            token,
-            client,
-        );
+        let key = ResponseKey {
+            task: None,
+            instance,
+        };
+        let matched = self.intake.streams.match_response(key, token, client);
+
         if let ResponseMatch::Open(
             _,
             stream,
@@ -344,7 +342,7 @@ impl Workers {
                 waiter: ResponseWaiter::Turn(reply),
                 ..
             },
-        ) = found
+        ) = matched
         {
             self.intake.streams.release(stream, WorkKind::Turn);
             // The owner may have stopped waiting.

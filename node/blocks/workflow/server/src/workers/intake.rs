@@ -55,12 +55,13 @@ impl WorkIntake {
         if work.namespace != config.namespace || work.target_app != config.app_id {
             return outcome(Code::Busy);
         }
-        let deadline = clock::runtime()
-            + if work.waits {
-                CAPACITY_TIMEOUT
-            } else {
-                Duration::ZERO
-            };
+
+        let max_wait = if work.waits {
+            CAPACITY_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        let deadline = clock::runtime() + max_wait;
 
         let accepted = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
             Ok(Some(Request::WorkflowRequest(request))) => {

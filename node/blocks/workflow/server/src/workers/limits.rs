@@ -124,15 +124,13 @@ impl ConcurrencyLimiter {
             if now >= deadline {
                 return None;
             }
-            let _ = timeout_at(
-                if capacity > 0 {
-                    now + POLL_INTERVAL
-                } else {
-                    deadline
-                },
-                freed,
-            )
-            .await;
+            // `freed` fires only for local items, so those of other nodes must be polled.
+            let wake_at = if capacity > 0 {
+                now + POLL_INTERVAL
+            } else {
+                deadline
+            };
+            let _ = timeout_at(wake_at, freed).await;
         }
     }
 

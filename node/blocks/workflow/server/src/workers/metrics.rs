@@ -172,14 +172,13 @@ impl ActivityMeter {
         if let Some((mut span, failure)) = self.span.take().zip(failure) {
             span.set_error(&ellipsize(&failure.error_message, MAX_ERROR_CHARS));
         }
-        self.observe(
-            &self.metrics.executions,
-            if failure.is_some() {
-                "failed"
-            } else {
-                "success"
-            },
-        );
+
+        let status = if failure.is_some() {
+            "failed"
+        } else {
+            "success"
+        };
+        self.observe(&self.metrics.executions, status);
         self.phase_start = clock::monotonic();
     }
 

@@ -43,8 +43,8 @@ pub async fn changes(
 async fn encode_response<T: Serialize + Send + 'static>(
     result: Result<T, SourceError>,
 ) -> Result<RawJson, ApiError> {
-    let result = result.map_err(api_error)?;
-    let json = tokio::task::spawn_blocking(move || RawJson::from_value(&result)).await;
+    let value = result.map_err(api_error)?;
+    let json = tokio::task::spawn_blocking(move || RawJson::from_value(&value)).await;
     json.map_err(try_later)?.map_err(unencodable)
 }
 

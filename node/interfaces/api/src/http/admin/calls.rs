@@ -45,7 +45,9 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
     apps.responses.retain(|_, app| {
         actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace)
     });
-    let (calls, in_cycles) = (&survey.calls, cycle_members(&survey));
+
+    let calls = &survey.calls;
+    let in_cycles = cycle_members(&survey);
     let matches_filter = |call: &LiveCall| {
         namespace.is_none_or(|name| name == call.namespace)
             && actor_type.is_none_or(|name| name == call.actor_type)
@@ -110,16 +112,13 @@ fn longest_deliveries(
     limit: usize,
 ) -> Vec<DeliveryLine> {
     let mut lines = Vec::new();
-    for (
-        id,
-        ReportedDeliveries {
+    for (id, report) in apps {
+        let ReportedDeliveries {
             namespace,
             app,
             oldest,
             ..
-        },
-    ) in apps
-    {
+        } = report;
         let host = node_name(node, id.0);
         lines.extend(oldest.into_iter().map(|delivery| DeliveryLine {
             namespace: namespace.clone(),
@@ -167,7 +166,8 @@ pub async fn activations(
         .values()
         .filter_map(|response| response.stopped_at)
         .min();
-    let (mut found, mut active) = (BTreeMap::new(), 0);
+    let mut found = BTreeMap::new();
+    let mut active = 0;
     for (owner, response) in gathered.responses {
         active += response.active;
         found.extend(
@@ -303,16 +303,13 @@ fn active_actor(node: &NodeContext, owner: NodeId, activation: LiveActivation) -
         last_turn,
         waiting,
     } = activation;
-    let (host, owner) = (
-        host.map(|host| node_name(node, host)),
-        node_name(node, owner.0),
-    );
+
     ActiveActor {
         namespace,
         actor_type,
         actor_id,
-        host,
-        owner,
+        host: host.map(|host| node_name(node, host)),
+        owner: node_name(node, owner.0),
         method,
         last_turn_ms: millis(last_turn),
         waiting,

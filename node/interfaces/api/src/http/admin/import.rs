@@ -61,14 +61,9 @@ pub async fn actor_type(
         app_id: app,
         types: vec![actor_type],
     };
-    match node
-        .cluster
-        .joined
-        .meta
-        .propose(command)
-        .await
-        .map_err(try_later)?
-    {
+
+    let meta = &node.cluster.joined.meta;
+    match meta.propose(command).await.map_err(try_later)? {
         MetaResponse::Done => Ok(()),
         MetaResponse::Rejected(reason) => Err(ApiError::bad_request(reason)),
     }

@@ -38,10 +38,10 @@ impl NamedKieValue {
         key: String,
         pairs: Option<String>,
     ) -> Result<Self, ApiError> {
-        let name = |text: Option<String>| text.unwrap_or_else(|| "default".to_owned());
+        let or_default = |text: Option<String>| text.unwrap_or_else(|| "default".to_owned());
         let tenant = Tenant {
-            domain: name(domain),
-            project: name(project),
+            domain: or_default(domain),
+            project: or_default(project),
         };
         // The domain travels in a header.
         if tenant.domain.contains(char::is_control) {
@@ -49,12 +49,10 @@ impl NamedKieValue {
                 "domain must not have control characters",
             ));
         }
+
+        let pairs = pairs.unwrap_or_default();
         let mut labels = BTreeMap::new();
-        for label in pairs
-            .unwrap_or_default()
-            .split(',')
-            .filter(|label| !label.is_empty())
-        {
+        for label in pairs.split(',').filter(|label| !label.is_empty()) {
             let pair = label.split_once('=');
             let (name, value) =
                 pair.ok_or_else(|| ApiError::bad_request("labels is name=value,name=value"))?;

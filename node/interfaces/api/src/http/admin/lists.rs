@@ -120,15 +120,12 @@ pub async fn reminders(
     let only = request.namespace.as_deref();
 
     let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| {
-        evaluate_from_start(
-            &ActorRows {
-                namespace,
-                actor_type,
-                id,
-            },
-            actor,
-            name,
-        )
+        let rows = ActorRows {
+            namespace,
+            actor_type,
+            id,
+        };
+        evaluate_from_start(&rows, actor, name)
     };
     let filter = NamespaceRows { only, evaluate_in };
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());

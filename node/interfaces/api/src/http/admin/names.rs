@@ -65,11 +65,11 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
             ..TopicFilter::default()
         };
         let listed = node.broker.topics(filter).await.map_err(read_failed)?;
-        if let Some(line) = listed
+        let topic_with_group = listed
             .topics
             .iter()
-            .find(|line| line.groups.iter().any(|known| known.group == name.text))
-        {
+            .find(|line| line.groups.iter().any(|entry| entry.group == name.text));
+        if let Some(line) = topic_with_group {
             let message = format!(
                 "the topic {:?} has this group: run `callboard topics remove-group` first",
                 line.topic

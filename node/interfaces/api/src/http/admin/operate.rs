@@ -279,16 +279,15 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
         .begin_remote_drain(line.node)
         .await
         .map_err(departure_error)?;
-    Ok(departure_response(
-        &RemainingData {
-            held: line.holds,
-            led: line.leads,
-            placed: line.holds,
-            turns: 0,
-            left: false,
-        },
-        false,
-    ))
+
+    let remaining = RemainingData {
+        held: line.holds,
+        led: line.leads,
+        placed: line.holds,
+        turns: 0,
+        left: false,
+    };
+    Ok(departure_response(&remaining, false))
 }
 
 /// Hands the store that this machine's nodes share to another process.
@@ -408,8 +407,8 @@ pub async fn recover(
         let record = state.nodes.get(id);
         RecoveryNode {
             id: id.to_string(),
-            name: record.map(|one| one.name.clone()),
-            address: record.map(|one| one.address.clone()),
+            name: record.map(|record| record.name.clone()),
+            address: record.map(|record| record.address.clone()),
         }
     };
     let sole_survivors = losses.alone.iter().map(|(group, (id, _))| SurvivingCopy {

@@ -243,14 +243,12 @@ async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
 async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = before_actor(SHARDS_NAMESPACE, "", "");
     loop {
-        let Some(row) = node
+        let mut page = node
             .actors
             .scan_state(Some(after), 1)
             .await
-            .map_err(try_later)?
-            .rows
-            .pop()
-        else {
+            .map_err(try_later)?;
+        let Some(row) = page.rows.pop() else {
             return Ok(false);
         };
         match ShardKey::from_storage_key(&row.actor) {

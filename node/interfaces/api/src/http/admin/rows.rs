@@ -30,8 +30,8 @@ use super::errors::{no_state, read_failed, unencodable};
 use super::pages::{bounds, decode_cursor, decode_position, encode_cursor, encode_position};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
-    ActorRows, ExportedRows, FilteredRows, NamespaceRows, PrefixRows, RowFilter, StateRowsByPrefix,
-    before_actor, evaluate_from_start, walk,
+    ActorRows, ExportedRows, FilterVerdict, FilteredRows, NamespaceRows, PrefixRows, RowFilter,
+    StateRowsByPrefix, before_actor, evaluate_from_start, walk,
 };
 use crate::http::state::to_embedded_json;
 
@@ -128,33 +128,18 @@ async fn state_lines(
     let meta = node.actors.meta().borrow().clone();
     let local_app = node.config.app_id.as_str();
     let after = decode_position(request.after.as_deref())?;
-    if matches!(decode_cursor::<5>(request.after.as_deref()), Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR)
-    {
+    let parts = decode_cursor::<5>(request.after.as_deref());
+    if matches!(parts, Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR) {
         return Box::pin(reminder_lines(node, prefix, request, after)).await;
     }
+
     let evaluate_in = |namespace: &str, actor: &ActorKey, key: &str| {
         let apps = TypeApps {
             meta: &meta,
             namespace,
             local_app,
         };
-        // No app registers the type of its workflows. `export_filter` checks whether they belong to
-        // the app that the prefix names.
-        let prefix_app = prefix.split('|').next().unwrap_or_default();
-        let app_for_type = |kind: &str| {
-            if parse_app(namespace, kind).is_some_and(|app| app.starts_with(prefix_app)) {
-                prefix_app
-            } else {
-                apps.get(kind)
-            }
-        };
-        let prefix_rows = PrefixRows {
-            namespace,
-            prefix,
-            apps: apps.all().into_iter().chain([prefix_app]).collect(),
-            app_for_type,
-        };
-        evaluate_from_start(&StateRowsByPrefix(prefix_rows), actor, key)
+        evaluate_prefix(&apps, prefix, actor, key)
     };
     let filter = export_filter(
         NamespaceRows {
@@ -199,13 +184,37 @@ async fn state_lines(
     let reminders = request
         .reminders
         .then(|| reminder_cursor(&before_actor("", "", "")));
-    lines_response(
-        lines,
-        more.as_ref()
-            .map(encode_position)
-            .or(reminders)
-            .filter(|_| rows.len() < limit),
-    )
+    let next = more.as_ref().map(encode_position).or(reminders);
+    lines_response(lines, next.filter(|_| rows.len() < limit))
+}
+
+/// Evaluates a state row against `prefix`, within the namespace of `apps`.
+fn evaluate_prefix(
+    apps: &TypeApps<'_>,
+    prefix: &str,
+    actor: &ActorKey,
+    key: &str,
+) -> FilterVerdict {
+    let namespace = apps.namespace;
+
+    // No app registers the type of its workflows. `export_filter` checks whether they belong to the
+    // app that the prefix names.
+    let prefix_app = prefix.split('|').next().unwrap_or_default();
+    let app_for_type = |kind: &str| {
+        if parse_app(namespace, kind).is_some_and(|app| app.starts_with(prefix_app)) {
+            prefix_app
+        } else {
+            apps.get(kind)
+        }
+    };
+
+    let prefix_rows = PrefixRows {
+        namespace,
+        prefix,
+        apps: apps.all().into_iter().chain([prefix_app]).collect(),
+        app_for_type,
+    };
+    evaluate_from_start(&StateRowsByPrefix(prefix_rows), actor, key)
 }
 
 /// Extends `filter` so that an export has either all rows of a workflow instance or none.

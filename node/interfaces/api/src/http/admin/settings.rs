@@ -133,10 +133,9 @@ impl ItemStore {
     }
 
     fn bucket(&self, partition_key: &str) -> ActorKey {
-        let (namespace, store) = (self.defined.namespace.clone(), self.defined.name.clone());
         StateBucket {
-            namespace,
-            store,
+            namespace: self.defined.namespace.clone(),
+            store: self.defined.name.clone(),
             prefix: String::new(),
             partition_key: partition_key.to_owned(),
         }
@@ -219,7 +218,9 @@ impl ItemStore {
         value: Option<String>,
     ) -> Result<(), ApiError> {
         let previous = self.current_value(node, key).await.map_err(read_failed)?;
-        let (name, now) = (key.to_owned(), clock::wall());
+
+        let name = key.to_owned();
+        let now = clock::wall();
         let op = match &value {
             Some(text) => ActorOp::Upsert {
                 key: name,
@@ -237,7 +238,11 @@ impl ItemStore {
             at: Some(rfc3339(now)),
         };
         if let Err(error) = Box::pin(self.record(node, key, previous, version)).await {
-            tracing::warn!(key, %error, "a configuration item has changed, but its history lacks the change");
+            tracing::warn!(
+                key,
+                %error,
+                "a configuration item has changed, but its history lacks the change"
+            );
         }
         Ok(())
     }
@@ -250,7 +255,8 @@ impl ItemStore {
         previous: Option<String>,
         version: SettingVersion,
     ) -> Result<(), Error> {
-        let (bucket, mut attempts) = (self.bucket(HISTORY_BUCKET), 0);
+        let bucket = self.bucket(HISTORY_BUCKET);
+        let mut attempts = 0;
         loop {
             attempts += 1;
             let (recorded, revision) = self.read_history(node, key).await?;

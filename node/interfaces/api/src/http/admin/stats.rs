@@ -62,7 +62,9 @@ pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats
 /// Returns the namespace and the id of the app that has served the calls.
 fn serving_app(node: &NodeContext, name: &SeriesName<String>) -> (String, String) {
     let view = node.cluster.gossip.view().borrow().clone();
-    let (namespace, callee) = (name.namespace.clone(), name.callee.clone());
+    let namespace = name.namespace.clone();
+    let callee = name.callee.clone();
+
     match name.kind {
         CalleeKind::Actor => {
             let host = view
@@ -300,7 +302,8 @@ pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, 
 
 /// Returns this node's namespace, and the others in which the type is registered.
 fn namespaces_for_type(node: &NodeContext, actor_type: &str) -> Vec<String> {
-    let (meta, local) = (node.cluster.joined.meta.state(), node.actors.namespace());
+    let meta = node.cluster.joined.meta.state();
+    let local = node.actors.namespace();
     let others = meta
         .types
         .keys()
@@ -359,19 +362,20 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
     });
     calls.dedup_by_key(|(_, call)| call.step.trace);
     calls.sort_by_key(|(_, call)| Reverse(call.step.began));
-    let row = |(
-        id,
-        ReportedCall {
+
+    let row = |(id, call): (NodeId, ReportedCall)| {
+        let ReportedCall {
             step, namespace, ..
-        },
-    ): (NodeId, ReportedCall)| NotableCall {
-        trace: trace_id(step.trace),
-        at: rfc3339(Timestamp::from_micros(step.began)),
-        name: step.name,
-        namespace,
-        node: node.cluster.queries.name(id),
-        took_ms: millis(step.took),
-        error: step.error,
+        } = call;
+        NotableCall {
+            trace: trace_id(step.trace),
+            at: rfc3339(Timestamp::from_micros(step.began)),
+            name: step.name,
+            namespace,
+            node: node.cluster.queries.name(id),
+            took_ms: millis(step.took),
+            error: step.error,
+        }
     };
     let calls = calls.into_iter().take(limit).map(row).collect();
     Ok(NotableCalls {
@@ -386,8 +390,12 @@ pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCa
 pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfall, ApiError> {
     let trace = u128::from_str_radix(&request.trace, 16)
         .map_err(|_| ApiError::bad_request("a trace has 32 hexadecimal digits"))?;
-    let (mut steps, mut silent, mut truncated) = (Vec::<NodeStep>::new(), BTreeSet::new(), false);
-    let (mut traces, mut queried) = (vec![trace], BTreeSet::from([trace]));
+
+    let mut steps = Vec::<NodeStep>::new();
+    let mut silent = BTreeSet::new();
+    let mut truncated = false;
+    let mut traces = vec![trace];
+    let mut queried = BTreeSet::from([trace]);
 
     for _ in 0..MAX_LINK_DEPTH {
         let query = TraceStepsQuery {
@@ -423,8 +431,8 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         ));
     };
 
-    let bar = |(at, depth): (usize, usize)| {
-        let (id, step) = &steps[at];
+    let bar = |(index, depth): (usize, usize)| {
+        let (id, step) = &steps[index];
         WaterfallStep {
             kind: step.kind.name().to_owned(),
             name: step.name.clone(),
@@ -441,10 +449,9 @@ pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfal
         .iter()
         .map(|step| step.start_ms + step.took_ms)
         .fold(0.0, f64::max);
-    let (at, silent) = (
-        rfc3339(Timestamp::from_micros(began)),
-        node_names(node, &silent),
-    );
+
+    let at = rfc3339(Timestamp::from_micros(began));
+    let silent = node_names(node, &silent);
     Ok(Waterfall {
         trace: trace_id(trace),
         at,

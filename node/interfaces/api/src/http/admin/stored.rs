@@ -188,8 +188,8 @@ pub async fn set_value(
     let key = request.key.as_str();
     let not_json =
         |error: InvalidBody| ApiError::bad_request(format_args!("the value is not JSON: {error}"));
-    let value =
-        Bytes::from(compact(body.parse::<&RawValue>().map_err(not_json)?.get()).into_owned());
+    let json = body.parse::<&RawValue>().map_err(not_json)?;
+    let value = Bytes::from(compact(json.get()).into_owned());
 
     let expires_at = node
         .actors

@@ -68,19 +68,7 @@ pub async fn purge_all(
         force,
         after,
     } = request;
-    let statuses = match status {
-        Some(status) if force || status.has_ended() => vec![status],
-        Some(status) => {
-            return Err(ApiError::bad_request(format!(
-                "a purge of {} needs force",
-                status.name()
-            )));
-        }
-        None => WorkflowPhase::ALL
-            .into_iter()
-            .filter(|status| status.has_ended())
-            .collect(),
-    };
+    let statuses = statuses_to_purge(status, force)?;
 
     let limit = PageLimit::default();
     let filter = ListWorkflows {
@@ -118,12 +106,12 @@ pub async fn purge_all(
         next,
         ..PurgedWorkflows::default()
     };
-    for (id, outcome) in stream::iter(items)
+    let outcomes: Vec<_> = stream::iter(items)
         .map(purge)
         .buffered(MAX_CONCURRENT)
-        .collect::<Vec<_>>()
-        .await
-    {
+        .collect()
+        .await;
+    for (id, outcome) in outcomes {
         match outcome {
             Ok(_) => page.purged.push(id),
             // The purge of its parent came first.
@@ -134,6 +122,25 @@ pub async fn purge_all(
         }
     }
     Ok(page)
+}
+
+/// Returns the statuses that a purge selects. By default, these are the statuses of ended
+/// instances.
+fn statuses_to_purge(
+    status: Option<WorkflowPhase>,
+    force: bool,
+) -> Result<Vec<WorkflowPhase>, ApiError> {
+    match status {
+        Some(status) if force || status.has_ended() => Ok(vec![status]),
+        Some(status) => Err(ApiError::bad_request(format!(
+            "a purge of {} needs force",
+            status.name()
+        ))),
+        None => Ok(WorkflowPhase::ALL
+            .into_iter()
+            .filter(|status| status.has_ended())
+            .collect()),
+    }
 }
 
 pub async fn details(
@@ -356,10 +363,9 @@ async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), Ap
         .get(key, Payloads::Without)
         .await
         .map_err(api_error)?;
-    match state
-        .map(|state| timeline::phase(state.workflow_status()))
-        .filter(|status| status.has_ended())
-    {
+
+    let status = state.map(|state| timeline::phase(state.workflow_status()));
+    match status.filter(|status| status.has_ended()) {
         Some(status) => Err(ApiError::new(
             ApiCode::Conflict,
             format!("the instance has ended as {}", status.name()),

@@ -81,10 +81,10 @@ pub fn parse_transaction(body: &[u8]) -> Result<StateTransaction, Error> {
 }
 
 fn parse_item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
-    let chosen = |chosen: JsonFields<'_>| {
+    let to_options = |options: JsonFields<'_>| {
         parse_options(
-            chosen.string("concurrency")?.as_deref(),
-            chosen.string("consistency")?.as_deref(),
+            options.string("concurrency")?.as_deref(),
+            options.string("consistency")?.as_deref(),
         )
     };
 
@@ -96,7 +96,7 @@ fn parse_item(fields: &JsonFields<'_>) -> Result<StateItem, Error> {
             .into(),
         etag: fields.string("etag")?.map(|value| Etag { value }),
         metadata: parse_metadata(fields)?,
-        options: fields.object("options")?.map(chosen).transpose()?,
+        options: fields.object("options")?.map(to_options).transpose()?,
     })
 }
 

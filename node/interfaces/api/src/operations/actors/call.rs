@@ -83,21 +83,7 @@ pub async fn invoke(
     });
 
     let chain = headers.remove_rare(&REENTRANCY_ID);
-    let closed = headers.remove_rare(&internal_headers::CLOSED);
-    headers::filter_request(&mut headers);
-    if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
-        headers.insert(internal_headers::CLOSED, mark);
-    }
-    headers.remove(CONTENT_LENGTH);
-    headers.insert(API_CALL, HeaderValue::from_static("true"));
-    for (name, text) in [
-        (CALLER_APP_ID, caller),
-        (CALLER_NAMESPACE, &*node.config.namespace),
-    ] {
-        if let Ok(value) = HeaderValue::from_str(text) {
-            headers.insert(name, value);
-        }
-    }
+    prepare_headers(&mut headers, caller, &node.config.namespace);
     let chain = chain
         .as_ref()
         .and_then(|chain| chain.to_str().ok())
@@ -137,6 +123,23 @@ pub async fn invoke(
     response.map_err(ApiError::from)
 }
 
+/// Removes the headers that the app must not get, and adds those that identify the caller.
+fn prepare_headers(headers: &mut HeaderMap, caller: &str, namespace: &str) {
+    let closed = headers.remove_rare(&internal_headers::CLOSED);
+    headers::filter_request(headers);
+    if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
+        headers.insert(internal_headers::CLOSED, mark);
+    }
+    headers.remove(CONTENT_LENGTH);
+
+    headers.insert(API_CALL, HeaderValue::from_static("true"));
+    for (name, text) in [(CALLER_APP_ID, caller), (CALLER_NAMESPACE, namespace)] {
+        if let Ok(value) = HeaderValue::from_str(text) {
+            headers.insert(name, value);
+        }
+    }
+}
+
 fn call_result(
     actor: &ActorKey,
     method: &str,
@@ -156,7 +159,8 @@ async fn call_with_policies(
     method: &str,
     mut turn: ActorTurn,
 ) -> Result<Response<Bytes>, CallFailure> {
-    let (actor, executors) = (&turn.actor.clone(), resources.executors.as_ref());
+    let actor = &turn.actor.clone();
+    let executors = resources.executors.as_ref();
     let Some(executor) = executors.and_then(|executors| executors.actors.get(&actor.actor_type))
     else {
         return call_result(

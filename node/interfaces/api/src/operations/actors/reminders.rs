@@ -43,11 +43,12 @@ pub async fn put(
     let plan = request
         .plan(now)
         .map_err(|error| errors::PUT_REMINDER.error(error))?;
-    match node
+
+    let result = node
         .actors
         .put_reminder(actor, source, name, request, plan, now)
-        .await
-    {
+        .await;
+    match result {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Rejected(
             error @ CommandRejection::ReminderExists { .. },

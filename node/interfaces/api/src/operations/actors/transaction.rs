@@ -61,7 +61,9 @@ struct TransactionRow {
 /// The first malformed row. If there is none, the first row with another error.
 pub fn parse_operations(body: &[u8], now: Timestamp) -> Result<Vec<ActorOp>, Error> {
     let rows: Vec<&RawValue> = serde_json::from_slice(body)?;
-    let (mut conditions, mut ops) = (Vec::new(), Vec::with_capacity(rows.len()));
+
+    let mut conditions = Vec::new();
+    let mut ops = Vec::with_capacity(rows.len());
     let mut first_error = None;
     for row in rows {
         match parse_row(row, now) {
@@ -159,11 +161,11 @@ pub fn expiry_from_ttl(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>, E
     if ttl.is_empty() {
         return Ok(None);
     }
-    Ok(expiry_after(
-        ttl.parse()
-            .map_err(|_| Error::Ttl(ttl.chars().take(64).collect()))?,
-        now,
-    ))
+
+    let seconds = ttl
+        .parse()
+        .map_err(|_| Error::Ttl(ttl.chars().take(64).collect()))?;
+    Ok(expiry_after(seconds, now))
 }
 
 fn expiry_after(seconds: i64, now: Timestamp) -> Option<Timestamp> {

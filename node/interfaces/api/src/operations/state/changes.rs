@@ -8,7 +8,9 @@ use callboard_proto::dapr::common::state_options::StateConcurrency;
 use callboard_resources::StateComponent;
 use callboard_types::Timestamp;
 
-use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_from_ttl, parse_etag};
+use crate::operations::actors::transaction::{
+    Error as InvalidChange, TTL, expiry_from_ttl, revision,
+};
 
 /// A change of one key.
 pub enum StateChange {
@@ -43,7 +45,7 @@ impl StateChanges {
         store: &StateComponent,
         change: StateChange,
         now: Timestamp,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), InvalidChange> {
         self.conditions
             .extend(condition(&change, store.is_redis())?);
 
@@ -83,7 +85,7 @@ impl StateChanges {
 /// Returns the precondition of a change. If it has an etag, that must be the current one. With
 /// first-write concurrency and no etag, the key must not exist. With last-write concurrency, Dapr's
 /// store for Redis ignores the etag of a value.
-fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, Unfit> {
+fn condition(change: &StateChange, is_redis: bool) -> Result<Option<ActorOp>, InvalidChange> {
     let item = change.item();
     let etag = item.etag.as_ref().map_or("", |etag| etag.value.as_str());
     let has_concurrency = |concurrency| match change {

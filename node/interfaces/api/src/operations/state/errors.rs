@@ -18,7 +18,7 @@ use http::StatusCode;
 
 use crate::context::NodeContext;
 use crate::operations::actors::errors::common_error;
-use crate::operations::actors::transaction::Error as Unfit;
+use crate::operations::actors::transaction::Error as InvalidChange;
 
 /// Separates the parts of a key as Dapr shows it. Keys must not contain it.
 const SEPARATOR: &str = "||";
@@ -80,7 +80,7 @@ impl StoreOperation<'_> {
     }
 
     /// Builds the error for a malformed request.
-    pub fn invalid_request(self, store: &StateComponent, reason: Unfit) -> ApiError {
+    pub fn invalid_request(self, store: &StateComponent, reason: InvalidChange) -> ApiError {
         self.error(store, reason)
             .with_status(StatusCode::BAD_REQUEST)
             .with_grpc(grpc::Code::InvalidArgument)

@@ -73,8 +73,12 @@ pub fn write_error(
     operation: StoreOperation<'_>,
     error: &Error,
 ) -> ApiError {
-    let is_guard = matches!(error, Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { key, .. })) if key == BY_KEY_MARK);
-    if is_guard {
+    let guard_failed = matches!(
+        error,
+        Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { key, .. }))
+            if key == BY_KEY_MARK
+    );
+    if guard_failed {
         report_mismatch(node, store, operation)
     } else {
         operation.to_api_error(store, error)
@@ -87,10 +91,8 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
     let operation = StoreOperation::Delete(BY_KEY_MARK);
     // All other buckets of the store and prefix sort after the common one, and their ids begin
     // with its id.
-    let (common, next) = (
-        bucket_key_unchecked(node, store, ""),
-        bucket_key_unchecked(node, store, "\0"),
-    );
+    let common = bucket_key_unchecked(node, store, "");
+    let next = bucket_key_unchecked(node, store, "\0");
     let page = node
         .actors
         .scan_state(Some((next, String::new())), 1)
@@ -114,10 +116,8 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
 }
 
 async fn unmark(node: &NodeContext, store: &StateComponent) -> Result<(), Error> {
-    let (bucket, key) = (
-        bucket_key_unchecked(node, store, ""),
-        BY_KEY_MARK.to_owned(),
-    );
+    let bucket = bucket_key_unchecked(node, store, "");
+    let key = BY_KEY_MARK.to_owned();
     node.actors
         .write(&bucket, vec![ActorOp::Delete { key }], clock::wall())
         .await?;
@@ -149,10 +149,9 @@ pub async fn mark_by_key(
             StoredLayout::Unmarked => {}
             layout @ (StoredLayout::Matching | StoredLayout::Conflicting) => return Ok(layout),
         }
-        let (bucket, key) = (
-            bucket_key_unchecked(node, store, ""),
-            BY_KEY_MARK.to_owned(),
-        );
+
+        let bucket = bucket_key_unchecked(node, store, "");
+        let key = BY_KEY_MARK.to_owned();
         let mark = ActorOp::Upsert {
             key,
             value: Bytes::from_static(BY_KEY_VALUE),
@@ -247,7 +246,8 @@ async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<Sto
 
 /// Reads the layout from the common bucket, and caches it.
 async fn read_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
-    let (bucket, setting) = (bucket_key_unchecked(node, store, ""), store.partition_by);
+    let bucket = bucket_key_unchecked(node, store, "");
+    let setting = store.partition_by;
     let layout = match setting {
         PartitionBy::Prefix => match node.actors.state(&bucket, BY_KEY_MARK).await? {
             Some(_) => StoredLayout::Conflicting,

@@ -134,8 +134,9 @@ fn event_contents(
         .into_iter()
         .map(|item| (item.key.as_str(), item))
         .collect();
-    let (projected, mut contents): (Vec<&str>, _) =
-        (projections.keys().copied().collect(), Vec::new());
+    let projected: Vec<&str> = projections.keys().copied().collect();
+
+    let mut contents = Vec::new();
     for item in stored.into_iter().rev() {
         let source = match projections.remove(item.key.as_str()) {
             Some(projection) => projection,

@@ -276,10 +276,9 @@ impl DaprKeys {
         else {
             return Ok(record);
         };
-        let (is_mark, is_by_key) = (
-            key == BY_KEY_MARK,
-            self.options.partition_by_key && bucket.store == self.options.store(),
-        );
+
+        let is_mark = key == BY_KEY_MARK;
+        let is_by_key = self.options.partition_by_key && bucket.store == self.options.store();
         let key_bucket = StateBucket {
             partition_key: PartitionBy::Key.partition_key(key),
             ..bucket.clone()
@@ -303,14 +302,12 @@ impl DaprKeys {
             has_capacity,
             "the source has more than {MAX_TYPES} prefixes"
         );
-        self.layouts.insert(
-            actor.clone(),
-            if is_mark || is_by_key {
-                PartitionBy::Key
-            } else {
-                PartitionBy::Prefix
-            },
-        );
+        let partition_by = if is_mark || is_by_key {
+            PartitionBy::Key
+        } else {
+            PartitionBy::Prefix
+        };
+        self.layouts.insert(actor.clone(), partition_by);
 
         if is_by_key && !is_mark {
             let is_taken = self.may_collide() && self.self_placed.contains(&value_digest());
@@ -352,11 +349,9 @@ impl DaprKeys {
                 vec![Err(SkippedRow::Ignored(WORKFLOWS))]
             }
             DaprKeyKind::Job(name) => {
-                vec![skip_if_finished(reminders::parse_scheduler_job(
-                    name,
-                    &row.value,
-                    self.progress.get(&short_digest(name)),
-                ))]
+                let progress = self.progress.get(&short_digest(name));
+                let reminder = reminders::parse_scheduler_job(name, &row.value, progress);
+                vec![skip_if_finished(reminder)]
             }
             DaprKeyKind::BrokenCounter => vec![Err(anyhow!(
                 "the value is no counter of the scheduler"
@@ -458,14 +453,16 @@ impl DaprKeys {
     /// Splits the parts after the actor type into the actor id and the state key. `rest` has at
     /// least two parts.
     fn split_id_and_key(&self, rest: &[&str]) -> anyhow::Result<(String, String)> {
-        let (id, key) = rest.split_at(match (rest.len(), self.options.separator_in) {
+        let id_parts = match (rest.len(), self.options.separator_in) {
             (..=2, _) | (_, Some(ActorKeyPart::Key)) => 1,
             (parts, Some(ActorKeyPart::Id)) => parts - 1,
             (_, None) => bail!(
                 "the actor's id or its key contains ||: give --separator-in id, \
                  or --separator-in key"
             ),
-        });
+        };
+
+        let (id, key) = rest.split_at(id_parts);
         Ok((id.join(SEPARATOR), key.join(SEPARATOR)))
     }
 
@@ -619,7 +616,8 @@ fn validate_record(mut record: BackupRecord, now: Timestamp) -> ImportRow {
             if !actor.is_service_key() {
                 reminders::complete(actor, name, reminder)?;
             }
-            let (name, spec) = (name.clone(), reminder.spec.clone());
+            let name = name.clone();
+            let spec = reminder.spec.clone();
             (
                 actor.clone(),
                 ActorOp::PutReminder {

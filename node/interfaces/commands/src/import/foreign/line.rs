@@ -125,7 +125,11 @@ impl ImportLine {
                 value,
                 expires_at,
             }) => {
-                json!({"key": key, "valueBase64": STANDARD.encode(value), "expiresAt": expires_at.map(time_text)})
+                json!({
+                    "key": key,
+                    "valueBase64": STANDARD.encode(value),
+                    "expiresAt": expires_at.map(time_text),
+                })
             }
             Self::OtherKey => json!({"otherKey": true}),
             Self::Hidden => json!({"hidden": true}),

@@ -72,12 +72,11 @@ impl RedisSource {
         let info = url.into_connection_info().map_err(invalid_url)?;
 
         let settings = info.redis_settings().clone();
-        Ok(Self(
-            match password.filter(|_| settings.password().is_none()) {
-                Some(password) => info.set_redis_settings(settings.set_password(password)),
-                None => info,
-            },
-        ))
+        let info = match password.filter(|_| settings.password().is_none()) {
+            Some(password) => info.set_redis_settings(settings.set_password(password)),
+            None => info,
+        };
+        Ok(Self(info))
     }
 
     /// Returns the name of this source, made of host, port and database.
@@ -129,7 +128,8 @@ impl RedisSource {
         }
 
         for server in &servers {
-            let (mut connection, mut cursor) = (connect(server)?, 0_u64);
+            let mut connection = connect(server)?;
+            let mut cursor = 0_u64;
             loop {
                 let (next_cursor, keys): (u64, Vec<Vec<u8>>) = cmd("SCAN")
                     .arg(cursor)
@@ -156,31 +156,35 @@ impl RedisSource {
         }
 
         let nodes: String = cmd("CLUSTER").arg("NODES").query(&mut connection)?;
-        let server = |(host, port): (String, u16)| {
-            // A node that has met no other does not know its own address.
-            if host.is_empty() {
-                return self.0.clone();
-            }
-            self.0.clone().set_addr(
-                if let ConnectionAddr::TcpTls {
-                    insecure,
-                    tls_params,
-                    ..
-                } = self.0.addr()
-                {
-                    ConnectionAddr::TcpTls {
-                        host,
-                        port,
-                        insecure: *insecure,
-                        tls_params: tls_params.clone(),
-                    }
-                } else {
-                    ConnectionAddr::Tcp(host, port)
-                },
-            )
-        };
+        Ok(parse_masters(&nodes)?
+            .into_iter()
+            .map(|(host, port)| self.server_at(host, port))
+            .collect())
+    }
 
-        Ok(parse_masters(&nodes)?.into_iter().map(server).collect())
+    /// Returns the connection settings of this source with the address of one cluster node.
+    fn server_at(&self, host: String, port: u16) -> ConnectionInfo {
+        // A node that has met no other does not know its own address.
+        if host.is_empty() {
+            return self.0.clone();
+        }
+
+        let address = if let ConnectionAddr::TcpTls {
+            insecure,
+            tls_params,
+            ..
+        } = self.0.addr()
+        {
+            ConnectionAddr::TcpTls {
+                host,
+                port,
+                insecure: *insecure,
+                tls_params: tls_params.clone(),
+            }
+        } else {
+            ConnectionAddr::Tcp(host, port)
+        };
+        self.0.clone().set_addr(address)
     }
 }
 
@@ -230,7 +234,8 @@ fn read_page(
     }
     let types: Vec<String> = pipeline.query(connection)?;
 
-    let (mut pipeline, mut requested) = (pipe(), Vec::new());
+    let mut pipeline = pipe();
+    let mut requested = Vec::new();
     for (key, kind) in keys.into_iter().zip(types) {
         let Some((key, kind)) = String::from_utf8(key)
             .ok()

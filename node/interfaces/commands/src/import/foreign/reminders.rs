@@ -62,8 +62,11 @@ struct DaprTrackJson {
 impl DaprProgress {
     pub fn parse_track(value: &[u8]) -> Option<Self> {
         // serde would also read an array as a struct.
-        let object = value.starts_with(b"{").then_some(value)?;
-        let track: DaprTrackJson = serde_json::from_slice(object).ok()?;
+        if !value.starts_with(b"{") {
+            return None;
+        }
+
+        let track: DaprTrackJson = serde_json::from_slice(value).ok()?;
         let last = parse_time(Some(track.last_fired_time)).ok()?;
         Some(Self::Track {
             last,
@@ -202,16 +205,14 @@ impl ListedReminder {
             (Some(_), ..) => self.period.clone(),
         };
 
-        let (expires_at, policy) = (self.expires_at, FailurePolicy::default());
-        let (due_time, ttl) = (String::new(), String::new());
         let spec = ReminderSpec {
             data: self.data,
-            due_time,
+            due_time: String::new(),
             period,
-            ttl,
+            ttl: String::new(),
             repeats: left,
-            expires_at,
-            policy,
+            expires_at: self.expires_at,
+            policy: FailurePolicy::default(),
         };
         Ok(remaining_record(
             ActorKey::new(namespace, self.actor_type, self.actor_id),
@@ -232,17 +233,8 @@ pub fn parse_scheduler_job(
 ) -> anyhow::Result<Option<BackupRecord>> {
     let stored = DaprStoredJobProto::decode(value)?;
     let request = stored.request.context("the value has no job")?;
-    let DaprJobOwnerProto {
-        app_id,
-        namespace,
-        target,
-    } = DaprJobOwnerProto::decode(
-        request
-            .metadata
-            .context("the job has no metadata")?
-            .value
-            .as_slice(),
-    )?;
+    let metadata = request.metadata.context("the job has no metadata")?;
+    let owner = DaprJobOwnerProto::decode(metadata.value.as_slice())?;
 
     // A counter with another id belongs to a job that this one has replaced.
     let (last, fired) = match progress {
@@ -267,50 +259,56 @@ pub fn parse_scheduler_job(
         }
     };
 
-    let name_after = |owner: String| {
-        key.strip_prefix(owner.as_str())
-            .context("the key is not that of its job")
-    };
-    let (actor, name, period, data) = match target.and_then(|target| target.actor) {
-        Some(DaprActorProto { id, actor_type }) => {
-            let name = name_after(format!("actorreminder||{namespace}||{actor_type}||{id}||"))?;
-            let data = request
-                .payload
-                .map(reminder_data)
-                .transpose()?
-                .filter(|data| !data.is_empty());
-            (
-                ActorKey::new(namespace, actor_type, id),
-                name,
-                schedule_to_period(&schedule, repeats)?,
-                data,
-            )
-        }
-        None => {
-            let name = name_after(format!("app||{namespace}||{app_id}||"))?;
-            (
-                job::key_for(&namespace, &app_id, name),
-                name,
-                schedule,
-                request.payload.as_ref().map(jobs::encode_data),
-            )
-        }
+    let is_actor_reminder = owner
+        .target
+        .as_ref()
+        .is_some_and(|target| target.actor.is_some());
+    let (actor, name) = job_actor_and_name(key, owner)?;
+    let (period, data) = if is_actor_reminder {
+        let data = request
+            .payload
+            .map(reminder_data)
+            .transpose()?
+            .filter(|data| !data.is_empty());
+        (schedule_to_period(&schedule, repeats)?, data)
+    } else {
+        (schedule, request.payload.as_ref().map(jobs::encode_data))
     };
 
-    let (expires_at, policy) = (
-        time_from_proto(stored.expiration),
-        policy_from_proto(request.failure_policy),
-    );
     let spec = ReminderSpec {
         data,
         due_time: String::new(),
         period,
         ttl: String::new(),
         repeats,
-        expires_at,
-        policy,
+        expires_at: time_from_proto(stored.expiration),
+        policy: policy_from_proto(request.failure_policy),
     };
     Ok(remaining_record(actor, name.to_owned(), spec, Some(due)))
+}
+
+/// Returns the actor that will store a scheduler job, and the job's name, which ends `key`.
+fn job_actor_and_name(key: &str, owner: DaprJobOwnerProto) -> anyhow::Result<(ActorKey, &str)> {
+    let DaprJobOwnerProto {
+        app_id,
+        namespace,
+        target,
+    } = owner;
+    let name_after = |prefix: String| {
+        key.strip_prefix(prefix.as_str())
+            .context("the key is not that of its job")
+    };
+
+    match target.and_then(|target| target.actor) {
+        Some(DaprActorProto { id, actor_type }) => {
+            let name = name_after(format!("actorreminder||{namespace}||{actor_type}||{id}||"))?;
+            Ok((ActorKey::new(namespace, actor_type, id), name))
+        }
+        None => {
+            let name = name_after(format!("app||{namespace}||{app_id}||"))?;
+            Ok((job::key_for(&namespace, &app_id, name), name))
+        }
+    }
 }
 
 /// Converts a schedule such as `@every 1m30s` to the period of a reminder.
@@ -413,10 +411,8 @@ pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> 
         "the data of the reminder {name} is not JSON"
     );
 
-    let (due, end) = (
-        time_text(reminder.due),
-        spec.expires_at.map(time_text).unwrap_or_default(),
-    );
+    let due = time_text(reminder.due);
+    let end = spec.expires_at.map(time_text).unwrap_or_default();
     let texts = (due.as_str(), spec.period.as_str(), end.as_str());
     let schedule = StoredSchedule::read(&actor.actor_type, texts, spec.repeats, reminder.due);
     let repeats = schedule

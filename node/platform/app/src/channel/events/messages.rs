@@ -77,12 +77,9 @@ impl StreamRequest {
             .path()
             .strip_prefix("/actors/")?
             .splitn(3, '/');
-        let (actor_type, actor_id, rest) = (
-            decode_segment(parts.next()?)?,
-            decode_segment(parts.next()?)?,
-            parts.next(),
-        );
-        let subject = match rest {
+        let actor_type = decode_segment(parts.next()?)?;
+        let actor_id = decode_segment(parts.next()?)?;
+        let subject = match parts.next() {
             None if *request.method() == Method::DELETE => RequestSubject::Deactivate,
             None => return None,
             Some(rest) => RequestSubject::parse(rest.strip_prefix("method/")?, request)?,

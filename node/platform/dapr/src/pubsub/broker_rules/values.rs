@@ -41,13 +41,8 @@ pub(super) fn configured_rules<'a, E: Copy>(
         .filter_map(move |rule| {
             let effect = rule.effect?;
             rule.names.iter().find_map(|&name| {
-                Some((
-                    effect,
-                    RuleValue {
-                        name,
-                        text: find(name)?,
-                    },
-                ))
+                let text = find(name)?;
+                Some((effect, RuleValue { name, text }))
             })
         })
 }

@@ -104,42 +104,9 @@ fn parse_list_parts<'a>(
     {
         report_unread(change, nameless, compiler);
     }
-    let part = |name: Option<&str>, compiler: &mut BundleCompiler<'_>| {
-        let (name, nth) = match name.and_then(|name| Some((name, name.rsplit_once('.')?))) {
-            Some((whole, (name, nth))) => match nth.parse::<usize>() {
-                Ok(0) => {
-                    compiler.problems.error_with_code(
-                        "InvalidIndex",
-                        format!("line {}: {whole}: numbers begin at 1", list.line),
-                    );
-                    (Some(name), None)
-                }
-                Ok(nth) => (Some(name), Some(nth)),
-                Err(_) => (Some(whole), None),
-            },
-            None => (name, None),
-        };
-        match &*list.name {
-            "QueryParams" => Some(ChangedPart::Query(name.map(str::to_owned), nth)),
-            "FormParams" => Some(ChangedPart::Form(name.map(str::to_owned), nth)),
-            _ => match name
-                .map(|name| HeaderName::from_bytes(name.as_bytes()))
-                .transpose()
-            {
-                Ok(name) => Some(ChangedPart::Header(name, nth)),
-                Err(_) => {
-                    let name = name.unwrap_or_default();
-                    compiler.problems.error(format!(
-                        "line {}: {name:?} is no name of a header",
-                        list.line
-                    ));
-                    None
-                }
-            },
-        }
-    };
+
     if list.children.is_empty() {
-        return part(None, compiler)
+        return parse_list_part(list, None, compiler)
             .into_iter()
             .map(|part| (part, list))
             .collect();
@@ -149,8 +116,54 @@ fn parse_list_parts<'a>(
         .iter()
         .filter(|child| child.attribute("name").is_some());
     children
-        .filter_map(|child| Some((part(child.attribute("name"), compiler)?, child)))
+        .filter_map(|child| {
+            Some((
+                parse_list_part(list, child.attribute("name"), compiler)?,
+                child,
+            ))
+        })
         .collect()
+}
+
+/// Parses the name of one item of `list`. A suffix such as `.2` selects one of several values.
+fn parse_list_part(
+    list: &XmlElement,
+    name: Option<&str>,
+    compiler: &mut BundleCompiler<'_>,
+) -> Option<ChangedPart> {
+    let (name, nth) = match name.and_then(|name| Some((name, name.rsplit_once('.')?))) {
+        Some((whole, (name, nth))) => match nth.parse::<usize>() {
+            Ok(0) => {
+                compiler.problems.error_with_code(
+                    "InvalidIndex",
+                    format!("line {}: {whole}: numbers begin at 1", list.line),
+                );
+                (Some(name), None)
+            }
+            Ok(nth) => (Some(name), Some(nth)),
+            Err(_) => (Some(whole), None),
+        },
+        None => (name, None),
+    };
+
+    match &*list.name {
+        "QueryParams" => Some(ChangedPart::Query(name.map(str::to_owned), nth)),
+        "FormParams" => Some(ChangedPart::Form(name.map(str::to_owned), nth)),
+        _ => match name
+            .map(|name| HeaderName::from_bytes(name.as_bytes()))
+            .transpose()
+        {
+            Ok(name) => Some(ChangedPart::Header(name, nth)),
+            Err(_) => {
+                let name = name.unwrap_or_default();
+                compiler.problems.error(format!(
+                    "line {}: {name:?} is no name of a header",
+                    list.line
+                ));
+                None
+            }
+        },
+    }
 }
 
 /// Parses the parts of `Set` or `Add` with their texts. Content types of payloads go to `types`.
@@ -182,10 +195,9 @@ pub fn parse_written_parts(
 
                 let mark =
                     |name: &str, default: &str| child.attribute(name).unwrap_or(default).to_owned();
-                let (prefix, suffix) = (mark("variablePrefix", "{"), mark("variableSuffix", "}"));
                 let syntax = TemplateSyntax {
-                    prefix,
-                    suffix,
+                    prefix: mark("variablePrefix", "{"),
+                    suffix: mark("variableSuffix", "}"),
                     is_url: false,
                 };
                 parts.push((

@@ -32,8 +32,9 @@ pub fn copy_whole(from: HttpMessage, to: &mut HttpMessage) {
 
 /// Copies one part. Parts that only requests or only responses have are not copied between the two.
 pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
-    let are = |kind| from.kind == kind && to.kind == kind;
-    let (are_requests, are_responses) = (are(MessageKind::Request), are(MessageKind::Response));
+    let both_are = |kind| from.kind == kind && to.kind == kind;
+    let are_requests = both_are(MessageKind::Request);
+    let are_responses = both_are(MessageKind::Response);
     let pick = |values: Vec<String>, nth: Option<usize>| match nth {
         Some(nth) => values.into_iter().nth(nth - 1).into_iter().collect(),
         None => values,

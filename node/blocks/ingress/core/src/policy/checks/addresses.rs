@@ -127,10 +127,9 @@ impl AddressRules {
         if let Some(variable) = self.variable {
             return vec![state.text(variable).unwrap_or_default().trim().to_owned()];
         }
-        let (header, peer) = (
-            HeaderName::from_static("x-forwarded-for"),
-            &state.facts.client.ip,
-        );
+
+        let header = HeaderName::from_static("x-forwarded-for");
+        let peer = &state.facts.client.ip;
         let request = state.message(VariableId::REQUEST);
         let mut addresses: Vec<String> = request
             .map(|request| request.header_values(&header).collect())

@@ -112,7 +112,8 @@ impl GenerateJwt {
     }
 
     fn payload(&self, state: &FlowState) -> Result<TokenFields, FlowFault> {
-        let (step, now) = (&self.step, state.clock.now());
+        let step = &self.step;
+        let now = state.clock.now();
         let audience = |text: String| {
             if text.contains(',') {
                 split_list(&text).collect()

@@ -51,7 +51,9 @@ impl JsonLimits {
         let Some(text) = message.text().filter(|text| is_json && !text.is_empty()) else {
             return Ok(());
         };
-        let (exceeded, mut reader) = (Cell::new(None), serde_json::Deserializer::from_str(&text));
+
+        let exceeded = Cell::new(None);
+        let mut reader = serde_json::Deserializer::from_str(&text);
         let top = LimitedJson {
             limits: self,
             depth: 0,
@@ -145,7 +147,8 @@ impl<'de> Visitor<'de> for LimitedJson<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let (inner, mut count) = (self.inner::<A::Error>()?, 0);
+        let inner = self.inner::<A::Error>()?;
+        let mut count = 0;
         while items.next_element_seed(inner)?.is_some() {
             count += 1;
             self.check::<A::Error>(count, self.limits.items)?;
@@ -154,7 +157,8 @@ impl<'de> Visitor<'de> for LimitedJson<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let (inner, mut count) = (self.inner::<A::Error>()?, 0);
+        let inner = self.inner::<A::Error>()?;
+        let mut count = 0;
         while entries
             .next_key_seed(Self {
                 length: self.limits.name_length,

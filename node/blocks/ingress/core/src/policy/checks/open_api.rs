@@ -43,8 +43,8 @@ struct ApiPath {
 impl ApiPath {
     fn parse(key: &str) -> Result<Self, String> {
         let mut pieces = key.trim_end_matches('/').split('{');
-        let (mut pattern, mut names) =
-            (regex::escape(pieces.next().unwrap_or_default()), Vec::new());
+        let mut pattern = regex::escape(pieces.next().unwrap_or_default());
+        let mut names = Vec::new();
         for piece in pieces {
             let (name, plain) = piece
                 .split_once('}')
@@ -196,7 +196,9 @@ impl OpenApiCheck {
         let Err(error) = api_path.and_then(check) else {
             return Ok(());
         };
-        let (resource, reason) = (&self.resource, format!("[ERROR - {error}.: []]"));
+
+        let resource = &self.resource;
+        let reason = format!("[ERROR - {error}.: []]");
         let text = format!(
             "OASValidation {step} with resource \"{resource}\": failed with reason: \"{reason}\""
         );
@@ -404,45 +406,26 @@ fn check_parameter(
     (location, values): &LocatedParameters,
     check: &SchemaCheck<'_>,
 ) -> Result<Vec<String>, String> {
-    let (document, style) = (
-        check.document,
-        parameter["style"].as_str().unwrap_or_default(),
-    );
+    let document = check.document;
+    let style = parameter["style"].as_str().unwrap_or_default();
     let content_schema = entries(&parameter["content"])
         .next()
         .map(|(_, media)| &media["schema"]);
     let schema = document.resolve(content_schema.unwrap_or(&parameter["schema"]));
-    let named = |name: &str| -> Vec<&str> {
-        values
-            .iter()
-            .filter(|(known, _)| known == name)
-            .map(|(_, value)| value.as_str())
-            .collect()
-    };
     let is_exploded = parameter["explode"]
         .as_bool()
         .unwrap_or(*location == "query" && ["", "form"].contains(&style));
-    let (mut names, texts) = (vec![name.to_owned()], named(name));
+
+    let mut names = vec![name.to_owned()];
+    let texts = values_named(values, name);
     let found: Vec<Value> = if content_schema.is_some() {
         texts
             .iter()
             .map(|text| parse_json(text.as_bytes()).unwrap_or_else(|_| Value::from(*text)))
             .collect()
     } else if has_type(schema, "array") && !texts.is_empty() {
-        let separator = match style {
-            "spaceDelimited" => ' ',
-            "pipeDelimited" => '|',
-            _ => ',',
-        };
         let is_split = !is_exploded || *location != "query";
-        let parts = texts
-            .iter()
-            .flat_map(|text| text.split(move |letter: char| is_split && letter == separator));
-        vec![
-            parts
-                .map(|part| coerce_value(part.trim(), &schema["items"], check))
-                .collect(),
-        ]
+        vec![array_value(&texts, style, is_split, schema, check)]
     } else if has_type(schema, "object") && *location == "query" && texts.is_empty() {
         let mut fields = serde_json::Map::new();
         for (field, field_schema) in entries(&schema["properties"]) {
@@ -451,13 +434,13 @@ fn check_parameter(
             } else {
                 field.clone()
             };
-            if named(&key).len() > 1 {
+            if values_named(values, &key).len() > 1 {
                 return Err(format!(
                     "The {location} parameter '{key}' is given more than once"
                 ));
             }
             fields.extend(
-                named(&key)
+                values_named(values, &key)
                     .first()
                     .map(|text| (field.clone(), coerce_value(text, field_schema, check))),
             );
@@ -486,6 +469,36 @@ fn check_parameter(
     checked
         .map(|()| names)
         .map_err(|error| format!("The {location} parameter '{name}' is not valid: {error}"))
+}
+
+fn values_named<'a>(values: &'a [(String, String)], name: &str) -> Vec<&'a str> {
+    values
+        .iter()
+        .filter(|(known, _)| known == name)
+        .map(|(_, value)| value.as_str())
+        .collect()
+}
+
+/// Builds the value of an array parameter. If `is_split`, each text may hold several items.
+fn array_value(
+    texts: &[&str],
+    style: &str,
+    is_split: bool,
+    schema: &Value,
+    check: &SchemaCheck<'_>,
+) -> Value {
+    let separator = match style {
+        "spaceDelimited" => ' ',
+        "pipeDelimited" => '|',
+        _ => ',',
+    };
+
+    let parts = texts
+        .iter()
+        .flat_map(|text| text.split(move |letter: char| is_split && letter == separator));
+    parts
+        .map(|part| coerce_value(part.trim(), &schema["items"], check))
+        .collect()
 }
 
 /// Converts the text of a parameter to JSON. It becomes a number or a boolean if the schema does

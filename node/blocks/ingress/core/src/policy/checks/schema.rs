@@ -212,7 +212,8 @@ impl<'a> SchemaCheck<'a> {
             .iter()
             .try_for_each(|part| self.validate(part, value, depth + 1))?;
         let fits = |part: &Value| self.validate(part, value, depth + 1).is_ok();
-        let (any_of, one_of) = (items(&schema["anyOf"]), items(&schema["oneOf"]));
+        let any_of = items(&schema["anyOf"]);
+        let one_of = items(&schema["oneOf"]);
         require(any_of.is_empty() || any_of.iter().any(fits), "anyOf")?;
         require(
             one_of.is_empty() || one_of.iter().filter(|part| fits(part)).count() == 1,

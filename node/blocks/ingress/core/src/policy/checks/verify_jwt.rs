@@ -152,11 +152,11 @@ impl DecodeJwt {
         set("is_expired", end.is_some_and(|end| end <= now).into());
         let Some(end) = end else { return };
         let remaining = end.saturating_sub(now);
-        let (sign, time) = (
-            if remaining < 0 { "-" } else { "" },
-            remaining.unsigned_abs(),
-        );
-        let (hours, minutes, seconds) = (time / 3_600_000, time / 60_000 % 60, time / 1_000 % 60);
+        let sign = if remaining < 0 { "-" } else { "" };
+        let time = remaining.unsigned_abs();
+        let hours = time / 3_600_000;
+        let minutes = time / 60_000 % 60;
+        let seconds = time / 1_000 % 60;
         set("seconds_remaining", (remaining / 1_000).into());
         let formatted = format!(
             "{sign}{hours:02}:{minutes:02}:{seconds:02}.{:03}",
@@ -222,13 +222,9 @@ impl VerifyingKeys {
                 .warn(format!("line {line}: <JWKS> accepts no token: {error}"));
         }
         if url.or(variable).is_some() {
-            let (variable, url) = (
-                variable.map(|name| compiler.variable(name)),
-                url.unwrap_or_default().to_owned(),
-            );
             return Some(Self::Published {
-                variable,
-                url,
+                variable: variable.map(|name| compiler.variable(name)),
+                url: url.unwrap_or_default().to_owned(),
                 sets: PublishedKeys::default(),
             });
         }
@@ -428,7 +424,8 @@ impl VerifyJwt {
     }
 
     fn check_times(&self, claims: &TokenFields, state: &FlowState) -> Result<(), FlowFault> {
-        let (step, now) = (&self.decode.step, state.clock.now());
+        let step = &self.decode.step;
+        let now = state.clock.now();
         let is_invalid_time = |name: &&str| claims.get(*name).is_some_and(|time| !time.is_number());
         if let Some(name) = TIME_CLAIMS
             .into_iter()
@@ -464,10 +461,8 @@ impl VerifyJwt {
         let Some((max_lifespan, begin)) = &self.lifespan else {
             return Ok(());
         };
-        let (max_lifespan, life) = (
-            step.duration(max_lifespan, state)?,
-            end.zip(time_claim(claims, begin)),
-        );
+        let max_lifespan = step.duration(max_lifespan, state)?;
+        let life = end.zip(time_claim(claims, begin));
         let is_within_limit =
             life.is_some_and(|(end, begin)| end.saturating_sub(begin) <= max_lifespan);
         if is_within_limit {
@@ -480,10 +475,8 @@ impl VerifyJwt {
     fn check_claims(&self, token: &SignedToken<'_>, state: &FlowState) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         for (name, expected, error) in &self.expected {
-            let (expected, found) = (
-                step.read(expected, state)?,
-                token.claims.get(*name).unwrap_or(&Value::Null),
-            );
+            let expected = step.read(expected, state)?;
+            let found = token.claims.get(*name).unwrap_or(&Value::Null);
             let is_audience = |audience: &Value| {
                 split_list(&expected).any(|allowed| audience.as_str() == Some(allowed))
             };

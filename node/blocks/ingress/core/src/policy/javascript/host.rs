@@ -123,14 +123,12 @@ impl ScriptHost for FlowHost {
     }
 
     fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String> {
-        self.count_written(
-            name.len()
-                + if let ScriptValue::Text(text) = &value {
-                    text.len()
-                } else {
-                    0
-                },
-        )?;
+        let value_bytes = if let ScriptValue::Text(text) = &value {
+            text.len()
+        } else {
+            0
+        };
+        self.count_written(name.len() + value_bytes)?;
 
         let value = match value {
             ScriptValue::Null | ScriptValue::Message => None,
@@ -196,12 +194,11 @@ impl ScriptHost for FlowHost {
         name: &str,
         values: &[String],
     ) -> Result<(), String> {
-        self.count_written(
-            values
-                .iter()
-                .map(|value| name.len() + value.len() + ENTRY_OVERHEAD_BYTES)
-                .sum::<usize>(),
-        )?;
+        let bytes: usize = values
+            .iter()
+            .map(|value| name.len() + value.len() + ENTRY_OVERHEAD_BYTES)
+            .sum();
+        self.count_written(bytes)?;
 
         let mut state = self.state.lock();
         let kind = match family {

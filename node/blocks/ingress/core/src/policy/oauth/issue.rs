@@ -103,7 +103,8 @@ impl TokenIssuer {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<HttpMessage, GrantRefusal> {
-        let (settings, now) = (&self.settings, state.clock.now());
+        let settings = &self.settings;
+        let now = state.clock.now();
         let grant = self.requested_grant(state)?;
         let client = self.authenticate_client(grant, state, outside)?;
 
@@ -186,7 +187,8 @@ impl TokenIssuer {
             return Err(GrantRefusal::InvalidClient);
         }
 
-        let (client_id, now) = (settings.client_id.read(state), state.clock.now());
+        let client_id = settings.client_id.read(state);
+        let now = state.clock.now();
         let find_client = |id: &str| outside.directory().client(id, now).ok();
         if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Implicit) {
             return find_client(&client_id.ok_or_else(|| missing_parameter("client_id"))?)
@@ -310,14 +312,13 @@ impl<O: Outside> GrantRequest<'_, O> {
         self.store(&token, &record).await?;
 
         let fields = self.publish(&record, vec![field("access_token", &token)]);
-        let shown = ["access_token", "token_type", "expires_in", "scope"];
-        let shown = fields
+        let names = ["access_token", "token_type", "expires_in", "scope"];
+        let parameters: Vec<_> = fields
             .iter()
-            .filter(|(name, _)| shown.contains(&name.as_str()));
-        let shown: Vec<_> = shown
+            .filter(|(name, _)| names.contains(&name.as_str()))
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .collect();
-        redirect(&binding, '#', &shown)
+        redirect(&binding, '#', &parameters)
     }
 
     /// Issues an access token and, except for client credentials, a refresh token.
@@ -383,10 +384,8 @@ impl<O: Outside> GrantRequest<'_, O> {
     ///
     /// If the app has registered callback URLs (separated by commas), only those are accepted.
     fn validate_redirect(&self) -> Result<CodeBinding, GrantRefusal> {
-        let (requested, registered) = (
-            self.settings.redirect_uri.read_bounded(self.state)?,
-            &self.client.app.callback_url,
-        );
+        let requested = self.settings.redirect_uri.read_bounded(self.state)?;
+        let registered = &self.client.app.callback_url;
         let is_uri_given = requested.is_some();
         let mut registered_uris = registered.split(',').map(str::trim);
         let redirect_uri = requested.unwrap_or_else(|| {
@@ -640,8 +639,10 @@ impl<O: Outside> GrantRequest<'_, O> {
 
     /// Sets the record's kind, its validity period and the policy's attributes.
     fn init_record(&self, record: &mut TokenRecord, kind: OAuthTokenKind, lifetime_ms: i64) {
-        (record.kind, record.issued_at, record.expires_at) =
-            (kind, self.now, self.now + lifetime_ms);
+        record.kind = kind;
+        record.issued_at = self.now;
+        record.expires_at = self.now + lifetime_ms;
+
         for attribute in &self.settings.attributes {
             attribute.add_to(record, attribute.value.read(self.state));
         }
@@ -708,7 +709,8 @@ impl<O: Outside> GrantRequest<'_, O> {
     ) -> Result<TokenRecord, GrantRefusal> {
         let change = |stored: &mut TokenRecord| {
             stored.refresh_count += 1;
-            (stored.partner, stored.attributes) = (next.partner.clone(), next.attributes.clone());
+            stored.partner = next.partner.clone();
+            stored.attributes = next.attributes.clone();
             stored.hidden.clone_from(&next.hidden);
         };
 

@@ -80,10 +80,9 @@ impl ListedToken {
                     continue;
                 }
             };
-            let (variable, cascades) = (
-                compiler.variable(token.trimmed_text()),
-                token.attribute_flag("cascade", true),
-            );
+
+            let variable = compiler.variable(token.trimmed_text());
+            let cascades = token.attribute_flag("cascade", true);
             tokens.push(Self {
                 kind,
                 variable,
@@ -159,10 +158,8 @@ impl ListedToken {
             .find(state, outside)
             .await?
             .ok_or_else(|| unknown_token_fault(self.kind))?;
-        let (marks, now) = (
-            read_marks(outside, &record, TokenFreshness::Latest).await?,
-            state.clock.now(),
-        );
+        let marks = read_marks(outside, &record, TokenFreshness::Latest).await?;
+        let now = state.clock.now();
 
         let approve = |record: &mut TokenRecord| record.approve(&marks, now);
         change_record(outside, &key, &approve).await?;
@@ -286,28 +283,10 @@ impl TokenManagement {
                 before,
                 cascades,
             } => {
-                let (app_id, end_user) = (app_id.read(state), end_user.read(state));
-                if app_id.is_empty() && end_user.is_empty() {
-                    let text = "Both AppId and EndUserId cannot be empty";
-                    return Err(FlowFault::for_step(
-                        "oauth.v2",
-                        "EmptyAppAndEndUserId",
-                        text,
-                    ));
-                }
-                if !app_id.is_empty()
-                    && outside
-                        .directory()
-                        .apps()
-                        .iter()
-                        .all(|app| app.app_id != app_id)
-                {
-                    return Err(key_fault(
-                        StatusCode::NOT_FOUND,
-                        "app_id_not_found",
-                        "No app has this id",
-                    ));
-                }
+                let app_id = app_id.read(state);
+                let end_user = end_user.read(state);
+                check_revocation_target(&app_id, &end_user, outside)?;
+
                 let before = before
                     .as_ref()
                     .map(|before| before.read(state))
@@ -325,6 +304,37 @@ impl TokenManagement {
         }
         Ok(())
     }
+}
+
+/// Checks that a revocation names an app or an end user, and that a named app exists.
+fn check_revocation_target(
+    app_id: &str,
+    end_user: &str,
+    outside: &impl Outside,
+) -> Result<(), FlowFault> {
+    if app_id.is_empty() && end_user.is_empty() {
+        let text = "Both AppId and EndUserId cannot be empty";
+        return Err(FlowFault::for_step(
+            "oauth.v2",
+            "EmptyAppAndEndUserId",
+            text,
+        ));
+    }
+
+    if !app_id.is_empty()
+        && outside
+            .directory()
+            .apps()
+            .iter()
+            .all(|app| app.app_id != app_id)
+    {
+        return Err(key_fault(
+            StatusCode::NOT_FOUND,
+            "app_id_not_found",
+            "No app has this id",
+        ));
+    }
+    Ok(())
 }
 
 /// A token that a policy has looked up.
@@ -412,10 +422,8 @@ impl FoundToken {
 
     /// Sets the flow variables that describe the token.
     fn publish(&self, step: &str, state: &mut FlowState, outside: &impl Outside) {
-        let (record, client) = (
-            &self.record,
-            outside.directory().find(&self.record.client_id),
-        );
+        let record = &self.record;
+        let client = outside.directory().find(&record.client_id);
         let status = match (self.is_revoked, record.expires_at <= state.clock.now()) {
             (true, _) => "revoked",
             (false, true) => "expired",

@@ -115,14 +115,10 @@ impl TokenAttribute {
             .flat_map(|list| list.children_named("Attribute"))
         {
             if let Some(name) = element.attribute("name").filter(|name| !name.is_empty()) {
-                let (value, is_shown) = (
-                    TextOrRef::parse(element, compiler),
-                    element.attribute_flag("display", true),
-                );
                 attributes.push(Self {
                     name: name.to_owned(),
-                    value,
-                    is_displayed: is_shown,
+                    value: TextOrRef::parse(element, compiler),
+                    is_displayed: element.attribute_flag("display", true),
                 });
             }
         }

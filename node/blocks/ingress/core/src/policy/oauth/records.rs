@@ -155,7 +155,8 @@ impl TokenRecord {
     /// Approves the token, which exempts it from earlier revocations. A used token stays used.
     pub fn approve(&mut self, marks: &[RevocationMark], now: i64) {
         if !self.is_used() {
-            (self.status, self.approved_at) = (OAuthTokenStatus::Approved, now);
+            self.status = OAuthTokenStatus::Approved;
+            self.approved_at = now;
             self.generations = marks.iter().map(|mark| mark.access.generation).collect();
         }
     }
@@ -195,12 +196,12 @@ impl TokenRecord {
     ///
     /// A record outlasts its token, so that a client can learn that the token has expired.
     fn retain_until(&self) -> i64 {
-        self.expires_at
-            .saturating_add(if self.kind == OAuthTokenKind::Code {
-                10 * MINUTE
-            } else {
-                3 * DAY
-            })
+        let grace_period = if self.kind == OAuthTokenKind::Code {
+            10 * MINUTE
+        } else {
+            3 * DAY
+        };
+        self.expires_at.saturating_add(grace_period)
     }
 }
 
@@ -238,15 +239,9 @@ impl TokenRevocation {
         for _ in 0..MAX_ATTEMPTS {
             let stored = read_stored::<RevocationMark>(store, &key, TokenFreshness::Latest).await?;
             let mark = self.raise_mark(stored.map(|(mark, _)| mark).unwrap_or_default(), now);
-            if write_stored(
-                store,
-                &key,
-                stored.map(|(_, revision)| revision),
-                &mark,
-                now + MAX_LIFETIME_MS + DAY,
-            )
-            .await?
-            {
+
+            let revision = stored.map(|(_, revision)| revision);
+            if write_stored(store, &key, revision, &mark, now + MAX_LIFETIME_MS + DAY).await? {
                 return Ok(());
             }
         }
@@ -353,13 +348,12 @@ pub async fn write_record(
     replaces: Option<u64>,
     record: &TokenRecord,
 ) -> Result<bool, FlowFault> {
-    if record
+    let attribute_bytes: usize = record
         .attributes
         .iter()
         .map(|(name, value)| name.len() + value.len())
-        .sum::<usize>()
-        > MAX_ATTRIBUTE_BYTES
-    {
+        .sum();
+    if attribute_bytes > MAX_ATTRIBUTE_BYTES {
         let text = "The attributes of the token are too large";
         return Err(FlowFault::new(
             StatusCode::BAD_REQUEST,

@@ -91,7 +91,8 @@ impl GrantRefusal {
             RefusalForm::Fault if name == INVALID => return oauth_fault(status, name, text),
             RefusalForm::Fault => return FlowFault::for_step("oauth.v2", name, text),
             RefusalForm::Vendor => {
-                json!({ "ErrorCode": if is_invalid_client { name } else { INVALID }, "Error": text })
+                let code = if is_invalid_client { name } else { INVALID };
+                json!({ "ErrorCode": code, "Error": text })
             }
             RefusalForm::Standard => json!({ "error": standard_name, "error_description": text }),
         };

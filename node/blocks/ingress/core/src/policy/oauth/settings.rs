@@ -171,6 +171,9 @@ impl IssueSettings {
         };
         let is_rfc_compliant = element.child_flag("RFCCompliantRequestResponse", false);
         let is_external = element.child_flag("ExternalAuthorization", false);
+        let has_error_response =
+            is_enabled("GenerateResponse") || is_enabled("GenerateErrorResponse");
+
         let parameter = |child: &str, name: &'static str, compiler: &mut BundleCompiler<'_>| {
             OAuthParameter::new(name, element.child_text(child), compiler)
         };
@@ -214,10 +217,7 @@ impl IssueSettings {
             attributes: TokenAttribute::parse_all(element, compiler),
             generates_response: is_enabled("GenerateResponse"),
             is_rfc_compliant,
-            refusal_form: match (
-                is_enabled("GenerateResponse") || is_enabled("GenerateErrorResponse"),
-                is_rfc_compliant,
-            ) {
+            refusal_form: match (has_error_response, is_rfc_compliant) {
                 (false, _) => RefusalForm::Fault,
                 (true, false) => RefusalForm::Vendor,
                 (true, true) => RefusalForm::Standard,

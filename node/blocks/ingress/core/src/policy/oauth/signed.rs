@@ -89,7 +89,8 @@ impl AccessTokenKey {
     }
 
     pub fn sign(&self, record: &TokenRecord, state: &FlowState) -> Result<String, FlowFault> {
-        let (client, proxy) = (&state.facts.client, &state.facts.proxy);
+        let client = &state.facts.client;
+        let proxy = &state.facts.proxy;
         let subject = if record.end_user.is_empty() {
             &record.client_id
         } else {

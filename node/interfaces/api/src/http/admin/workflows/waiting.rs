@@ -132,12 +132,12 @@ fn quoted(name: &str) -> String {
 fn format_time(at: Timestamp, now: Timestamp) -> String {
     let [at, now] =
         [at, now].map(|time| DateTime::from_timestamp_micros(time.as_micros()).unwrap_or_default());
-    at.format(if at.date_naive() == now.date_naive() {
+    let format = if at.date_naive() == now.date_naive() {
         "%H:%M:%S UTC"
     } else {
         "%Y-%m-%d %H:%M UTC"
-    })
-    .to_string()
+    };
+    at.format(format).to_string()
 }
 
 #[cfg(test)]
