@@ -38,4 +38,12 @@ jobs:
           init-shell: none
       - run: rustup component add clippy rustfmt
       - run: git config --global --add safe.directory "$PWD"
+      # RocksDB, the compiled libraries and the tools. A checkout has new file times, so our own crates compile again.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/callboard
+            /usr/local/cargo/registry
+          key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/*', '.github/workflows/gate.yml') }}
+          restore-keys: gate-${{ runner.arch }}-
       - run: make ci
