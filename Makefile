@@ -12,11 +12,11 @@ PROGRESS := .ci/progress
 RELEASE := $(CARGO_TARGET_DIR)/release/callboard
 SHIPPED := $(CARGO_TARGET_DIR)/shipped/callboard
 
-# Runs of the simulation in `make faults` (`make sim`); `make test` makes as many as fit into a minute.
+# Runs of the simulation in `make faults` (`make sim`); `make test-all` makes as many as fit into a minute.
 SEEDS ?= 500
 DOSE ?= full
 
-.PHONY: help tools binaries build dist install test test-crate test-one sim sdk sdk-all pictures conversations mutants \
+.PHONY: help tools binaries build dist install test test-all test-crate test-one sim sdk sdk-all pictures conversations mutants \
 	rehearsal faults faults-small faults-full soak demo bench fuzz fmt lint package test-image image chart check-version push-image publish ci
 
 help: ## this list
@@ -45,8 +45,11 @@ build: tools ## the optimised binary and its benchmark, in the target folder's r
 dist: tools ## the binary that is shipped, with profile-guided optimisation, in the target folder's shipped/ (90 minutes)
 	@.ci/pgo
 
-test: binaries ## every test that needs nothing but this repository
-	@.ci/test --workspace
+test: binaries ## the unit tests, the conformance of one node, a short simulation and a few real clusters
+	@.ci/test --short
+
+test-all: test ## these, and then every other test that needs only this repository
+	@.ci/test --long
 
 test-crate: tools ## the unit tests of one crate: C=actors, C=ingress-core, C=node
 	@.ci/test -p $(patsubst %-node,%,callboard-$(C)) --lib
@@ -104,7 +107,7 @@ sim: tools ## whole clusters in one thread: every firewall of three nodes, and S
 
 faults: faults-$(DOSE) ## every kind of fault, under load; writes tests/FAULTS.md (45 minutes; DOSE=small: 4, no table)
 
-# The faults that `make test` leaves out. Some of them need root.
+# The faults that `make test-all` leaves out. Some of them need root.
 faults-small: binaries
 	@.ci/packages nftables faketime
 	@.ci/test -p callboard-tests --test faults -- --ignored --skip hour::
@@ -158,12 +161,13 @@ fmt: ## formats the source
 
 # actionlint would also run shellcheck and pyflakes where a machine has them, in any version.
 LINTERS := actionlint=1.7.12 cargo-deny=0.19.0
-lint: tools ## formatting, workflows, licences and sources of libraries, and clippy; warnings are errors (needs micromamba)
+lint: tools ## formatting, workflows, licences and sources of libraries, clippy and rustdoc; warnings are errors (needs micromamba)
 	@cargo fmt --all --check
 	@tools=$$(.ci/conda $(LINTERS)); \
 		"$$tools/actionlint" -shellcheck= -pyflakes= .github/workflows/*.yml; \
 		"$$tools/cargo-deny" --frozen check --config .cargo/deny.toml licenses sources
 	@$(PROGRESS) cargo clippy --locked --workspace --all-targets -- -D warnings
+	@RUSTDOCFLAGS='-D warnings' $(PROGRESS) cargo doc --locked --workspace --lib --no-deps --document-private-items
 
 ci: ## what must pass before anything lands
 	@.ci/run

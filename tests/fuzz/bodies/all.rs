@@ -1,9 +1,9 @@
 //! The fuzz bodies. Each passes arbitrary bytes to a decoder of external input, and checks the
 //! result.
 //!
-//! Seeds are in `seeds/<name>/`. `make test` runs each body with its seeds and mutations of them
-//! (`tests/suites/fuzz.rs`); `make fuzz` is guided by coverage. Tests of the crates also use their
-//! own bodies.
+//! Seeds are in `seeds/<name>/`. `make test-all` runs each body with its seeds and mutations of
+//! them (`tests/suites/fuzz.rs`); `make fuzz` is guided by coverage. Tests of the crates also use
+//! their own bodies.
 
 mod actors;
 mod bench;

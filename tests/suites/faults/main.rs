@@ -1,6 +1,6 @@
 //! Tests that inject faults under load. Environment variables set the number of faults (the dose).
 //!
-//! `make test` runs a small dose, and `make faults DOSE=small` the same of the ignored tests.
+//! `make test-all` runs a small dose, and `make faults DOSE=small` the same of the ignored tests.
 //! `make faults` sets the variables of [`dose`] to the full doses, for which the promises hold, and
 //! writes `tests/FAULTS.md`.
 //!
