@@ -403,7 +403,7 @@ fn parse_action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Opti
         _ => {
             let text = format!(
                 "policies of the type {name} do not run here; skippedPolicies can leave them \
-                     out"
+                 out"
             );
             compiler.problems.error(text);
             return None;

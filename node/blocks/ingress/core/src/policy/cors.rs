@@ -81,9 +81,9 @@ impl CorsStep {
         let Some(request) = state.message(VariableId::REQUEST) else {
             return Ok(());
         };
-        let origin = sanitize_header_value(request, ORIGIN);
-        let requested_method = sanitize_header_value(request, ACCESS_CONTROL_REQUEST_METHOD);
-        let requested_headers = sanitize_header_value(request, ACCESS_CONTROL_REQUEST_HEADERS);
+        let origin = header_text(request, ORIGIN);
+        let requested_method = header_text(request, ACCESS_CONTROL_REQUEST_METHOD);
+        let requested_headers = header_text(request, ACCESS_CONTROL_REQUEST_HEADERS);
         let is_preflight = request.verb == "OPTIONS";
 
         let mut added = HeaderMap::new();

@@ -18,15 +18,15 @@ const MAX_INTERRUPT_CHECKS: u32 = 500;
 
 struct TestScriptRunner {
     server: TestServer,
-    queries: Cell<u32>,
+    interrupt_checks: Cell<u32>,
     calls: RefCell<Vec<OutboundCall>>,
     responses: RefCell<VecDeque<(u32, Result<HttpMessage, CallError>)>>,
 }
 
 impl ScriptRunner for TestScriptRunner {
     fn must_end(&self) -> bool {
-        self.queries.set(self.queries.get() + 1);
-        self.queries.get() > MAX_INTERRUPT_CHECKS
+        self.interrupt_checks.set(self.interrupt_checks.get() + 1);
+        self.interrupt_checks.get() > MAX_INTERRUPT_CHECKS
     }
 
     fn begin_call(&self, call: OutboundCall) -> Option<u32> {

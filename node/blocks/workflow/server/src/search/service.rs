@@ -128,8 +128,8 @@ impl EpochService for PartitionSearch {
 
     fn on_applied(&self, effects: &[PartitionEffect]) {
         let sets_wake_up = effects.iter().any(|effect| {
-matches!(effect, PartitionEffect::ReminderSet { actor, .. } if actor.is_companion())
-});
+            matches!(effect, PartitionEffect::ReminderSet { actor, .. } if actor.is_companion())
+        });
         if sets_wake_up {
             self.new_work.notify_one();
         }
