@@ -29,7 +29,7 @@
 //!   (`rocks/wal.rs`).
 //! - Topics leave space for state; writes leave space for a compaction; a node on a full disk
 //!   starts, deletes, and gets its space back (`disk_plan.rs`,
-//!   `node/platform/os/src/{disk_room,ballast}.rs`, `node/cluster/server/src/disk_upkeep.rs`).
+//!   `node/platform/os/src/{disk_space,ballast}.rs`, `node/cluster/server/src/disk_upkeep.rs`).
 //! - A write stall of the state store holds up no heartbeat (`rocks/state.rs`, `write`;
 //!   `raft/src/type_config.rs`, `STATE_MACHINE_CHANNEL_SIZE`).
 
