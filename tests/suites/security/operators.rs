@@ -283,7 +283,12 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
             &format!("Bearer {}", node.token("operator").expect("a token")),
         ),
     };
-    let methods = source("grpc/method.rs");
+    // rustfmt puts the value of a long match arm on a line of its own.
+    let methods = source("grpc/method.rs")
+        .split("=> {\n")
+        .map(str::trim_start)
+        .collect::<Vec<_>>()
+        .join("=> ");
     let names = methods
         .lines()
         .filter(|line| line.contains("\" => DaprMethod::"))
