@@ -45,8 +45,8 @@ pub async fn get_bulk(
     })
 }
 
-fn bulk_state_item(BulkItem { key, found }: BulkItem) -> BulkStateItem {
-    match found {
+fn bulk_state_item(BulkItem { key, result }: BulkItem) -> BulkStateItem {
+    match result {
         Ok(Some(found)) => {
             let metadata = expiry_metadata(&found);
             BulkStateItem {

@@ -9,7 +9,7 @@ use callboard_resources::StateComponent;
 use callboard_types::Timestamp;
 
 use crate::operations::actors::transaction::{
-    Error as InvalidChange, TTL, expiry_from_ttl, revision,
+    Error as InvalidChange, TTL, expiry_from_ttl, parse_etag,
 };
 
 /// A change of one key.
