@@ -13,6 +13,7 @@
 //! - A companion is in the partition of its primary, and is not written if that is rejected
 //!   (`partition.rs`; `raft/machine/src/partition/apply.rs`, `apply_batch`).
 
+mod backoff;
 pub mod bucket;
 mod epoch;
 mod error;
@@ -27,6 +28,7 @@ mod time;
 mod topic;
 mod wildcards;
 
+pub use backoff::Backoff;
 pub use epoch::{Activation, AncestorEpoch, Epoch, FencingToken, WriteNumber};
 pub use error::ErrorClass;
 pub use idempotency::{idempotency_storage_key, is_actor_idempotency_namespace, target_namespace};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use callboard_machine::partition::SplitCommand;
 use callboard_storage::Error;
-use callboard_types::GroupId;
+use callboard_types::{Backoff, GroupId};
 use tokio::sync::watch;
 
 use super::holding;
@@ -157,8 +157,8 @@ async fn campaign(child: Arc<GroupReplica>) {
     // If the replica has ended, so do its campaigns.
     let _ = child.lead_alone().await;
 
-    let mut backoff = INITIAL_BACKOFF;
-    while backoff < MAX_BACKOFF {
+    let mut backoff = Backoff::growing_by_half(INITIAL_BACKOFF, MAX_BACKOFF);
+    while backoff.peek() < MAX_BACKOFF {
         let status = child.status();
         if status.leader.is_some()
             || (status.role == ReplicaRole::Follower && child.campaign().await.is_err())
@@ -166,7 +166,6 @@ async fn campaign(child: Arc<GroupReplica>) {
             return;
         }
 
-        tokio::time::sleep(backoff).await;
-        backoff += backoff / 2;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }

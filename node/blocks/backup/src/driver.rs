@@ -18,7 +18,7 @@ mod open_backup;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_types::Timestamp;
+use callboard_types::{Backoff, Timestamp};
 use open_backup::OpenBackup;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -420,8 +420,8 @@ impl<'a> BackupDriver<'a> {
             tracing::warn!(
                 "a full backup has missed changes or has lost objects, and begins again"
             );
-            let backoff = CUT_INTERVAL.saturating_mul(2_u32.saturating_pow(self.lost_bases) - 1);
-            self.base_not_before = clock::runtime() + backoff.min(MAX_BASE_BACKOFF);
+            let backoff = Backoff::new(CUT_INTERVAL, MAX_BASE_BACKOFF);
+            self.base_not_before = clock::runtime() + backoff.nth_delay_from_zero(self.lost_bases);
             self.growing = None;
             self.lost_bases = self.lost_bases.saturating_add(1);
         }

@@ -41,7 +41,6 @@
 //! decide which nodes are alive.
 
 mod assembly;
-mod backoff;
 mod calls;
 mod carriers;
 mod config;

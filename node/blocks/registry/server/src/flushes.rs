@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use callboard_raft::Groups;
+use callboard_types::Backoff;
 
 use crate::rows::LocalRows;
 
@@ -18,9 +19,10 @@ const FLUSHES: u32 = 6;
 /// Flushes after each of the first changes of the rows, with growing delays.
 pub async fn flush_first_rows(rows: &LocalRows, groups: &Groups) {
     let mut flushed_index = 0;
-    for flush in 0..FLUSHES {
+    let mut backoff = Backoff::new(INITIAL_DELAY, Duration::MAX);
+    for _ in 0..FLUSHES {
         rows.wait_for_index(flushed_index + 1).await;
-        tokio::time::sleep(INITIAL_DELAY * (1 << flush)).await;
+        tokio::time::sleep(backoff.next_delay()).await;
         flushed_index = rows.index();
         if let Err(error) = groups.flush().await {
             return tracing::warn!(%error, "the first rows of the registry are not on disk yet");

@@ -22,13 +22,12 @@ use bytes::Bytes;
 use callboard_base::sockets::TcpStream;
 use callboard_base::{clock, tasks};
 use callboard_proto::peer::{Kind, Reason};
-use callboard_types::{ErrorClass, NodeId};
+use callboard_types::{Backoff, ErrorClass, NodeId};
 use callboard_util::Instant;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::backoff::DialBackoff;
 use super::calls::{CallResult, CallSubmitError};
 use super::config::PeerLane;
 use super::counters::increment;
@@ -474,7 +473,7 @@ impl RemoteNodes {
     async fn keep_dialling(&self, remote: &RemoteNode, lane: PeerLane) {
         let config = &self.dialler.config;
         let slot = remote.slot(lane);
-        let mut backoff = DialBackoff::new(config.min_backoff, config.max_backoff);
+        let mut backoff = Backoff::new(config.min_backoff, config.max_backoff);
         let mut identity = self.dialler.identity.subscribe();
         let mut addresses = self.directory.changes();
         let mut last_refusal = None;
@@ -501,6 +500,8 @@ impl RemoteNodes {
                     }
 
                     slot.mark_wanted();
+                    // Only a stable link resets the backoff. Otherwise a node that accepts links
+                    // and drops them would be dialled in a loop.
                     if connected_at.elapsed() >= config.stable_after {
                         backoff.reset();
                     }

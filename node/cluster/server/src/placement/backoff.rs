@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_types::{GroupId, NodeId};
+use callboard_types::{Backoff, GroupId, NodeId};
 use callboard_util::Instant;
 
 /// The delay after the first attempt. It doubles with each further one, up to the maximum.
@@ -27,36 +27,34 @@ pub(super) struct TransferTarget {
 /// The backoff state of this node's recent leadership transfers.
 #[derive(Debug, Default)]
 pub(super) struct TransferBackoff {
-    /// When the last attempt has ended, and how long the next one waits after it.
-    attempts: BTreeMap<TransferTarget, (Instant, Duration)>,
+    /// When the last attempt has ended, and the index of the delay that follows it.
+    attempts: BTreeMap<TransferTarget, (Instant, u32)>,
 }
 
 impl TransferBackoff {
     /// Whether the next attempt may begin.
     pub fn permits(&self, target: TransferTarget, now: Instant) -> bool {
+        let backoff = Backoff::new(INITIAL_DELAY, MAX_DELAY);
         self.attempts
             .get(&target)
-            .is_none_or(|(ended, wait)| now.saturating_since(*ended) >= *wait)
+            .is_none_or(|(ended, index)| now.saturating_since(*ended) >= backoff.nth_delay(*index))
     }
 
     /// Records that an attempt has ended, with any result.
     pub fn record_attempt(&mut self, target: TransferTarget, now: Instant) {
         self.attempts
             .retain(|_, (ended, _)| now.saturating_since(*ended) < ATTEMPT_TTL);
-        let wait = self
+        let index = self
             .attempts
             .get(&target)
-            .map_or(INITIAL_DELAY, |(_, wait)| MAX_DELAY.min(*wait * 2));
-        self.attempts.insert(target, (now, wait));
+            .map_or(0, |(_, index)| index.saturating_add(1));
+        self.attempts.insert(target, (now, index));
     }
 
     /// Postpones the next attempt, because the node was too slow for this one. No call was paused,
     /// so the delay does not grow.
     pub fn postpone(&mut self, target: TransferTarget, now: Instant) {
-        self.attempts
-            .entry(target)
-            .or_insert((now, INITIAL_DELAY))
-            .0 = now;
+        self.attempts.entry(target).or_insert((now, 0)).0 = now;
     }
 }
 

@@ -13,6 +13,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use callboard_types::Backoff;
 use callboard_util::Instant;
 
 /// The time after its first attempt beyond which a call is not retried.
@@ -104,9 +105,8 @@ impl RetryPolicy {
                 initial_delay,
                 max_delay,
             } => {
-                let limit = initial_delay
-                    .saturating_mul(2_u32.saturating_pow(retries))
-                    .min(max_delay)
+                let limit = Backoff::new(initial_delay.min(max_delay), max_delay)
+                    .nth_delay(retries)
                     .min(remaining);
                 limit.mul_f64(random.clamp(0.0, 1.0))
             }

@@ -17,7 +17,7 @@ use callboard_base::clock;
 use callboard_machine::partition;
 use callboard_network::node_client::MAX_BODY;
 use callboard_raft::OwnerLease;
-use callboard_types::NodeId;
+use callboard_types::{Backoff, NodeId};
 use callboard_util::Instant;
 
 use super::context::OwnerContext;
@@ -70,6 +70,7 @@ impl EpochHandover {
     /// Returns `None` if the epoch has ended by itself, or commits were in flight until `deadline`.
     /// The next owner then begins as after a failure.
     pub async fn end_epoch(&self, deadline: Instant) -> Option<HandoverNotice> {
+        let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
         let mut pause = Duration::ZERO;
         while !self.scheduler.is_over() {
             let paused = CallsPaused::begin(&self.scheduler);
@@ -88,7 +89,7 @@ impl EpochHandover {
 
             drop(paused);
             sleep_capped(pause, deadline).await;
-            pause = (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
+            pause = backoff.next_delay();
         }
 
         self.lease.resign();

@@ -26,7 +26,7 @@ use callboard_cluster_core::placement::DrainCause;
 use callboard_dapr::actor_config::MAX_DRAIN;
 use callboard_machine::partition::{PartitionEffect, SplitCommand};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
-use callboard_types::{Epoch, HashRange, NodeId, PartitionId, ReplicaId};
+use callboard_types::{Backoff, Epoch, HashRange, NodeId, PartitionId, ReplicaId};
 use callboard_util::Instant;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
@@ -126,7 +126,7 @@ impl PartitionOwner {
     /// Claims and runs one epoch after another, whenever this replica leads.
     async fn own_while_leading(&self) {
         let mut leading = self.partition.leading();
-        let mut backoff = INITIAL_CLAIM_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_CLAIM_BACKOFF, MAX_CLAIM_BACKOFF);
 
         loop {
             if leading.wait_for(|leads| *leads).await.is_err() {
@@ -149,7 +149,7 @@ impl PartitionOwner {
             match self.claim().await {
                 Ok(lease) => {
                     self.run_epoch(lease, claiming).await;
-                    backoff = INITIAL_CLAIM_BACKOFF;
+                    backoff.reset();
                 }
                 Err(error) => {
                     drop(claiming);
@@ -158,8 +158,7 @@ impl PartitionOwner {
                         %error,
                         "cannot claim the partition; trying again"
                     );
-                    tokio::time::sleep(backoff).await;
-                    backoff = MAX_CLAIM_BACKOFF.min(backoff * 2);
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         }

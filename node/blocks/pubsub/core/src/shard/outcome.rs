@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
-use callboard_types::ShardKey;
+use callboard_types::{Backoff, ShardKey};
 
 /// The default delay after the first failed attempt. It doubles with each further one.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -107,9 +107,8 @@ pub fn default_retry_delay(
     attempt: u32,
 ) -> Option<Duration> {
     let initial = initial.unwrap_or(INITIAL_RETRY_DELAY);
-    let delay = initial.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1)));
-    (attempt < max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS))
-        .then_some(delay.min(MAX_RETRY_DELAY.max(initial)))
+    let delay = Backoff::new(initial, MAX_RETRY_DELAY).nth_delay(attempt.saturating_sub(1));
+    (attempt < max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS)).then_some(delay)
 }
 
 #[cfg(test)]

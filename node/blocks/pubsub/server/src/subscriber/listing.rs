@@ -23,6 +23,7 @@ use callboard_dapr::pubsub::subscription::{
     read_list,
 };
 use callboard_proto::dapr::runtime as wire;
+use callboard_types::Backoff;
 use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use prost::Message;
 use tokio::sync::watch;
@@ -130,7 +131,7 @@ async fn fetch_first_list(
 ) {
     let routes = app.callback_routes();
     let started_at = clock::monotonic();
-    let mut delay = INITIAL_RETRY_DELAY;
+    let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
 
     let response = loop {
         let reason = match fetch_list(app, tasks, last_list).await {
@@ -138,6 +139,7 @@ async fn fetch_first_list(
             Err(reason) => reason,
         };
 
+        let delay = backoff.next_delay();
         if delay == INITIAL_RETRY_DELAY {
             tracing::info!(
                 why = reason,
@@ -151,7 +153,6 @@ async fn fetch_first_list(
 
         on_list(None);
         tokio::time::sleep(delay).await;
-        delay = (delay * 2).min(MAX_RETRY_DELAY);
         let _ = app.watch().wait_for(is_up).await;
     };
 

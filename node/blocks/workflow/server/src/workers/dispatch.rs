@@ -12,7 +12,7 @@ use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::{
     ActivityRequest, TaskFailureDetails, WorkItem, WorkflowRequest, WorkflowResponse,
 };
-use callboard_types::NodeId;
+use callboard_types::{Backoff, NodeId};
 use callboard_workflow_core::events::access_denied;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::workers::{
@@ -399,6 +399,7 @@ impl PendingItem<'_> {
 
 /// Counts a loss and backs off exponentially. The first loss is retried immediately.
 async fn back_off_after_loss(losses: &mut usize) {
-    sleep(MAX_BACKOFF.min(MIN_ROUND_TIME * ((1 << (*losses).min(8)) - 1))).await;
+    let index = u32::try_from(*losses).unwrap_or(u32::MAX);
+    sleep(Backoff::new(MIN_ROUND_TIME, MAX_BACKOFF).nth_delay_from_zero(index)).await;
     *losses += 1;
 }
