@@ -1,6 +1,8 @@
 //! Identities. Each is a newtype: an id of one kind cannot be passed for another.
 
 use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
 use std::sync::Arc;
 
 /// A share of all keys ([`HashRange`](crate::HashRange)), and one Raft group. Partitions are
@@ -78,6 +80,15 @@ macro_rules! random_id {
                 write!(f, concat!("{:0", $width, "x}"), self.0)
             }
         }
+
+        impl FromStr for $name {
+            type Err = ParseIntError;
+
+            /// Parses the hexadecimal form that `Display` writes. Leading zeros are optional.
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                <$inner>::from_str_radix(text, 16).map(Self)
+            }
+        }
     };
 }
 
@@ -129,5 +140,22 @@ impl fmt::Display for ActorKey {
     /// separator.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.actor_type, self.actor_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_parsed_as_it_is_displayed() {
+        let cluster = ClusterId(u128::MAX);
+        assert_eq!(cluster.to_string().parse::<ClusterId>(), Ok(cluster));
+        for text in ["000000000000001f", "1f"] {
+            assert_eq!(text.parse::<NodeId>(), Ok(NodeId(0x1f)));
+        }
+        for text in ["", "0x1f", "node", "10000000000000000"] {
+            assert!(text.parse::<NodeId>().is_err(), "{text}");
+        }
     }
 }

@@ -487,15 +487,14 @@ fn read_promise(file: &Path) -> anyhow::Result<BootstrapPromise> {
         return Ok(BootstrapPromise::Free);
     };
 
-    let cluster = |id: &str| u128::from_str_radix(id, 16).map(ClusterId);
     let fields: Vec<_> = text.split_whitespace().collect();
     let promise = match fields.as_slice() {
         ["free"] => BootstrapPromise::Free,
         ["granted", id, proposer] => BootstrapPromise::Granted {
-            cluster: cluster(id)?,
-            proposer: NodeId(u64::from_str_radix(proposer, 16)?),
+            cluster: id.parse::<ClusterId>()?,
+            proposer: proposer.parse::<NodeId>()?,
         },
-        ["making", id] => BootstrapPromise::Making(cluster(id)?),
+        ["making", id] => BootstrapPromise::Making(id.parse::<ClusterId>()?),
         _ => anyhow::bail!("it says {text:?}, which is no promise of this version"),
     };
     Ok(promise)

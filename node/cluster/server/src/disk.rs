@@ -26,10 +26,9 @@ pub fn node_id(dir: &Path) -> anyhow::Result<NodeId> {
         return Ok(id);
     };
 
-    let id = u64::from_str_radix(&text, 16)
-        .map_err(|_| checksum::CorruptFile("it does not hold a node id"));
-    let id = id.with_context(|| format!("read {}", path.display()))?;
-    Ok(NodeId(id))
+    text.parse::<NodeId>()
+        .map_err(|_| checksum::CorruptFile("it does not hold a node id"))
+        .with_context(|| format!("read {}", path.display()))
 }
 
 #[cfg(test)]

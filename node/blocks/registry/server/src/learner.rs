@@ -238,7 +238,7 @@ impl ContractLearner {
         service: &[String],
         deadline: Instant,
     ) -> Option<Bytes> {
-        let node = NodeId(u64::from_str_radix(node, 16).ok()?);
+        let node = node.parse::<NodeId>().ok()?;
         if node == self.context.node {
             return self.fetch_from_own_app(service, deadline).await;
         }

@@ -309,7 +309,7 @@ impl NodeAnnouncement {
 
         let me = me?;
         let cluster = match me.cluster {
-            Some(text) => Some(ClusterId(u128::from_str_radix(&text, 16).ok()?)),
+            Some(text) => Some(text.parse::<ClusterId>().ok()?),
             None => None,
         };
         let role = match me.role {
@@ -360,7 +360,7 @@ pub fn format_node_id(node: NodeId) -> String {
 
 /// Parses a node's name in gossip. Only the canonical spelling is accepted.
 pub fn parse_node_id(text: &str) -> Option<NodeId> {
-    let id = NodeId(u64::from_str_radix(text, 16).ok()?);
+    let id = text.parse::<NodeId>().ok()?;
     (format_node_id(id) == text).then_some(id)
 }
 

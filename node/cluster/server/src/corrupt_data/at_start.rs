@@ -131,14 +131,14 @@ async fn others_have_everything(
     peers: &NodeLinks,
     keyring: &Keyring,
 ) -> anyhow::Result<bool> {
-    let cluster = u128::from_str_radix(&membership.cluster, 16)?;
-    let node = NodeId(u64::from_str_radix(&membership.node, 16)?);
+    let cluster = membership.cluster.parse::<ClusterId>()?;
+    let node = membership.node.parse::<NodeId>()?;
     if node != peers.identity().node {
         return Ok(false);
     }
 
     peers.set_identity(NodeIdentity {
-        cluster: Some(ClusterId(cluster)),
+        cluster: Some(cluster),
         recovery_generation: membership.recovery_generation,
         ..peers.identity().as_ref().clone()
     });

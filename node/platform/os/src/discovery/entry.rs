@@ -107,11 +107,11 @@ impl LocalEntry {
         }
 
         let cluster = match file.cluster {
-            Some(text) => Some(ClusterId(u128::from_str_radix(&text, 16).ok()?)),
+            Some(text) => Some(text.parse::<ClusterId>().ok()?),
             None => None,
         };
         Some(Self {
-            node: NodeId(u64::from_str_radix(&file.node, 16).ok()?),
+            node: file.node.parse::<NodeId>().ok()?,
             name: file.name,
             pid: file.pid,
             started: Timestamp::from_micros(file.started_micros),
