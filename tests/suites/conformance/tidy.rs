@@ -728,7 +728,8 @@ fn every_conformance_line_has_a_test_that_exists_or_an_explained_reason() {
 
 /// Whether one of the files has this test. Its path begins at the tests or at one of these crates.
 fn is_there(name: &str, sources: &[(String, String)]) -> bool {
-    const CRATES: [(&str, &str); 3] = [
+    const CRATES: [(&str, &str); 4] = [
+        ("util/", "node/platform/util/src"),
         ("ingress/", "node/blocks/ingress/core/src"),
         ("registry/", "node/blocks/registry/core/src"),
         ("ingress_server/", "node/blocks/ingress/server/src"),

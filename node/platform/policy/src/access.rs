@@ -23,6 +23,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use callboard_util::wildcard::matches_wildcard;
 use serde::Deserialize;
 
 /// The trust domain of nodes whose configuration names none.
@@ -446,7 +447,7 @@ impl OperationNode {
                 } else {
                     folded
                 };
-                matches_pattern(name, pattern)
+                matches_wildcard(pattern, name)
             }
         }
     }
@@ -463,27 +464,6 @@ impl OperationSegment {
             },
         }
     }
-}
-
-/// Whether a name matches a pattern, in which each `*` covers any letters or none.
-fn matches_pattern(name: &str, pattern: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = name.strip_prefix(first) else {
-        return false;
-    };
-    let Some(last) = parts.next_back() else {
-        return rest.is_empty();
-    };
-
-    // The earliest match of each part leaves the most text for the later parts.
-    for part in parts {
-        let Some(index) = rest.find(part) else {
-            return false;
-        };
-        rest = &rest[index + part.len()..];
-    }
-    rest.ends_with(last)
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use callboard_util::wildcard::matches_wildcard;
+
 use crate::error::{ErrorCode, RegistryError};
 use crate::model::MicroService;
-use crate::wildcard::matches_wildcard;
 
 /// In the domains of an account, this stands for every domain.
 pub const ALL_DOMAINS: &str = "*";

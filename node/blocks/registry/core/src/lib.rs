@@ -28,7 +28,7 @@
 //! | a call | `call`, `caller`, `settings`, [`cluster`], `token` | the inputs of a handler |
 //! | rows | [`draft`], [`store`], [`keys`] | what one request reads and writes; the rows of a node; every table |
 //! | messages | [`request`], `error`, [`response`], `model`, `login`, `tenant` | requests and responses |
-//! | texts | `json`, `document`, `wildcard` | parses user input, within limits |
+//! | texts | `json`, `document` | parses user input, within limits |
 //!
 //! # Guarantees
 //!
@@ -74,7 +74,6 @@ pub mod store;
 mod tenant;
 mod token;
 pub mod v4;
-mod wildcard;
 
 pub use call::{Call, RunsAt};
 pub use caller::CallerAccess;

@@ -250,7 +250,7 @@ fn is_like_slowly(name: &[u8], pattern: &[u8]) -> bool {
 proptest! {
     #[test]
     fn patterns_match_as_in_the_simple_algorithm(name in "[ab]{0,7}", pattern in "[ab*]{0,6}") {
-        prop_assert_eq!(matches_pattern(&name, &pattern), is_like_slowly(name.as_bytes(), pattern.as_bytes()));
+        prop_assert_eq!(matches_wildcard(&pattern, &name), is_like_slowly(name.as_bytes(), pattern.as_bytes()));
     }
 
     /// A list that only denies allows no call.

@@ -1,5 +1,6 @@
 //! Patterns of conditions. A value must match as a whole.
 
+use callboard_util::wildcard::matches_parts;
 use callboard_util::work::{OverBudget, WorkBudget};
 
 use super::CompareOperator;
@@ -54,7 +55,7 @@ impl ValueMatcher {
 
     pub fn matches(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
         match self {
-            Self::Glob(parts) => Ok(matches_glob(parts, text)),
+            Self::Glob(parts) => Ok(matches_parts(parts.iter().map(String::as_str), text)),
             Self::Regex(regex) => regex.is_match(text, budget),
             Self::Path(path) => budget
                 .spend((path.segments() * text.len()) as u64)
@@ -83,21 +84,4 @@ fn split_glob(pattern: &str) -> Vec<String> {
 
     parts.push(part);
     parts
-}
-
-fn matches_glob(parts: &[String], text: &str) -> bool {
-    let [first, middle @ .., last] = parts else {
-        return parts.first().is_some_and(|only| only == text);
-    };
-    let Some(mut rest) = text.strip_prefix(&**first) else {
-        return false;
-    };
-
-    for part in middle {
-        match rest.find(&**part) {
-            Some(index) => rest = &rest[index + part.len()..],
-            None => return false,
-        }
-    }
-    rest.ends_with(&**last)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_util::parse::duration::parse_go_duration;
+use callboard_util::wildcard::matches_wildcard;
 
 use super::error::{KieError, KieErrorCode};
 use super::input::{MAX_TEXT, check_labels, check_status};
@@ -14,7 +15,6 @@ use crate::draft::Draft;
 use crate::request::RegistryRequest;
 use crate::response::Failure;
 use crate::tenant::Tenant;
-use crate::wildcard::matches_wildcard;
 
 const MAX_PAGE: usize = 100;
 const _: () = assert!(MAX_PAGE * MAX_TEXT <= MAX_RESPONSE_BYTES);

@@ -1,24 +1,35 @@
-//! Matches wildcard patterns sent by clients. They are compared part by part and not compiled: a
-//! regular expression with hundreds of `.*` takes seconds for each text.
+//! Matches patterns in which `*` stands for any text.
+//!
+//! Patterns may come from clients. They are compared part by part and not compiled: a regular
+//! expression with hundreds of `.*` takes seconds for each text.
 
 /// Whether the whole text matches. `*` in the pattern stands for any text.
 pub fn matches_wildcard(pattern: &str, text: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else {
-        return pattern == text;
+    matches_parts(pattern.split('*'), text)
+}
+
+/// Whether the whole text matches a pattern that is given as the literal parts between its stars.
+///
+/// A caller whose syntax can escape a star splits the pattern itself.
+pub fn matches_parts<'a>(mut parts: impl DoubleEndedIterator<Item = &'a str>, text: &str) -> bool {
+    let Some(rest) = parts.next().and_then(|first| text.strip_prefix(first)) else {
+        return false;
     };
-    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(mut text) = text
-        .strip_prefix(prefix)
-        .and_then(|text| text.strip_suffix(suffix))
-    else {
+    let Some(last) = parts.next_back() else {
+        return rest.is_empty();
+    };
+    let Some(mut rest) = rest.strip_suffix(last) else {
         return false;
     };
 
-    middle.split('*').all(|part| {
-        let found = text.find(part);
-        text = found.map_or(text, |index| &text[index + part.len()..]);
-        found.is_some()
-    })
+    // The earliest match of each part leaves the most text for the later parts.
+    for part in parts {
+        let Some(index) = rest.find(part) else {
+            return false;
+        };
+        rest = &rest[index + part.len()..];
+    }
+    true
 }
 
 #[cfg(test)]
