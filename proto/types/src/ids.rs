@@ -133,6 +133,22 @@ impl ActorKey {
             actor_id: actor_id.into(),
         }
     }
+
+    /// Returns the first key that sorts after this one.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        Self::new(
+            self.namespace.clone(),
+            self.actor_type.clone(),
+            format!("{}\0", self.actor_id),
+        )
+    }
+
+    /// Returns the first key that sorts after all keys with this namespace and type.
+    #[must_use]
+    pub fn after_type(&self) -> Self {
+        Self::new(self.namespace.clone(), format!("{}\0", self.actor_type), "")
+    }
 }
 
 impl fmt::Display for ActorKey {

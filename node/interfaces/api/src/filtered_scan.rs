@@ -485,15 +485,11 @@ pub fn after_namespace(namespace: &str) -> ScanPosition {
 
 /// Returns the position after all rows of the actor's type: before the next possible name.
 fn after_type(actor: &ActorKey) -> ScanPosition {
-    before_actor(&actor.namespace, &format!("{}\0", actor.actor_type), "")
+    (actor.after_type(), String::new())
 }
 
 fn after_actor(actor: &ActorKey) -> ScanPosition {
-    before_actor(
-        &actor.namespace,
-        &actor.actor_type,
-        &format!("{}\0", actor.actor_id),
-    )
+    (actor.successor(), String::new())
 }
 
 #[cfg(test)]

@@ -165,14 +165,6 @@ pub fn parse_app<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
         .strip_prefix(&type_prefix(namespace))
 }
 
-/// Returns the first key that sorts after this one.
-pub fn successor_key(key: &ActorKey) -> ActorKey {
-    ActorKey {
-        actor_id: format!("{}\0", key.actor_id).into(),
-        ..key.clone()
-    }
-}
-
 /// Returns the prefix of a namespace's workflow actor types. It is Dapr's, unless that would
 /// collide with the types of jobs, as in the namespace `job`.
 fn type_prefix(namespace: &str) -> String {

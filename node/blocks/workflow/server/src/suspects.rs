@@ -10,7 +10,6 @@ use std::sync::{Arc, Weak};
 
 use callboard_actors::owner::OwnedEpoch;
 use callboard_types::{ActorKey, Epoch, PartitionId};
-use callboard_workflow_core::keys::successor_key;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -48,7 +47,7 @@ impl SuspectsByEpoch {
 impl CorruptionSuspects {
     /// Schedules a check of the instance with this key.
     pub fn add(&self, instance: &ActorKey) {
-        self.add_range(instance.clone()..successor_key(instance));
+        self.add_range(instance.clone()..instance.successor());
     }
 
     /// Schedules a check of all instances in a key range.
@@ -96,7 +95,7 @@ mod tests {
 
         assert_eq!(
             suspects.take(),
-            [1, 9].map(|number| instance(number)..successor_key(&instance(number)))
+            [1, 9].map(|number| instance(number)..instance(number).successor())
         );
         assert_eq!(suspects.take(), []);
     }

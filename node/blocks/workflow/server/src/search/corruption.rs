@@ -7,10 +7,10 @@ use callboard_base::clock;
 use callboard_storage::Error;
 use callboard_types::{ActorKey, Timestamp};
 use callboard_workflow_core::corruption::{CORRUPTION_MARKS, CorruptionMark, MARK_KEY};
-use callboard_workflow_core::keys::{InstanceKey, successor_key};
+use callboard_workflow_core::keys::InstanceKey;
 use prost::Message;
 
-use super::scan::{InstanceScan, SCAN_BATCH_SIZE, group_range, key_after_type};
+use super::scan::{InstanceScan, SCAN_BATCH_SIZE, group_range};
 use crate::load::InstanceLoad;
 
 /// How many marks of a partition become problems. The status lists fewer.
@@ -68,10 +68,10 @@ pub(super) fn check_range(
         };
         // The range may span the types of ordinary actors.
         let Some(key) = InstanceKey::from_actor(&actor) else {
-            unchecked.start = key_after_type(&actor);
+            unchecked.start = actor.after_type();
             continue;
         };
-        unchecked.start = successor_key(&actor);
+        unchecked.start = actor.successor();
 
         let (mark, read_bytes) = check(scan, &key)?;
         has_corruption |= mark.is_some();

@@ -14,9 +14,7 @@ use callboard_storage::Error;
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, Timestamp};
 use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::index::{ENTRY_KEY, app_prefix, status_prefix};
-use callboard_workflow_core::keys::{
-    InstanceKey, WAKE_TYPE_PREFIX, WAKE_UP, WorkflowApp, successor_key,
-};
+use callboard_workflow_core::keys::{InstanceKey, WAKE_TYPE_PREFIX, WAKE_UP, WorkflowApp};
 use callboard_workflow_core::rows::{InstanceMeta, META_KEY};
 use futures_util::future::join_all;
 use prost::Message;
@@ -182,7 +180,7 @@ impl InstanceScan<'_> {
         let mut awaited = Vec::new();
         let mut remaining = group_range(WAKE_TYPE_PREFIX);
         while let Some(first) = self.reader.reminder_row_actors(&remaining, 1)?.pop() {
-            remaining.start = key_after_type(&first);
+            remaining.start = first.after_type();
             let Some(app) = WorkflowApp::from_wake_type(&first.actor_type) else {
                 continue;
             };
@@ -238,7 +236,7 @@ impl InstanceScan<'_> {
         for status in selected_statuses(search) {
             let mut remaining = group_range(&status_prefix(status));
             while let Some(first) = self.reader.state_row_actors(&remaining, 1)?.pop() {
-                remaining.start = key_after_type(&first);
+                remaining.start = first.after_type();
                 let Some(app) = InstanceKey::from_actor(&first).map(|key| key.workflow_app())
                 else {
                     continue;
@@ -269,7 +267,7 @@ impl InstanceScan<'_> {
     ) -> Result<Vec<InstanceKey>, Error> {
         let start = app.instance(prefix.max(from)).actor();
         let mut remaining = Range {
-            end: key_after_type(&start),
+            end: start.after_type(),
             start,
         };
 
@@ -278,7 +276,7 @@ impl InstanceScan<'_> {
             && let Some(actor) = self.reader.state_row_actors(&remaining, 1)?.pop()
             && actor.actor_id.starts_with(prefix)
         {
-            remaining.start = successor_key(&actor);
+            remaining.start = actor.successor();
             // A purged instance may keep a row for a while.
             if self
                 .reader
@@ -311,7 +309,7 @@ impl InstanceScan<'_> {
         for status in selected_statuses(search) {
             let mut remaining = group_range(&app_prefix(status, app, search.name.as_deref()));
             while let Some(first) = self.reader.state_row_actors(&remaining, 1)?.pop() {
-                remaining.start = key_after_type(&first);
+                remaining.start = first.after_type();
                 let start = ActorKey {
                     actor_id: search.from.as_str().max(&first.actor_id).into(),
                     ..first
@@ -354,7 +352,7 @@ impl InstanceScan<'_> {
             let Some(page_end) = entries.get(SCAN_BATCH_SIZE - 1) else {
                 return Ok(());
             };
-            remaining.start = successor_key(page_end);
+            remaining.start = page_end.successor();
         }
     }
 
@@ -497,9 +495,4 @@ fn matches_filter(filter: Option<&str>, name: &str) -> bool {
 pub fn group_range(prefix: &str) -> Range<ActorKey> {
     ActorKey::new(COMPANIONS_NAMESPACE, prefix, "")
         ..ActorKey::new(COMPANIONS_NAMESPACE, format!("{prefix}{}", char::MAX), "")
-}
-
-/// Returns the first key after all keys that have the actor type of `key`.
-pub fn key_after_type(key: &ActorKey) -> ActorKey {
-    ActorKey::new(key.namespace.clone(), format!("{}\0", key.actor_type), "")
 }
