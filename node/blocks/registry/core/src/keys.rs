@@ -101,6 +101,13 @@ pub enum RegistryTable {
     LearnedMethods = 200,
 }
 
+impl RegistryTable {
+    /// Whether an encoded key or prefix belongs to this table.
+    pub fn contains(self, key: &[u8]) -> bool {
+        key.first() == Some(&(self as u8))
+    }
+}
+
 /// The tables whose keys begin with a domain.
 pub(crate) const DOMAIN_TABLES: [RegistryTable; 13] = [
     RegistryTable::Service,
@@ -129,9 +136,7 @@ const SECRET_TABLES: [RegistryTable; 4] = [
 
 /// Whether the row with this key may leave the cluster only in an encrypted backup.
 pub fn is_secret(key: &[u8]) -> bool {
-    SECRET_TABLES
-        .iter()
-        .any(|table| key.first() == Some(&(*table as u8)))
+    SECRET_TABLES.iter().any(|table| table.contains(key))
 }
 
 const END: u8 = 0;

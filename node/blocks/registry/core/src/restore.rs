@@ -35,7 +35,7 @@ use crate::v4::removal::restore_service;
 /// Contracts, histories and files come before the small rows that name them. Services come before
 /// those, because a service that is replaced takes its contracts with it.
 pub fn is_stored_first(key: &[u8]) -> bool {
-    is_large(key) || key.first() == Some(&(RegistryTable::Service as u8))
+    is_large(key) || RegistryTable::Service.contains(key)
 }
 
 /// Adds a row to the body of a [`rows_request`]. All rows of one request must be of the same table.
@@ -247,7 +247,7 @@ fn put_row(
     value: Bytes,
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
-    let is_in = |table: RegistryTable| key.first() == Some(&(table as u8));
+    let is_in = |table: RegistryTable| table.contains(&key);
     let parts = decode_parts(&key);
     let part = |index: usize| parts.get(index).map_or("", String::as_str);
     let tenant = Tenant {

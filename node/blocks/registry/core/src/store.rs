@@ -143,7 +143,7 @@ impl RowStore {
         for (prefix, count) in self
             .counts
             .iter()
-            .filter(|(prefix, _)| prefix.first() == Some(&(table as u8)))
+            .filter(|(prefix, _)| table.contains(prefix))
         {
             let domain = keys::decode_parts(prefix).into_iter().next();
             *counts.entry(domain.unwrap_or_default()).or_default() += count;

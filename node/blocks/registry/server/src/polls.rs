@@ -44,7 +44,7 @@ impl LongPolls {
 
     /// Notifies the waiting polls about changed values.
     pub fn publish(&self, mut changes: Vec<RowChange>) {
-        changes.retain(|change| change.key.first() == Some(&(RegistryTable::Configuration as u8)));
+        changes.retain(|change| RegistryTable::Configuration.contains(&change.key));
         if !changes.is_empty() && self.changes.receiver_count() > 0 {
             // This fails only without receivers.
             let _ = self.changes.send(Arc::new(changes));

@@ -22,6 +22,9 @@ use crate::refusals::unavailable;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
 
+/// The compute pool user that all clients without a sidecar share.
+pub const COMPUTE_USER: &str = "registry";
+
 /// The maximum wait for a permit to hash passwords. It is shorter than the timeout of a call to the
 /// leader, so that the caller learns the reason.
 const HASHING_WAIT: Duration = Duration::from_secs(8);
@@ -188,8 +191,8 @@ impl DraftedRequest {
 /// so that a few addresses cannot fill the pool.
 fn compute_user(request: &RegistryRequest) -> String {
     request.app.as_ref().map_or_else(
-        || "registry".to_owned(),
-        |app| format!("registry/{}/{}", app.namespace, app.app_id),
+        || COMPUTE_USER.to_owned(),
+        |app| format!("{COMPUTE_USER}/{}/{}", app.namespace, app.app_id),
     )
 }
 

@@ -132,9 +132,7 @@ pub fn check_update(call: &Call<'_>, resource: &str, draft: &Draft<'_>) -> Resul
 
 /// Whether the row is in one of the [`ACCESS_TABLES`].
 pub fn decides_access(key: &[u8]) -> bool {
-    ACCESS_TABLES
-        .iter()
-        .any(|table| key.first() == Some(&(*table as u8)))
+    ACCESS_TABLES.iter().any(|table| table.contains(key))
 }
 
 fn refusal(resource: &str, verb: &str, suffix: &str) -> Failure {

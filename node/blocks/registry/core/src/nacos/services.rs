@@ -10,11 +10,11 @@ use serde_json::json;
 
 use super::instance::NacosInstance;
 use super::name::{application_to_group, tenant_for_domain};
+use crate::applications::{Application, application_services_prefix};
 use crate::call::Call;
 use crate::draft::{Draft, encode, read};
 use crate::error::RegistryError;
 use crate::json;
-use crate::keys::{RegistryTable, RowKey};
 use crate::model::{
     CONNECTION, MicroService, MicroServiceInstance, NACOS_FRAMEWORK, ServiceFramework,
 };
@@ -205,10 +205,8 @@ pub fn find(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 /// first page is 1.
 pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let tenant = &call.tenant;
-    let prefix = RowKey::<String>::new(
-        RegistryTable::ServiceName,
-        &[&tenant.domain, &tenant.project, "", call.parameter(1)],
-    );
+    let application = Application::new(tenant, call.parameter(1));
+    let prefix = application_services_prefix(&application, "");
     let mut names = BTreeSet::new();
     for service_id in draft.scan(&prefix)? {
         if draft.has_prefix(&tenant.instances(&service_id))

@@ -58,7 +58,7 @@ pub struct NacosSubject(Box<[u8]>);
 impl NacosSubject {
     /// Returns the subject that a change affects, if any. `rows` must already include the change.
     pub fn from_change(change: &RowChange, rows: &RowStore) -> Option<Self> {
-        let is_in = |table: RegistryTable| change.key.first() == Some(&(table as u8));
+        let is_in = |table: RegistryTable| table.contains(&change.key);
         if is_in(RegistryTable::Configuration) {
             return Some(Self(change.key.clone()));
         }

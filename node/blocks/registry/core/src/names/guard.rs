@@ -13,7 +13,7 @@ use http::HeaderName;
 use super::claims::{NameClaimant, find_owners, owned_names};
 use super::model::{ClaimVerdict, OwnedKind, OwnedName};
 use super::services::{
-    SERVICE_TABLES, ServiceUsage, contract_growth, is_in_table, names_in, without_application,
+    SERVICE_TABLES, ServiceUsage, contract_growth, names_in, without_application,
 };
 use super::values;
 use crate::call::{Call, RouteHandler};
@@ -136,7 +136,7 @@ fn changed_names(
     });
     // The dependencies of other services on a deleted one are deleted with it.
     let is_cleanup = |key: &[u8]| {
-        call.request.verb == Some(Verb::Delete) && is_in_table(key, RegistryTable::Provider)
+        call.request.verb == Some(Verb::Delete) && RegistryTable::Provider.contains(key)
     };
     let parts = written
         .chain(renewed)
@@ -283,9 +283,7 @@ fn owns(
 }
 
 fn is_service_part(key: &[u8]) -> bool {
-    SERVICE_TABLES
-        .into_iter()
-        .any(|table| is_in_table(key, table))
+    SERVICE_TABLES.into_iter().any(|table| table.contains(key))
 }
 
 fn forbidden(detail: &str) -> Failure {

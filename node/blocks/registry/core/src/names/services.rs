@@ -64,8 +64,8 @@ impl ServiceUsage {
             return;
         }
 
-        self.services += usize::from(is_in_table(key, RegistryTable::Service));
-        self.instances += usize::from(is_in_table(key, RegistryTable::Instance));
+        self.services += usize::from(RegistryTable::Service.contains(key));
+        self.instances += usize::from(RegistryTable::Instance.contains(key));
         self.bytes += key.len() + value.len();
     }
 
@@ -91,15 +91,11 @@ impl ServiceUsage {
 /// Returns the number of bytes by which a row grows a contract's text. `replaced` is the row's
 /// former value.
 pub fn contract_growth(key: &[u8], value: &[u8], replaced: Option<&[u8]>) -> usize {
-    if !is_in_table(key, RegistryTable::Schema) {
+    if !RegistryTable::Schema.contains(key) {
         return 0;
     }
     let size = |value: &[u8]| read::<SchemaRecord>(value).map_or(0, |record| record.size);
     size(value).saturating_sub(replaced.map_or(0, size))
-}
-
-pub fn is_in_table(key: &[u8], table: RegistryTable) -> bool {
-    key.first() == Some(&(table as u8))
 }
 
 /// The names under which callers find a service: its own, and that in its alias.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use callboard_machine::registry::RowWrite;
 
-use super::services::is_in_table;
 use crate::draft::{Draft, read};
 use crate::keys::{RegistryTable, RowKey};
 use crate::kie::model::ConfigRow;
@@ -30,7 +29,7 @@ pub fn exceeded_limit(
     let mut written = BTreeMap::new();
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
-            && is_in_table(key, RegistryTable::Configuration)
+            && RegistryTable::Configuration.contains(key)
         {
             written.insert(&key[..], read::<ConfigRow>(value)?);
         }

@@ -351,7 +351,7 @@ fn group_by_service<'a>(
     let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for change in changes
         .into_iter()
-        .filter(|change| is_in_table(table, change) && has_new_value(change))
+        .filter(|change| table.contains(&change.key) && has_new_value(change))
     {
         if let [domain, project, service_id, ..] = &*keys::decode_parts(&change.key) {
             let tenant = Tenant {
@@ -371,10 +371,6 @@ fn has_new_value(change: &RowChange) -> bool {
     change.before.as_ref().map(StoredRow::value) != change.after.as_ref().map(StoredRow::value)
 }
 
-fn is_in_table(table: RegistryTable, change: &RowChange) -> bool {
-    change.key.first() == Some(&(table as u8))
-}
-
 /// Collects the deleted services and dependencies.
 ///
 /// A service is deleted together with its instances, and its consumers must still be notified of
@@ -382,8 +378,8 @@ fn is_in_table(table: RegistryTable, change: &RowChange) -> bool {
 fn removed_rows(changes: &[RowChange]) -> RowStore {
     let mut removed = RowStore::default();
     for change in changes.iter().filter(|change| change.after.is_none()) {
-        let is_needed = is_in_table(RegistryTable::Service, change)
-            || is_in_table(RegistryTable::Consumer, change);
+        let is_needed = RegistryTable::Service.contains(&change.key)
+            || RegistryTable::Consumer.contains(&change.key);
         if let Some(row) = change.before.as_ref().filter(|_| is_needed) {
             removed.put(row.clone());
         }

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 
 use super::session::NacosSession;
 use super::sessions::NacosSessions;
-use super::stream::COMPUTE_USER;
 use crate::context::RegistryAudience;
+use crate::runner::COMPUTE_USER;
 
 /// How long a request waits for its stream to be set up. Older clients send their first request
 /// without waiting.

@@ -21,7 +21,8 @@ use tokio::sync::mpsc;
 
 use super::calls::NacosConnection;
 use super::envelope::NacosEnvelope;
-use super::stream::{COMPUTE_USER, SessionEnd, SessionStream};
+use super::stream::{SessionEnd, SessionStream};
+use crate::runner::COMPUTE_USER;
 
 /// The largest request in bytes.
 const MAX_REQUEST: u64 = 2 << 20;

@@ -12,10 +12,9 @@ use tokio::sync::mpsc;
 use super::envelope::NacosEnvelope;
 use super::session::NacosSession;
 use crate::context::RETRY_DELAY;
+use crate::runner::COMPUTE_USER;
 use crate::subscribers::SharedHosts;
 
-/// The compute pool user to which large messages are charged.
-pub const COMPUTE_USER: &str = "registry";
 /// The delay before a push, so that it combines several changes and arrives after the response to
 /// its subscription.
 const PUSH_DELAY: Duration = Duration::from_millis(100);
