@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use callboard_util::parse::location::strip_segments;
+
 use super::connection::{ConnectionProperties, MonitoredServers};
 use super::exchange::{PrepareError, PreparedCall};
 use super::{ConnectionAddress, HttpConnection, TargetUrl};
@@ -185,8 +187,7 @@ fn path_below(base: &str, url: &str) -> Result<String, PrepareError> {
     let url = TargetUrl::parse(url, false, None)
         .map_err(|error| PrepareError::Invalid(error.1.to_owned()))?;
 
-    let rest = url.path.strip_prefix(base.trim_end_matches('/'));
-    if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+    if strip_segments(&url.path, base.trim_end_matches('/')).is_some() {
         Ok(format!("{}?{}", url.path, url.query))
     } else {
         Err(PrepareError::Invalid(
