@@ -405,7 +405,7 @@ impl RequestReplay {
             *request.body_mut() = Body::full(whole);
         }
 
-        let body = request.body().as_full();
+        let body = request.body().as_full().cloned();
         Ok(Self {
             method: request.method().clone(),
             headers: request.headers().clone(),

@@ -47,7 +47,7 @@ impl RepeatableRequest {
             MAX_REPLAY_BYTES
         };
         let (head, body) = request.into_parts();
-        let body = match body.as_full() {
+        let body = match body.as_full().cloned() {
             Some(whole) => RepeatableBody::Whole(whole),
             None => RepeatableBody::Streamed(ReplayableBody::new(body, replay_limit)),
         };

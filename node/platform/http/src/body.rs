@@ -240,20 +240,17 @@ impl Body {
     }
 
     /// The whole body, if it is already in memory.
-    pub fn as_full(&self) -> Option<Bytes> {
+    pub fn as_full(&self) -> Option<&Bytes> {
+        static EMPTY: Bytes = Bytes::new();
+
         match &self.kind {
-            BodyKind::Empty => Some(Bytes::new()),
-            BodyKind::Full(bytes) => Some(bytes.clone()),
+            BodyKind::Empty => Some(&EMPTY),
+            BodyKind::Full(bytes) => Some(bytes),
             BodyKind::Incoming { .. }
             | BodyKind::Channel(_)
             | BodyKind::Ending(..)
             | BodyKind::Stream(_) => None,
         }
-    }
-
-    /// Whether [`Self::as_full`] has the body.
-    pub(crate) fn is_full(&self) -> bool {
-        matches!(self.kind, BodyKind::Empty | BodyKind::Full(_))
     }
 
     /// Reads the whole body, of at most `limit` bytes. A body of one chunk is not copied.

@@ -138,7 +138,7 @@ impl Outside for RequestOutside {
                     .into_parts();
 
                 let mut message = message_from_head(head, call.message.verb == "HEAD");
-                match body.as_full() {
+                match body.as_full().cloned() {
                     Some(whole) if whole.is_empty() => {}
                     Some(whole) => message.content = MessageContent::Whole(whole),
                     None => {

@@ -210,7 +210,7 @@ impl IngressServer {
         let response = Arc::new(outside).run_flow(&routed, client_request).await;
         span.set_status(response.status());
 
-        response.map(|body| match body.as_full() {
+        response.map(|body| match body.as_full().cloned() {
             Some(whole) if whole.is_empty() => body,
             // The request counts as in progress until the body of its response ends.
             Some(_) | None => WatchedBody::holding(body, slots),

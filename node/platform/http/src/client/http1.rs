@@ -457,7 +457,7 @@ struct ExchangeStart {
 
 impl ExchangeStart {
     fn new(request: &Request<Body>, meter: &ByteMeter) -> Self {
-        let is_one_write = request.body().is_full();
+        let is_one_write = request.body().as_full().is_some();
         Self {
             at: clock::monotonic(),
             written: meter.written(),
