@@ -10,8 +10,8 @@ use callboard_http::body::Body;
 use callboard_http::grpc::status::GRPC;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use futures_util::{Stream, StreamExt};
+use http::Response;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Response};
 use http_body::Frame;
 use http_body_util::{BodyStream, StreamBody};
 use prost::Message;
@@ -114,9 +114,7 @@ impl<M: Message + Unpin, S: Stream<Item = Result<M, GrpcStatus>> + Unpin> http_b
             Ok(message) => Frame::data(frame::encode(&message)),
             Err(status) => {
                 self.ended = true;
-                let mut trailers = HeaderMap::new();
-                status.write(&mut trailers);
-                Frame::trailers(trailers)
+                Frame::trailers(status.into_trailers())
             }
         })))
     }

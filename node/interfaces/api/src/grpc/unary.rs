@@ -43,8 +43,7 @@ pub fn ok_response(message: &impl Message, metadata: HeaderMap, limit: u64) -> R
         return status_response(GrpcStatus::new(Code::ResourceExhausted, reason));
     }
 
-    let mut trailers = HeaderMap::with_capacity(1);
-    GrpcStatus::new(Code::Ok, "").write(&mut trailers);
+    let trailers = GrpcStatus::new(Code::Ok, "").into_trailers();
     let mut response = Response::new(Body::with_trailers(frame::encode(message), trailers));
     *response.headers_mut() = metadata;
     response.headers_mut().insert(CONTENT_TYPE, GRPC);

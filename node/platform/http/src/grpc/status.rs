@@ -128,6 +128,13 @@ impl GrpcStatus {
         })
     }
 
+    /// Builds the trailers that end a response with this status.
+    pub fn into_trailers(self) -> HeaderMap {
+        let mut trailers = HeaderMap::with_capacity(1);
+        self.write(&mut trailers);
+        trailers
+    }
+
     /// Builds a response that consists only of this status.
     pub fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::empty());

@@ -14,7 +14,7 @@ use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_registry_core::nacos::{NacosLogin, NacosMessage, NacosRequest};
 use futures_util::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio::sync::mpsc;
@@ -78,7 +78,7 @@ impl NacosConnection {
         let result = self.handle_message(&message, &login).await;
         Ok(Body::with_trailers(
             NacosEnvelope::frame(message.response(result))?,
-            trailers(Code::Ok, ""),
+            GrpcStatus::new(Code::Ok, "").into_trailers(),
         ))
     }
 
@@ -156,10 +156,8 @@ impl NacosConnection {
         let frames = stream::iter(ack)
             .chain(stream::poll_fn(move |cx| pushed.poll_recv(cx)))
             .map(Frame::data);
-        let end = Frame::trailers(trailers(
-            Code::Unavailable,
-            "the session has ended: connect again",
-        ));
+        let status = GrpcStatus::new(Code::Unavailable, "the session has ended: connect again");
+        let end = Frame::trailers(status.into_trailers());
         Ok(Body::stream(StreamBody::new(
             frames.chain(stream::iter([end])).map(Ok),
         )))
@@ -175,10 +173,4 @@ impl NacosConnection {
             .ok()?;
         self.parse(&message).await.ok()
     }
-}
-
-fn trailers(code: Code, message: &'static str) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
-    GrpcStatus::new(code, message).write(&mut trailers);
-    trailers
 }
