@@ -92,7 +92,7 @@ impl ActivationGate {
     }
 
     /// The row of the next request to publish.
-    pub fn next_published(&self) -> HeldRow {
+    fn next_published(&self) -> HeldRow {
         HeldRow::Published(self.published.fetch_add(1, Ordering::Relaxed))
     }
 

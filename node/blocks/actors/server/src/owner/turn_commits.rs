@@ -369,16 +369,14 @@ impl TurnCommits {
         for op in &write.ops {
             let bytes = partition::check_op(op)?;
             let mut op = op.clone();
-            let row = match &mut op {
-                ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => {
-                    HeldRow::State(key.clone())
-                }
-                ActorOp::DeleteReminder { name } => HeldRow::Reminder(name.clone()),
+            match &mut op {
+                ActorOp::Upsert { .. }
+                | ActorOp::Delete { .. }
+                | ActorOp::DeleteReminder { .. } => {}
                 ActorOp::PutReminder {
                     name, overwrite, ..
                 } => {
                     self.check_reminder(gate, name, overwrite).await?;
-                    HeldRow::Reminder(name.clone())
                 }
                 ActorOp::Expect { key, revision } => {
                     self.check_revision(gate, key, *revision).await?;
@@ -389,7 +387,6 @@ impl TurnCommits {
                     op: TopicOp::Publish { events, limit },
                 } => {
                     turn_events::admit_events(&self.reads, shard, events, limit).await?;
-                    gate.next_published()
                 }
                 ActorOp::ReminderFired { .. }
                 | ActorOp::ReminderDropped { .. }
@@ -397,13 +394,10 @@ impl TurnCommits {
                 | ActorOp::Intent { .. }
                 | ActorOp::DeleteActor
                 | ActorOp::Key(_)
-                | ActorOp::Topic { .. } => {
-                    return Err(Error::Storage(
-                        "an app's write has an operation of the owner".into(),
-                    ));
-                }
-            };
+                | ActorOp::Topic { .. } => return Err(not_from_app()),
+            }
 
+            let row = gate.row_for(&op).ok_or_else(not_from_app)?;
             let memory = HeldMemory::for_body((bytes + OP_OVERHEAD) as u64).map_err(|full| {
                 Error::TooLarge(format!("cannot hold the write until its commit: {full}"))
             })?;
@@ -731,6 +725,10 @@ fn owner_op(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldO
         _memory: memory,
         _intent: intent,
     }
+}
+
+fn not_from_app() -> Error {
+    Error::Storage("an app's write has an operation of the owner".into())
 }
 
 /// Prepares a change of a reminder that commits by itself. A held change of the same reminder was
