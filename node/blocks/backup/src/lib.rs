@@ -85,7 +85,7 @@ pub use error::Error;
 pub use fold::FoldedRows;
 pub use key::{BackupKey, KEY_VARIABLE};
 pub use manifest::{BackupOrigin, BackupSummary};
-pub use names::BackupId;
+pub use names::{BackupId, InvalidBackupId};
 pub use reader::{ListedBackup, RestorePoint, VerifyReport};
 pub use record::{BackupRecord, CommandChanges, RecordChange, RecordName};
 pub use store::BackupStore;

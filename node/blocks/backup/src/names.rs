@@ -78,11 +78,16 @@ impl BackupId {
     }
 }
 
-impl TryFrom<String> for BackupId {
-    type Error = &'static str;
+/// A text is not a [`BackupId`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the id of the backup is not valid")]
+pub struct InvalidBackupId;
 
-    fn try_from(text: String) -> Result<Self, &'static str> {
-        Self::parse(&text).ok_or("the id of the backup is not valid")
+impl TryFrom<String> for BackupId {
+    type Error = InvalidBackupId;
+
+    fn try_from(text: String) -> Result<Self, InvalidBackupId> {
+        Self::parse(&text).ok_or(InvalidBackupId)
     }
 }
 
