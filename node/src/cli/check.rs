@@ -57,9 +57,9 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
     }
 
     let ignored = check_resources(launch, &mut errors);
-    follow::problems(&launch.config.ingress)
-        .iter()
-        .for_each(|problem| add_error(&mut errors, problem));
+    for problem in follow::problems(&launch.config.ingress) {
+        errors.add(problem.subject, problem.reason);
+    }
     if errors.is_empty()
         && let Err(error) = crate::boot::read_trace_settings(&launch.config)
     {

@@ -61,7 +61,9 @@ fn routes(reader: &mut FlagReader<'_>) -> Vec<(String, String)> {
         }
         match plain_route(path, target) {
             Ok(_) => routes.push((path.to_owned(), target.to_owned())),
-            Err(error) => reader.errors.add(format!("--ingress-route {value}"), error),
+            Err(error) => reader
+                .errors
+                .add(format!("--ingress-route {value}"), error.to_string()),
         }
     }
     routes

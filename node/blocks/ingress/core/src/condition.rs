@@ -5,6 +5,7 @@
 //! evaluated for every way in which a server may interpret the request (see `readings`).
 
 mod comparison;
+mod error;
 mod lexer;
 mod matcher;
 mod parse;
@@ -16,6 +17,7 @@ use callboard_util::work::OverBudget;
 use crate::fault::FlowFault;
 use crate::variable::{FlowState, FlowValue, VariableId};
 use comparison::ValueComparison;
+pub use error::InvalidCondition;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
 pub(crate) use readings::{AmbiguousPart, RequestReadings};

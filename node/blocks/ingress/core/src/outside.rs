@@ -243,6 +243,32 @@ pub struct MapEntry {
     pub initial: Option<String>,
 }
 
+/// Why a key value map cannot be read or written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KeyValueMapError {
+    /// The map's owner has not responded in time.
+    #[error("the owner of the map does not answer")]
+    Timeout,
+    /// The initial value names a secret that this node failed to read.
+    #[error("the node lacks the secret of this key")]
+    MissingSecret,
+    /// The map is too large to be listed.
+    #[error("flows have written more than {} MiB into this map", .max_bytes >> 20)]
+    TooLargeToList {
+        /// The limit, in bytes.
+        max_bytes: u64,
+    },
+    /// The map's name, the key or the value exceeds the described limit of the store.
+    #[error("{0}")]
+    OverLimit(String),
+    /// A value cannot be converted to or from JSON, for this reason.
+    #[error("{0}")]
+    Json(String),
+    /// The store has failed, with this message.
+    #[error("{0}")]
+    Store(String),
+}
+
 /// A request to count against a quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaRequest {
@@ -328,7 +354,7 @@ pub trait Outside:
     fn map_value(
         &self,
         entry: &MapEntry,
-    ) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<String>, KeyValueMapError>> + Send;
 
     /// Writes the value under a key of a map. `None` removes it.
     ///
@@ -339,5 +365,5 @@ pub trait Outside:
         &self,
         entry: MapEntry,
         value: Option<String>,
-    ) -> impl Future<Output = Result<(), String>> + Send;
+    ) -> impl Future<Output = Result<(), KeyValueMapError>> + Send;
 }

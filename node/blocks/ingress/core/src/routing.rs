@@ -43,6 +43,16 @@ pub struct ProxyTable {
     closed_paths: Vec<BasePath>,
 }
 
+/// A route cannot be compiled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{path}: {reason}")]
+pub struct InvalidRoute {
+    /// The path of the route, including its host if it has one.
+    pub path: String,
+    /// What is wrong with the path, the target or a setting.
+    pub reason: String,
+}
+
 /// Two endpoints have the same base path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path} belongs to {first} and to {second}")]
@@ -267,7 +277,7 @@ impl ProxyTable {
 /// # Errors
 ///
 /// The path or the target is invalid.
-pub fn plain_route(path: &str, target: &str) -> Result<CompiledProxy, String> {
+pub fn plain_route(path: &str, target: &str) -> Result<CompiledProxy, InvalidRoute> {
     compile_route(
         path,
         &ShortOrFull::Short(target.to_owned()),
@@ -284,7 +294,11 @@ pub fn compile_route(
     path: &str,
     settings: &ShortOrFull<String, RouteSettings>,
     environment: &IngressEnvironment,
-) -> Result<CompiledProxy, String> {
+) -> Result<CompiledProxy, InvalidRoute> {
+    let invalid = |reason: String| InvalidRoute {
+        path: path.to_owned(),
+        reason,
+    };
     let route = match settings {
         ShortOrFull::Short(target) => RouteSettings {
             to: target.clone(),
@@ -298,17 +312,14 @@ pub fn compile_route(
         .map_or((path, "/"), |slash| path.split_at(slash));
     let host = normalized_host(host.as_bytes()).filter(|host| host_name(host) == host);
     let host = host.ok_or_else(|| {
-        format!("{path}: it must begin with a slash, or with a host name without a port")
+        invalid("it must begin with a slash, or with a host name without a port".to_owned())
     })?;
 
-    BasePath::parse(base).map_err(|reason| format!("{path}: {reason}"))?;
-    let token_sources =
-        TokenSources::for_route(&route).map_err(|reason| format!("{path}: {reason}"))?;
-    let url = target_url(&route).map_err(|reason| format!("{path}: {reason}"))?;
-    let target =
-        route_target(&route, &url, environment).map_err(|reason| format!("{path}: {reason}"))?;
-    let files =
-        Arc::new(build_route_bundle(base, &route).map_err(|reason| format!("{path}: {reason}"))?);
+    BasePath::parse(base).map_err(|reason| invalid(reason.to_owned()))?;
+    let token_sources = TokenSources::for_route(&route).map_err(invalid)?;
+    let url = target_url(&route).map_err(invalid)?;
+    let target = route_target(&route, &url, environment).map_err(invalid)?;
+    let files = Arc::new(build_route_bundle(base, &route).map_err(invalid)?);
 
     let mut environment = Cow::Borrowed(environment);
     // Hooks are for bundles. A route has all its checks in its settings.
@@ -344,7 +355,7 @@ pub fn compile_route(
             .iter()
             .map(|error| error.message.as_str())
             .collect();
-        return Err(format!("{path}: {}", errors.join("; ")));
+        return Err(invalid(errors.join("; ")));
     };
 
     proxy.name = format!("route {path}");

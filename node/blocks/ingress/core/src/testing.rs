@@ -24,8 +24,8 @@ use crate::message::{HttpMessage, MessageContent, PathSuffix, header_value};
 use crate::organization::Organization;
 use crate::outside::message_log::{LoggedSeverity, MessageLog, SyslogServer};
 use crate::outside::{
-    CallDestination, CallError, MapEntry, OutboundCall, Outside, QuotaRequest, QuotaResponse,
-    ScopedKey,
+    CallDestination, CallError, KeyValueMapError, MapEntry, OutboundCall, Outside, QuotaRequest,
+    QuotaResponse, ScopedKey,
 };
 use crate::quota::QuotaBook;
 use crate::variable::FlowValue;
@@ -310,7 +310,7 @@ impl Outside for TestIngress {
         self.cache.lock().insert(key, value);
     }
 
-    async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
+    async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, KeyValueMapError> {
         if entry.key.store == UNRESPONSIVE_MAP {
             std::future::pending::<()>().await;
         }
@@ -322,7 +322,11 @@ impl Outside for TestIngress {
             .cloned())
     }
 
-    async fn set_map_value(&self, entry: MapEntry, value: Option<String>) -> Result<(), String> {
+    async fn set_map_value(
+        &self,
+        entry: MapEntry,
+        value: Option<String>,
+    ) -> Result<(), KeyValueMapError> {
         match value {
             Some(value) => self.maps.lock().insert(entry.key, value),
             None => self.maps.lock().remove(&entry.key),

@@ -16,6 +16,7 @@ use rquickjs::{Ctx, Exception, Function, Object, Value};
 use serde_json::json;
 use sha2::Digest;
 
+use crate::error::ScriptHostError;
 use crate::host::{FieldFamily, ScriptHost, ScriptValue};
 
 /// The memory limit for the scripts of one request, in bytes.
@@ -107,26 +108,33 @@ fn dispatch(
 ) -> Result<ScriptValue, String> {
     use ScriptValue::{Null, Number, Text};
     let invalid = |error: serde_json::Error| error.to_string();
+    let refused = |error: ScriptHostError| error.to_string();
 
     Ok(match (operation, arguments) {
         ("flow", []) => Text(host.flow().to_owned()),
         ("get", [Text(name)]) => host.variable(name),
-        ("set", [Text(name), value]) => host.set_variable(name, value.clone()).map(|()| Null)?,
+        ("set", [Text(name), value]) => {
+            host.set_variable(name, value.clone()).map_err(refused)?;
+            Null
+        }
         ("fields", [Text(message), Text(kind)]) => {
-            Text(json!(host.fields(message, parse_family(kind))?).to_string())
+            let fields = host.fields(message, parse_family(kind)).map_err(refused)?;
+            Text(json!(fields).to_string())
         }
         ("setField", [Text(message), Text(kind), Text(name), Text(values)]) => {
             let values: Vec<String> = serde_json::from_str(values).map_err(invalid)?;
             host.set_field(message, parse_family(kind), name, &values)
-                .map(|()| Null)?
+                .map_err(refused)?;
+            Null
         }
         ("print", [Text(text)]) => {
             host.print(text.clone());
             Null
         }
-        ("send", [Text(request)]) => Number(f64::from(
-            host.send(serde_json::from_str(request).map_err(invalid)?)?,
-        )),
+        ("send", [Text(request)]) => {
+            let request = serde_json::from_str(request).map_err(invalid)?;
+            Number(f64::from(host.send(request).map_err(refused)?))
+        }
         ("wait", [Number(milliseconds)]) => {
             match host.next_response(Duration::from_millis(*milliseconds as u64)) {
                 Some(response) => Text(json!(response).to_string()),

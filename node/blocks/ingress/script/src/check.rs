@@ -1,5 +1,6 @@
 //! Checks a script when it is deployed.
 
+use crate::error::InvalidScript;
 use crate::program::ScriptFile;
 use crate::realm;
 use crate::survey::{self, ScriptSurvey};
@@ -14,9 +15,12 @@ impl ScriptFile {
     /// # Errors
     ///
     /// The text is too long, has a syntax error, or uses E4X or Java. The error names the line.
-    pub fn new(name: &str, text: &str, survey: &mut ScriptSurvey) -> Result<Self, String> {
+    pub fn new(name: &str, text: &str, survey: &mut ScriptSurvey) -> Result<Self, InvalidScript> {
         if text.len() > MAX_FILE_BYTES {
-            return Err(format!("{name} has more than {} MiB", MAX_FILE_BYTES >> 20));
+            return Err(InvalidScript::TooLarge {
+                name: name.to_owned(),
+                max_bytes: MAX_FILE_BYTES,
+            });
         }
 
         let file = Self {
@@ -25,9 +29,11 @@ impl ScriptFile {
         };
         let tokens = survey::tokenize(&file.text);
         if let Some((line, feature)) = survey::find_unsupported_feature(&tokens) {
-            return Err(format!(
-                "{name}, line {line}: {feature}, which scripts cannot use here"
-            ));
+            return Err(InvalidScript::UnsupportedFeature {
+                name: name.to_owned(),
+                line,
+                feature,
+            });
         }
 
         realm::check_syntax(&file.name, &file.text)?;
@@ -53,6 +59,7 @@ mod tests {
     fn error_of(text: &str) -> String {
         ScriptFile::new("a.js", text, &mut ScriptSurvey::default())
             .err()
+            .map(|error| error.to_string())
             .unwrap_or_default()
     }
 

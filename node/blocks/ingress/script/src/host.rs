@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::ScriptHostError;
+
 /// The value of a flow variable.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScriptValue {
@@ -82,7 +84,7 @@ pub trait ScriptHost {
     /// # Errors
     ///
     /// The value is not valid there, or the script has written too much.
-    fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String>;
+    fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), ScriptHostError>;
 
     /// Returns the decoded names and values of the message in the variable `message`. Empty if
     /// there is no such message.
@@ -90,7 +92,11 @@ pub trait ScriptHost {
     /// # Errors
     ///
     /// There are too many.
-    fn fields(&self, message: &str, family: FieldFamily) -> Result<Vec<(String, String)>, String>;
+    fn fields(
+        &self,
+        message: &str,
+        family: FieldFamily,
+    ) -> Result<Vec<(String, String)>, ScriptHostError>;
 
     /// Replaces all values of a name.
     ///
@@ -103,7 +109,7 @@ pub trait ScriptHost {
         family: FieldFamily,
         name: &str,
         values: &[String],
-    ) -> Result<(), String>;
+    ) -> Result<(), ScriptHostError>;
 
     /// Records the output of `print`.
     fn print(&self, text: String);
@@ -117,7 +123,7 @@ pub trait ScriptHost {
     /// # Errors
     ///
     /// The request is not valid, or the script has made too many calls.
-    fn send(&self, request: ScriptRequest) -> Result<u32, String>;
+    fn send(&self, request: ScriptRequest) -> Result<u32, ScriptHostError>;
 
     /// Waits for one of the calls to end, and returns its number and result. Returns `None` on
     /// timeout, or if the script must end.

@@ -19,6 +19,7 @@
 
 mod bridge;
 mod check;
+mod error;
 mod host;
 mod program;
 mod realm;
@@ -26,8 +27,9 @@ mod remote;
 mod survey;
 mod wire;
 
+pub use error::{InvalidScript, ScriptFailure, ScriptHostError};
 pub use host::{FieldFamily, ScriptHost, ScriptRequest, ScriptResponse, ScriptValue};
 pub use program::{ScriptFile, ScriptProgram};
-pub use realm::{ScriptEngine, ScriptFailure, ScriptRealm};
+pub use realm::{ScriptEngine, ScriptRealm};
 pub use remote::{RemoteRealm, serve_realms};
 pub use survey::ScriptSurvey;

@@ -5,12 +5,12 @@
 //! the objects that they store in variables or in `context.session`.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use rquickjs::context::EvalOptions;
 use rquickjs::{Coerced, Context, Ctx, Function, Object, Persistent, Runtime, Value};
 
 use crate::bridge::{self, HostSlot, MAX_MEMORY, ModelHost};
+use crate::error::{InvalidScript, ScriptFailure};
 use crate::host::ScriptHost;
 use crate::program::ScriptProgram;
 
@@ -29,32 +29,6 @@ const ENGINE_ERRORS: [&str; 6] = [
     "URIError",
     "InternalError",
 ];
-
-/// Why a script has not reached its end. The texts are those of the vendor's faults.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ScriptFailure {
-    /// The script threw a value. Holds its text and source location.
-    #[error("Exception thrown from JavaScript : {0}")]
-    Thrown(String),
-    /// The engine threw an error, including for the memory and stack limits. Holds its text and
-    /// source location.
-    #[error("Javascript runtime error: \"{0}\"")]
-    Engine(String),
-    /// The host has ended the script, or its process has ended.
-    #[error("Javascript runtime was interrupted")]
-    Interrupted,
-    /// The node has ended the script after this time.
-    #[error("Javascript runtime exceeded limit of {}ms", .0.as_millis())]
-    TimeLimit(Duration),
-    /// The node has found no process or no CPU for the script in time.
-    #[error("too many scripts are running")]
-    Busy,
-    /// The node has no body memory left for the realm, or for what the script writes.
-    #[error(
-        "the scripts and bodies in progress need too much memory: --max-body-memory sets the limit"
-    )]
-    NoMemory,
-}
 
 /// A realm, on this thread or in another process.
 pub trait ScriptEngine {
@@ -240,11 +214,12 @@ fn run_step<'js>(
 /// Compiles a script without running it.
 ///
 /// The library cannot only compile, so a `throw` is put before the first statement.
-pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), String> {
-    let runtime = Runtime::new().map_err(|error| error.to_string())?;
+pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), InvalidScript> {
+    let engine_error = |error: rquickjs::Error| InvalidScript::Engine(error.to_string());
+    let runtime = Runtime::new().map_err(engine_error)?;
     runtime.set_memory_limit(MAX_MEMORY);
     runtime.set_max_stack_size(MAX_CHECK_STACK_BYTES);
-    let context = Context::full(&runtime).map_err(|error| error.to_string())?;
+    let context = Context::full(&runtime).map_err(engine_error)?;
 
     context.with(|ctx| {
         let _ = evaluate(&ctx, name, &format!("throw 0;{text}"));
@@ -252,10 +227,10 @@ pub(crate) fn check_syntax(name: &str, text: &str) -> Result<(), String> {
         if thrown.is_number() {
             Ok(())
         } else {
-            Err(format!(
-                "{name} cannot be compiled: {}",
-                describe(&thrown).0
-            ))
+            Err(InvalidScript::Syntax {
+                name: name.to_owned(),
+                reason: describe(&thrown).0,
+            })
         }
     })
 }

@@ -16,9 +16,10 @@ use std::io::{self, BufReader, Read, Write};
 use std::rc::Rc;
 
 use crate::bridge::ModelHost;
+use crate::error::ScriptFailure;
 use crate::host::{ScriptHost, ScriptValue};
 use crate::program::ScriptProgram;
-use crate::realm::{ScriptEngine, ScriptFailure, ScriptRealm};
+use crate::realm::{ScriptEngine, ScriptRealm};
 use crate::wire::{RealmOrder, RealmReport, RealmWire, unexpected};
 
 /// The maximum number of responses that a process caches.

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use std::io::{self, BufWriter, Read, Write};
 
 use crate::bridge::MAX_MEMORY;
+use crate::error::ScriptFailure;
 use crate::host::ScriptValue;
 use crate::program::{ScriptFile, ScriptProgram};
-use crate::realm::ScriptFailure;
 
 /// The maximum size of a message. A character that takes one byte in the engine can take two in
 /// UTF-8.

@@ -9,6 +9,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
+use super::error::SourceProblem;
+
 /// Certificates that are ready for use.
 #[derive(Debug, Default)]
 pub(crate) struct HostCertificates(BTreeMap<String, Arc<CertifiedKey>>);
@@ -19,7 +21,7 @@ impl HostCertificates {
     /// # Errors
     ///
     /// A certificate and its key do not match, or are not valid PEM.
-    pub(crate) fn new(pairs: &BTreeMap<String, KeyPair>) -> Result<Self, String> {
+    pub(crate) fn new(pairs: &BTreeMap<String, KeyPair>) -> Result<Self, SourceProblem> {
         let mut hosts = BTreeMap::new();
         for (host, pair) in pairs {
             // A host has no certificate if this node is missing its named secret.
@@ -27,7 +29,7 @@ impl HostCertificates {
                 continue;
             };
             let key = parse_certified_key(chain, key)
-                .map_err(|error| format!("the certificate of {host}: {error}"))?;
+                .map_err(|error| SourceProblem::new(format!("the certificate of {host}"), error))?;
             hosts.insert(host.to_ascii_lowercase(), Arc::new(key));
         }
         Ok(Self(hosts))

@@ -18,6 +18,7 @@ use super::bundle::{BundleSource, kind_name, missing_hook_flows};
 use super::certificates::HostCertificates;
 pub use super::environment::DEFAULT_ENVIRONMENT;
 use super::environment::LoadedEnvironment;
+use super::error::DeploymentError;
 use super::sources::DesiredDeployments;
 use super::store::ClusterOrganization;
 
@@ -92,7 +93,7 @@ pub struct DeployedBundle {
     /// The last sources that had no errors: the bundle, and the shared flows of that time.
     last_good: Option<Arc<(BundleSource, SharedFlows)>>,
     /// The reason why this revision is not served. The previous one may still be.
-    pub error: Option<String>,
+    pub error: Option<DeploymentError>,
 }
 
 /// The files of shared flows, by name.
@@ -117,7 +118,10 @@ pub(crate) fn compile_all(
     let certificates = HostCertificates::new(&settings.certificates).map(Arc::new);
     let has_stale_certificates = certificates.is_err();
     let certificates = certificates.unwrap_or_else(|error| {
-        tracing::error!(error, "the port for TLS keeps its last certificates");
+        tracing::error!(
+            error = error.to_string(),
+            "the port for TLS keeps its last certificates"
+        );
         before.certificates.clone()
     });
 
@@ -273,7 +277,9 @@ fn compile_routes(
     let routes = definitions.iter().filter_map(|(path, route)| {
         let route = compile_route(path, route, settings);
         route
-            .inspect_err(|error| tracing::error!(error, "a route is not served"))
+            .inspect_err(|error| {
+                tracing::error!(error = error.to_string(), "a route is not served")
+            })
             .ok()
     });
     routes.map(Arc::new).collect()
@@ -322,11 +328,13 @@ pub(crate) fn check(
     if bundle.kind == BundleKind::SharedFlow {
         let caller = stub_caller(&bundle);
         shared.insert(bundle.name, bundle.files);
-        compile_with_warnings(caller.source(&shared, settings), &mut warnings)?;
+        compile_with_warnings(caller.source(&shared, settings), &mut warnings)
+            .map_err(|error| error.to_string())?;
         return Ok(warnings);
     }
 
-    let proxy = compile_with_warnings(bundle.source(&shared, settings), &mut warnings)?;
+    let proxy = compile_with_warnings(bundle.source(&shared, settings), &mut warnings)
+        .map_err(|error| error.to_string())?;
     let is_replaced = |other: &&BundleSource| {
         other.name == bundle.name && other.environment == bundle.environment
     };
@@ -361,11 +369,13 @@ pub(crate) fn check_environment(
     before: &LoadedEnvironment,
     after: &LoadedEnvironment,
 ) -> Result<(), String> {
-    let check = |bundle: &BundleSource, settings: &IngressEnvironment| -> Result<(), String> {
+    let check = |bundle: &BundleSource,
+                 settings: &IngressEnvironment|
+     -> Result<(), DeploymentError> {
         let proxy =
             compile_proxy(bundle.source(&shared_flows_for(bundle, bundles, settings), settings))?;
         let conflict = find_conflict(&proxy, compile_routes(&[], settings).into_iter());
-        conflict.map_or(Ok(()), |conflict| Err(conflict.to_string()))
+        conflict.map_or(Ok(()), |conflict| Err(DeploymentError::Conflict(conflict)))
     };
 
     let problems = bundles
@@ -418,7 +428,9 @@ pub fn stub_caller(shared_flow: &BundleSource) -> BundleSource {
 /// # Errors
 ///
 /// The list of all problems.
-pub(crate) fn compile_proxy(source: ProxySource<'_>) -> Result<Arc<CompiledProxy>, String> {
+pub(crate) fn compile_proxy(
+    source: ProxySource<'_>,
+) -> Result<Arc<CompiledProxy>, DeploymentError> {
     compile_with_warnings(source, &mut Vec::new())
 }
 
@@ -426,7 +438,7 @@ pub(crate) fn compile_proxy(source: ProxySource<'_>) -> Result<Arc<CompiledProxy
 /// command has displayed.
 pub(crate) fn compile_and_log_warnings(
     source: ProxySource<'_>,
-) -> Result<Arc<CompiledProxy>, String> {
+) -> Result<Arc<CompiledProxy>, DeploymentError> {
     let mut warnings = Vec::new();
     let proxy = compile_with_warnings(source, &mut warnings);
     for warning in warnings {
@@ -442,7 +454,7 @@ pub(crate) fn compile_and_log_warnings(
 fn compile_with_warnings(
     source: ProxySource<'_>,
     warnings: &mut Vec<String>,
-) -> Result<Arc<CompiledProxy>, String> {
+) -> Result<Arc<CompiledProxy>, DeploymentError> {
     let mut problems = ProblemList::default();
     let proxy = compile(source, &mut problems);
     for warning in &problems.warnings {
@@ -450,10 +462,12 @@ fn compile_with_warnings(
         warnings.push(warning.to_string());
     }
 
-    let proxy = proxy.map(Arc::new).ok_or_else(|| problems.to_string())?;
+    let proxy = proxy
+        .map(Arc::new)
+        .ok_or(DeploymentError::Compile(problems))?;
     match ProxyTable::new([proxy.clone()]) {
         Ok(_) => Ok(proxy),
-        Err(conflict) => Err(format!("two endpoints have the path {}", conflict.path)),
+        Err(conflict) => Err(DeploymentError::DuplicatePath(conflict.path)),
     }
 }
 
@@ -482,7 +496,7 @@ fn build_table(
                     .find(|bundle| bundle.proxy.as_ref().is_some_and(is_refused))
                 {
                     Some(bundle) => {
-                        bundle.error = Some(conflict.to_string());
+                        bundle.error = Some(DeploymentError::Conflict(conflict));
                         bundle.proxy =
                             previous_proxy(bundle, before).filter(|former| !is_refused(former));
                         proxies.extend(bundle.proxy.clone());

@@ -14,6 +14,8 @@ use callboard_ingress_core::secret::{EnvironmentValue, SecretSource};
 use callboard_os::own_files::{PROC_DIR, REFUSAL_REASON};
 use callboard_resources::may_be_read;
 
+use super::error::SourceProblem;
+
 /// The environment of deployments if the node's environment file names no other one.
 pub const DEFAULT_ENVIRONMENT: &str = "default";
 
@@ -24,7 +26,7 @@ pub struct LoadedEnvironment {
     /// Where the environment comes from, or empty if there is none.
     pub source: String,
     /// The named secrets that this node failed to read, each with the reason.
-    pub missing_secrets: Vec<String>,
+    pub missing_secrets: Vec<SourceProblem>,
     /// How many of the target servers come from the organization. They follow those of the file.
     managed_servers: usize,
 }

@@ -16,6 +16,7 @@ use super::deployments::{
     DeployedBundle, ServedProxies, compile_all, compile_and_log_warnings, shared_flows, stub_caller,
 };
 use super::environment::LoadedEnvironment;
+use super::error::SourceProblem;
 use super::secrets::NodeSecrets;
 use super::sources::DesiredDeployments;
 use super::store::{BundleStore, ClusterDeployments, ClusterOrganization};
@@ -119,10 +120,9 @@ impl LiveDeployments {
             // Without it, proxies would run without their keys and limits.
             sources::read_environment(Some(path))?;
         }
-        local
-            .problems
-            .iter()
-            .for_each(|problem| tracing::error!(problem, "a bundle is not served"));
+        for problem in &local.problems {
+            tracing::error!(problem = problem.to_string(), "a bundle is not served");
+        }
 
         let served = compile_all(&local, &self.served(), &self.config);
         self.serve(&local, served);
@@ -187,7 +187,7 @@ impl LiveDeployments {
     /// Compiles the desired deployments on a blocking thread, and serves them.
     async fn change_to(self: &Arc<Self>, desired: &DesiredDeployments, is_complete: bool) {
         for problem in &desired.problems {
-            tracing::error!(problem, "a change is not served");
+            tracing::error!(problem = problem.to_string(), "a change is not served");
         }
 
         let deployments = self.clone();
@@ -224,13 +224,18 @@ impl LiveDeployments {
                 ..
             } = bundle;
             match error {
-                Some(error) => tracing::error!(name, revision, error, "a bundle cannot be served"),
+                Some(error) => tracing::error!(
+                    name,
+                    revision,
+                    error = error.to_string(),
+                    "a bundle cannot be served"
+                ),
                 None => tracing::debug!(name, revision, "a bundle is served"),
             }
         }
         for secret in &served.environment.missing_secrets {
             tracing::error!(
-                secret,
+                secret = secret.to_string(),
                 "this node lacks a secret of the environment, and refuses what needs it"
             );
         }
@@ -304,9 +309,10 @@ impl LiveDeployments {
         };
 
         if is_environment_unreadable {
-            desired
-                .problems
-                .push("the cluster's environment: no replica of the registry sends it".to_owned());
+            desired.problems.push(SourceProblem::new(
+                "the cluster's environment",
+                "no replica of the registry sends it",
+            ));
             desired.is_environment_missing |= desired.cluster_environment.is_none();
         }
         if is_organization_missing {
@@ -370,7 +376,7 @@ impl LiveDeployments {
 
 /// Checks the configured proxies and environment file without a running node. Returns all problems,
 /// and logs the warnings.
-pub fn problems(config: &IngressConfig) -> Vec<String> {
+pub fn problems(config: &IngressConfig) -> Vec<SourceProblem> {
     let local = sources::read_local(
         config,
         None,
@@ -387,9 +393,9 @@ pub fn problems(config: &IngressConfig) -> Vec<String> {
             BundleKind::SharedFlow => stub_caller(bundle),
         };
         let error = compile_and_log_warnings(proxy.source(&shared, settings)).err()?;
-        Some(format!("{}: {error}", bundle.origin.display()))
+        Some(SourceProblem::new(bundle.origin.display(), error))
     });
-    let bundle_problems: Vec<String> = bundle_problems.collect();
+    let bundle_problems: Vec<SourceProblem> = bundle_problems.collect();
     let secret_problems = local.environment.missing_secrets.clone();
 
     local

@@ -94,6 +94,7 @@ mod context;
 pub mod deployments;
 mod egress;
 mod environment;
+mod error;
 mod flows;
 pub mod follow;
 mod forwarded;
@@ -120,5 +121,6 @@ pub mod traces;
 
 pub use context::{ActorCaller, IngressContext};
 pub use deployments::ServedProxies;
+pub use error::{DeploymentError, SourceProblem};
 pub use ingress::Ingress;
 pub use scripts::process as script_process;

@@ -930,9 +930,11 @@ impl ManagementApi<'_> {
         let yaml = String::from_utf8_lossy(&text).into_owned();
         let bad_request = |reason: String| refuse(StatusCode::BAD_REQUEST, reason);
         let environment = LoadedEnvironment::parse(&yaml, "", None).map_err(bad_request)?;
-        HostCertificates::new(&environment.settings.certificates).map_err(bad_request)?;
+        HostCertificates::new(&environment.settings.certificates)
+            .map_err(|error| bad_request(error.to_string()))?;
         for (path, route) in &environment.settings.routes {
-            compile_route(path, route, &environment.settings).map_err(bad_request)?;
+            compile_route(path, route, &environment.settings)
+                .map_err(|error| bad_request(error.to_string()))?;
         }
 
         let document = ClusterEnvironment::document(text, &environment.settings);

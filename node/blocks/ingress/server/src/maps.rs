@@ -11,7 +11,7 @@ use bytes::Bytes;
 use callboard_actors::Actors;
 use callboard_base::clock;
 use callboard_ingress_core::organization::WrittenEntries;
-use callboard_ingress_core::outside::ScopedKey;
+use callboard_ingress_core::outside::{KeyValueMapError, ScopedKey};
 use callboard_machine::partition::{ActorOp, check_actor, check_ops};
 use callboard_types::ActorKey;
 use callboard_types::bucket::{MAPS_STORE, StateBucket};
@@ -27,8 +27,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of all values that the node keeps in memory, in bytes.
 const MAX_CACHE_BYTES: u64 = 16 << 20;
 
-const OWNER_UNRESPONSIVE: &str = "the owner of the map does not answer";
-
 /// The value that a flow has written under a key, or `None` if it has deleted the value from the
 /// environment or the bundle.
 type WrittenValue = Option<String>;
@@ -43,12 +41,12 @@ pub struct KeyValueMaps {
 struct CachedMapValue {
     /// The last value that was read or written, or the error if no read has succeeded. `Ok(None)`
     /// means that no flow has changed the key.
-    last: Result<Option<WrittenValue>, String>,
+    last: Result<Option<WrittenValue>, KeyValueMapError>,
     cached_at: Instant,
 }
 
 impl CachedMapValue {
-    fn new(last: Result<Option<WrittenValue>, String>) -> Self {
+    fn new(last: Result<Option<WrittenValue>, KeyValueMapError>) -> Self {
         Self {
             last,
             cached_at: clock::monotonic(),
@@ -89,7 +87,7 @@ impl KeyValueMaps {
         &self,
         environment: &str,
         key: &ScopedKey,
-    ) -> Result<Option<WrittenValue>, String> {
+    ) -> Result<Option<WrittenValue>, KeyValueMapError> {
         let cache_key = (environment.to_owned(), key.clone());
         let started = clock::monotonic();
         let cached = self.cache.get(&cache_key);
@@ -103,12 +101,12 @@ impl KeyValueMaps {
         let stored =
             tokio::time::timeout(READ_TIMEOUT, self.read_from_store(environment, key)).await;
         let read = stored
-            .unwrap_or_else(|_| Err(OWNER_UNRESPONSIVE.to_owned()))
+            .unwrap_or(Err(KeyValueMapError::Timeout))
             .or_else(|why| {
                 tracing::debug!(
                     map = key.store,
                     key = key.key,
-                    why,
+                    why = why.to_string(),
                     "the value of a map cannot be read"
                 );
                 cached.and_then(|cached| cached.last.ok()).ok_or(why)
@@ -126,17 +124,17 @@ impl KeyValueMaps {
         &self,
         environment: &str,
         key: &ScopedKey,
-    ) -> Result<Option<WrittenValue>, String> {
+    ) -> Result<Option<WrittenValue>, KeyValueMapError> {
         let bucket = self.bucket(environment, key)?;
         let stored = self
             .actors
             .state(&bucket, &key.key)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| KeyValueMapError::Store(error.to_string()))?;
         let read = stored
             .map(|stored| serde_json::from_slice(&stored.value))
             .transpose();
-        read.map_err(|error| error.to_string())
+        read.map_err(|error| KeyValueMapError::Json(error.to_string()))
     }
 
     /// Lists all entries that flows have written to a map.
@@ -148,7 +146,7 @@ impl KeyValueMaps {
         &self,
         environment: &str,
         map: &ScopedKey,
-    ) -> Result<WrittenEntries, String> {
+    ) -> Result<WrittenEntries, KeyValueMapError> {
         let bucket = self.bucket(environment, map)?;
         let mut entries = WrittenEntries::new();
         let mut bytes = 0;
@@ -156,21 +154,21 @@ impl KeyValueMaps {
         loop {
             let after = entries.keys().next_back().cloned();
             let page = Box::pin(self.actors.state_page(&bucket, after.as_deref())).await;
-            let (rows, more) = page.map_err(|error| error.to_string())?;
+            let (rows, more) = page.map_err(|error| KeyValueMapError::Store(error.to_string()))?;
             let is_last = !more || rows.is_empty();
             for row in rows {
                 bytes += (row.key.len() + row.value.value.len() + 100) as u64;
                 entries.insert(
                     row.key,
-                    serde_json::from_slice(&row.value.value).map_err(|error| error.to_string())?,
+                    serde_json::from_slice(&row.value.value)
+                        .map_err(|error| KeyValueMapError::Json(error.to_string()))?,
                 );
             }
 
             if bytes > MAX_CACHE_BYTES {
-                return Err(format!(
-                    "flows have written more than {} MiB into this map",
-                    MAX_CACHE_BYTES >> 20
-                ));
+                return Err(KeyValueMapError::TooLargeToList {
+                    max_bytes: MAX_CACHE_BYTES,
+                });
             }
             if is_last {
                 return Ok(entries);
@@ -188,13 +186,15 @@ impl KeyValueMaps {
         environment: &str,
         key: ScopedKey,
         value: Option<WrittenValue>,
-    ) -> Result<(), String> {
+    ) -> Result<(), KeyValueMapError> {
         let bucket = self.bucket(environment, &key)?;
         let name = key.key.clone();
         let op = match &value {
             Some(value) => {
-                let value =
-                    Bytes::from(serde_json::to_vec(value).map_err(|error| error.to_string())?);
+                let value = Bytes::from(
+                    serde_json::to_vec(value)
+                        .map_err(|error| KeyValueMapError::Json(error.to_string()))?,
+                );
                 ActorOp::Upsert {
                     key: name,
                     value,
@@ -204,7 +204,7 @@ impl KeyValueMaps {
             None => ActorOp::Delete { key: name },
         };
         let ops = vec![op];
-        check_ops(&ops).map_err(|exceeded| exceeded.to_string())?;
+        check_ops(&ops).map_err(|exceeded| KeyValueMapError::OverLimit(exceeded.to_string()))?;
 
         let written = tokio::time::timeout(
             WRITE_TIMEOUT,
@@ -212,8 +212,8 @@ impl KeyValueMaps {
         )
         .await;
         written
-            .map_err(|_| OWNER_UNRESPONSIVE.to_owned())?
-            .map_err(|error| error.to_string())?;
+            .map_err(|_| KeyValueMapError::Timeout)?
+            .map_err(|error| KeyValueMapError::Store(error.to_string()))?;
 
         self.cache.insert(
             (environment.to_owned(), key),
@@ -222,7 +222,7 @@ impl KeyValueMaps {
         Ok(())
     }
 
-    fn bucket(&self, environment: &str, key: &ScopedKey) -> Result<ActorKey, String> {
+    fn bucket(&self, environment: &str, key: &ScopedKey) -> Result<ActorKey, KeyValueMapError> {
         let bucket = StateBucket {
             namespace: self.actors.namespace().to_owned(),
             store: MAPS_STORE.to_owned(),
@@ -230,7 +230,8 @@ impl KeyValueMaps {
             partition_key: String::new(),
         };
         let bucket = bucket.storage_key();
-        check_actor(&bucket).map_err(|exceeded| exceeded.to_string())?;
+        check_actor(&bucket)
+            .map_err(|exceeded| KeyValueMapError::OverLimit(exceeded.to_string()))?;
         Ok(bucket)
     }
 }

@@ -33,8 +33,8 @@ use callboard_ingress_core::outside::tokens::{
     StoredToken, TokenFreshness, TokenStore, TokenStoreUnavailable, TokenWrite,
 };
 use callboard_ingress_core::outside::{
-    CallDestination, CallError, MapEntry, OutboundCall, Outside, ProxyChoice, QuotaRequest,
-    QuotaResponse, ResponseUse, ScopedKey,
+    CallDestination, CallError, KeyValueMapError, MapEntry, OutboundCall, Outside, ProxyChoice,
+    QuotaRequest, QuotaResponse, ResponseUse, ScopedKey,
 };
 use callboard_ingress_core::routing::RoutedEndpoint;
 use callboard_ingress_core::variable::FlowValue;
@@ -186,7 +186,7 @@ impl Outside for RequestOutside {
             .cache(key.cache_id(), value, time_to_live);
     }
 
-    async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
+    async fn map_value(&self, entry: &MapEntry) -> Result<Option<String>, KeyValueMapError> {
         let environment = &self.served.environment.settings.name;
         match self.ingress.maps.read(environment, &entry.key).await {
             Ok(Some(written)) => Ok(written),
@@ -196,7 +196,11 @@ impl Outside for RequestOutside {
         }
     }
 
-    async fn set_map_value(&self, entry: MapEntry, value: Option<String>) -> Result<(), String> {
+    async fn set_map_value(
+        &self,
+        entry: MapEntry,
+        value: Option<String>,
+    ) -> Result<(), KeyValueMapError> {
         let is_changed = value.is_some() || self.initial_map_value(&entry) != Ok(None);
         self.ingress
             .maps
@@ -261,7 +265,7 @@ impl RequestOutside {
     /// Returns the value of a map entry that no flow has written.
     ///
     /// Fails if the value refers to a secret that this node does not have.
-    fn initial_map_value(&self, entry: &MapEntry) -> Result<Option<String>, String> {
+    fn initial_map_value(&self, entry: &MapEntry) -> Result<Option<String>, KeyValueMapError> {
         let settings = &self.served.environment.settings;
         let organization = &self.served.organization.content;
         if let Some(value) = organization.map_value(&settings.name, &entry.key) {
@@ -276,9 +280,7 @@ impl RequestOutside {
             return Ok(entry.initial.clone());
         };
 
-        let text = configured
-            .text()
-            .ok_or("the node lacks the secret of this key")?;
+        let text = configured.text().ok_or(KeyValueMapError::MissingSecret)?;
         Ok(Some(text.to_owned()))
     }
 

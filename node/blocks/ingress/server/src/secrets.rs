@@ -11,6 +11,7 @@ use callboard_os::env::ProcessEnv;
 use callboard_os::own_files::OwnFiles;
 
 use super::environment::{LoadedEnvironment, check_source};
+use super::error::SourceProblem;
 
 /// The maximum size of a file with a secret. A trust store may have many certificates.
 const MAX_SECRET_BYTES: u64 = 1 << 20;
@@ -39,7 +40,7 @@ impl NodeSecrets {
             if let Err(reason) = &result {
                 environment
                     .missing_secrets
-                    .push(format!("{source}: {reason}"));
+                    .push(SourceProblem::new(source, reason));
             }
             *text = result.ok();
         }

@@ -10,6 +10,7 @@ use callboard_ingress_core::bundle::{BundleError, BundleFiles, BundleKind, XmlEl
 
 pub use super::bundle::BundleSource;
 use super::environment::LoadedEnvironment;
+use super::error::SourceProblem;
 use super::secrets::NodeSecrets;
 use super::store::{ClusterEnvironment, ClusterOrganization};
 
@@ -27,6 +28,16 @@ pub enum IngressFileError {
     Environment(PathBuf, String),
 }
 
+impl From<IngressFileError> for SourceProblem {
+    fn from(error: IngressFileError) -> Self {
+        match error {
+            IngressFileError::Read(path, reason) => Self::new(path.display(), reason),
+            IngressFileError::Bundle(path, reason) => Self::new(path.display(), reason),
+            IngressFileError::Environment(path, reason) => Self::new(path.display(), reason),
+        }
+    }
+}
+
 /// Reads the environment and the bundles of this node.
 ///
 /// `cluster` is the cluster's environment file, which is used if the command line names none.
@@ -41,9 +52,9 @@ pub(crate) fn read_local(
         (None, Some(file)) => {
             let source = "the cluster's environment";
             file.load(source)
-                .map_err(|error| format!("{source}: {error}"))
+                .map_err(|error| SourceProblem::new(source, error))
         }
-        (path, _) => read_environment(path.as_deref()).map_err(|error| error.to_string()),
+        (path, _) => read_environment(path.as_deref()).map_err(SourceProblem::from),
     };
 
     let organization = last.organization.clone();
@@ -78,7 +89,7 @@ pub(crate) fn read_local(
         match result {
             Ok(bundle) => desired.bundles.push(bundle),
             Err(problem) => {
-                desired.problems.push(problem.to_string());
+                desired.problems.push(problem.into());
                 desired.bundles.extend(
                     last.bundles
                         .iter()
@@ -316,7 +327,7 @@ pub(crate) struct DesiredDeployments {
     pub organization: Arc<ClusterOrganization>,
     pub bundles: Vec<BundleSource>,
     /// The errors of sources that could not be read. Their previous version is used instead.
-    pub problems: Vec<String>,
+    pub problems: Vec<SourceProblem>,
     /// The cluster's environment file as this node last read it, if the node uses it.
     pub cluster_environment: Option<ClusterEnvironment>,
     /// Whether the environment is missing. See [`crate::ServedProxies::is_environment_missing`].

@@ -6,6 +6,7 @@
 use callboard_util::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use uppsala::{Document, NodeId, NodeKind, Parser};
 
+use crate::extract::DocumentError;
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
 /// The bytes of an element in this tree, and in a JSON tree that is made from it.
@@ -34,7 +35,7 @@ impl XmlElement {
     /// # Errors
     ///
     /// The text is not an XML document, or has a DTD.
-    pub fn parse_bundle_file(text: &str) -> Result<Self, String> {
+    pub fn parse_bundle_file(text: &str) -> Result<Self, DocumentError> {
         Ok(Self::parse_with(text, Some(LITERAL_ELEMENT), &WorkBudget::default())?.0)
     }
 
@@ -49,34 +50,28 @@ impl XmlElement {
         text: &str,
         budget: &WorkBudget,
     ) -> Result<(Self, [WorkMemory; 2]), String> {
-        Self::parse_with(text, None, budget)
+        Self::parse_with(text, None, budget).map_err(|error| error.to_string())
     }
 
     fn parse_with(
         text: &str,
         literal: Option<&str>,
         budget: &WorkBudget,
-    ) -> Result<(Self, [WorkMemory; 2]), String> {
+    ) -> Result<(Self, [WorkMemory; 2]), DocumentError> {
         let text = without_late_prolog(text);
-        let (shape, parser_memory) =
-            XmlShape::measure_and_charge(&text, budget).map_err(|error| error.to_string())?;
+        let (shape, parser_memory) = XmlShape::measure_and_charge(&text, budget)?;
         let charged = budget.spend(4 * NODE_STEPS * shape.nodes);
         let tree_memory =
             charged.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
-        let memory = [
-            parser_memory,
-            tree_memory.map_err(|error| error.to_string())?,
-        ];
+        let memory = [parser_memory, tree_memory?];
 
         let parser = Parser::with_namespace_aware(false)
             .with_max_depth(MAX_DEPTH)
             .with_forbid_dtd(true);
-        let document = parser
-            .parse(shape.text)
-            .map_err(|error| error.to_string())?;
+        let document = parser.parse(shape.text).map_err(DocumentError::invalid)?;
         let root = document
             .document_element()
-            .ok_or("the document has no element")?;
+            .ok_or_else(|| DocumentError::invalid("the document has no element"))?;
         Ok((
             convert_element(&document, root, literal, &mut LineCounter::default()),
             memory,

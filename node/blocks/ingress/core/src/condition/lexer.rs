@@ -1,6 +1,7 @@
 //! Splits a condition into words, values and operators.
 
 use super::CompareOperator;
+use super::error::InvalidCondition;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConditionToken {
@@ -70,7 +71,7 @@ fn keyword_or_word(text: &str) -> ConditionToken {
 /// # Errors
 ///
 /// A quote is unterminated, or a character is unexpected.
-pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
+pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, InvalidCondition> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -84,7 +85,7 @@ pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
 
         let length = match first {
             '"' | '\'' => {
-                let end = end_of_quote(rest, first).ok_or("a quote does not end")?;
+                let end = end_of_quote(rest, first).ok_or(InvalidCondition::UnclosedQuote)?;
                 let inner = rest[1..end].to_owned();
                 tokens.push(match first {
                     '"' => ConditionToken::Text(inner),
@@ -106,15 +107,14 @@ pub fn tokenize(text: &str) -> Result<Vec<ConditionToken>, String> {
                 let end = end.map_or(rest.len(), |end| end + 1);
                 let number = rest[..end]
                     .parse()
-                    .map_err(|_| format!("{} is no number", &rest[..end]))?;
+                    .map_err(|_| InvalidCondition::InvalidNumber(rest[..end].to_owned()))?;
                 tokens.push(ConditionToken::Number(number));
                 // Java's suffixes for number types, as in `5L`.
                 end + usize::from(rest[end..].starts_with(['f', 'F', 'd', 'D', 'l', 'L']))
             }
             _ => {
                 let symbol = SYMBOLS.iter().find(|(symbol, _)| rest.starts_with(symbol));
-                let (symbol, token) =
-                    symbol.ok_or_else(|| format!("'{first}' has no meaning here"))?;
+                let (symbol, token) = symbol.ok_or(InvalidCondition::UnexpectedCharacter(first))?;
                 tokens.push(token.clone());
                 symbol.len()
             }

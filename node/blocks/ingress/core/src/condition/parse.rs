@@ -1,5 +1,6 @@
 //! Parses a condition when a proxy is deployed.
 
+use super::error::InvalidCondition;
 use super::lexer::{ConditionToken, tokenize};
 use super::{ConditionOperand, FlowCondition, ValueComparison};
 use crate::variable::{FlowValue, VariableNames};
@@ -46,7 +47,7 @@ pub fn parse(
     text: &str,
     precedence: ConditionPrecedence,
     names: &mut VariableNames,
-) -> Result<ParsedCondition, String> {
+) -> Result<ParsedCondition, InvalidCondition> {
     let tokens = tokenize(text)?.into_iter().peekable();
     let mut parser = ConditionParser {
         tokens,
@@ -64,15 +65,15 @@ pub fn parse(
             is_mixed: parser.is_mixed,
             variables: parser.variables,
         }),
-        Some(token) => Err(format!("{token:?} is not expected here")),
+        Some(token) => Err(InvalidCondition::TrailingToken(format!("{token:?}"))),
     }
 }
 
 impl ConditionParser<'_> {
-    fn expression(&mut self) -> Result<FlowCondition, String> {
+    fn expression(&mut self) -> Result<FlowCondition, InvalidCondition> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(format!("it is nested more than {MAX_DEPTH} times"));
+            return Err(InvalidCondition::TooDeep(MAX_DEPTH));
         }
 
         let (outer, inner) = match self.precedence {
@@ -96,7 +97,10 @@ impl ConditionParser<'_> {
     }
 
     /// Reads terms that are joined by this word. Also returns whether there are several.
-    fn joined_by(&mut self, word: &ConditionToken) -> Result<(FlowCondition, bool), String> {
+    fn joined_by(
+        &mut self,
+        word: &ConditionToken,
+    ) -> Result<(FlowCondition, bool), InvalidCondition> {
         let mut terms = vec![self.term()?];
         while self.tokens.next_if_eq(word).is_some() {
             terms.push(self.term()?);
@@ -105,12 +109,12 @@ impl ConditionParser<'_> {
         Ok((join(terms, word), has_several))
     }
 
-    fn term(&mut self) -> Result<FlowCondition, String> {
-        match self.tokens.next().ok_or("it ends too early")? {
+    fn term(&mut self) -> Result<FlowCondition, InvalidCondition> {
+        match self.tokens.next().ok_or(InvalidCondition::UnexpectedEnd)? {
             ConditionToken::Not => {
                 self.depth += 1;
                 if self.depth > MAX_DEPTH {
-                    return Err(format!("it is nested more than {MAX_DEPTH} times"));
+                    return Err(InvalidCondition::TooDeep(MAX_DEPTH));
                 }
                 let negated = self.term()?;
                 self.depth -= 1;
@@ -121,7 +125,7 @@ impl ConditionParser<'_> {
                 match self.tokens.next() {
                     // The vendor accepts a condition without its last parenthesis.
                     Some(ConditionToken::Close) | None => Ok(inner),
-                    Some(_) => Err("a parenthesis does not end".to_owned()),
+                    Some(_) => Err(InvalidCondition::UnclosedParenthesis),
                 }
             }
             token @ (ConditionToken::Close
@@ -137,7 +141,7 @@ impl ConditionParser<'_> {
         }
     }
 
-    fn comparison(&mut self, left: ConditionOperand) -> Result<FlowCondition, String> {
+    fn comparison(&mut self, left: ConditionOperand) -> Result<FlowCondition, InvalidCondition> {
         let is_operator = |token: &ConditionToken| {
             matches!(token, ConditionToken::Operator(_) | ConditionToken::Not)
         };
@@ -147,7 +151,7 @@ impl ConditionParser<'_> {
                 Some(ConditionToken::Not) => is_negated = !is_negated,
                 Some(ConditionToken::Operator(operator)) => break operator,
                 Some(_) | None if is_negated => {
-                    return Err("a comparison is missing behind `not`".to_owned());
+                    return Err(InvalidCondition::MissingOperator);
                 }
                 Some(_) | None => return Ok(FlowCondition::Holds(left)),
             }
@@ -157,7 +161,7 @@ impl ConditionParser<'_> {
             is_negated = !is_negated;
         }
 
-        let right = self.tokens.next().ok_or("a value is missing at the end")?;
+        let right = self.tokens.next().ok_or(InvalidCondition::MissingOperand)?;
         let right = match (self.operand(right.clone())?, right) {
             (ConditionOperand::Variable(variable), ConditionToken::Word(word))
                 if word.bytes().all(|letter| letter.is_ascii_uppercase()) =>
@@ -167,7 +171,8 @@ impl ConditionParser<'_> {
             (operand, _) => operand,
         };
 
-        let comparison = ValueComparison::new(left, operator, right)?;
+        let comparison = ValueComparison::new(left, operator, right)
+            .map_err(InvalidCondition::InvalidPattern)?;
         self.names.is_costly |= comparison.is_costly();
         let compared = FlowCondition::Compare(Box::new(comparison));
         Ok(if is_negated {
@@ -177,7 +182,7 @@ impl ConditionParser<'_> {
         })
     }
 
-    fn operand(&mut self, token: ConditionToken) -> Result<ConditionOperand, String> {
+    fn operand(&mut self, token: ConditionToken) -> Result<ConditionOperand, InvalidCondition> {
         Ok(match token {
             ConditionToken::Text(text) => {
                 self.names.compared_texts.insert(text.clone());
@@ -201,7 +206,7 @@ impl ConditionParser<'_> {
             | ConditionToken::Or
             | ConditionToken::Not
             | ConditionToken::Operator(_) => {
-                return Err(format!("a value is expected instead of {token:?}"));
+                return Err(InvalidCondition::InvalidOperand(format!("{token:?}")));
             }
         })
     }

@@ -147,7 +147,7 @@ impl FlowCompiler<'_> {
                         .warn(format!("<{}> is not expected here", element.name));
                     refuse_steps(&element, self.base.problems);
                 }
-                Err(error) => self.base.problems.error(error),
+                Err(error) => self.base.problems.error(error.to_string()),
             }
         }
 

@@ -195,7 +195,7 @@ fn parse_script(
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<ScriptFile> {
     ScriptFile::new(name, text, survey)
-        .map_err(|error| compiler.problems.error(error))
+        .map_err(|error| compiler.problems.error(error.to_string()))
         .ok()
 }
 

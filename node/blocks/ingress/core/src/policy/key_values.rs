@@ -11,7 +11,7 @@ use super::caches::TextOrRef;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
-use crate::outside::{MapEntry, Outside, ScopedKey};
+use crate::outside::{KeyValueMapError, MapEntry, Outside, ScopedKey};
 use crate::variable::{FlowState, VariableId};
 
 #[derive(Debug, Clone)]
@@ -147,7 +147,7 @@ impl KeyValueMapPolicy {
         state: &mut FlowState,
         outside: &impl Outside,
     ) -> Result<(), FlowFault> {
-        let fault = |code, reason: String| {
+        let fault = |code, reason: KeyValueMapError| {
             FlowFault::for_step(
                 "keyvaluemapoperations",
                 code,

@@ -27,7 +27,9 @@ fn try_route(settings: &str) -> Result<Arc<CompiledProxy>, String> {
         IngressEnvironment::parse(&serde_json::to_string(&environment).unwrap()).as_ref(),
         Ok(&environment)
     );
-    compile_route("/cart", &environment.routes["/cart"], &environment).map(Arc::new)
+    compile_route("/cart", &environment.routes["/cart"], &environment)
+        .map(Arc::new)
+        .map_err(|error| error.to_string())
 }
 
 fn route(settings: &str) -> Arc<CompiledProxy> {

@@ -2,8 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::*;
+use crate::error::ScriptHostError;
 use crate::host::{FieldFamily, ScriptRequest, ScriptResponse, ScriptValue};
 use crate::program::ScriptFile;
 use crate::remote::{RemoteRealm, serve_realms};
@@ -34,16 +36,22 @@ impl ScriptHost for VariablesOnly {
             .unwrap_or(ScriptValue::Null)
     }
 
-    fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String> {
+    fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), ScriptHostError> {
         self.variables.borrow_mut().insert(name.to_owned(), value);
         Ok(())
     }
 
-    fn fields(&self, _: &str, _: FieldFamily) -> Result<Vec<(String, String)>, String> {
+    fn fields(&self, _: &str, _: FieldFamily) -> Result<Vec<(String, String)>, ScriptHostError> {
         Ok(Vec::new())
     }
 
-    fn set_field(&self, _: &str, _: FieldFamily, _: &str, _: &[String]) -> Result<(), String> {
+    fn set_field(
+        &self,
+        _: &str,
+        _: FieldFamily,
+        _: &str,
+        _: &[String],
+    ) -> Result<(), ScriptHostError> {
         Ok(())
     }
 
@@ -53,8 +61,8 @@ impl ScriptHost for VariablesOnly {
         None
     }
 
-    fn send(&self, _: ScriptRequest) -> Result<u32, String> {
-        Err("there is no network".to_owned())
+    fn send(&self, _: ScriptRequest) -> Result<u32, ScriptHostError> {
+        Err(ScriptHostError::Call("there is no network".to_owned()))
     }
 
     fn next_response(&self, _: Duration) -> Option<(u32, ScriptResponse)> {

@@ -29,8 +29,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before a request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-fn unavailable(reason: impl Into<String>) -> ManagementError {
-    ManagementError(StatusCode::SERVICE_UNAVAILABLE, reason.into())
+fn unavailable(reason: impl ToString) -> ManagementError {
+    ManagementError(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
 }
 
 /// Handles a request about the organization, retrying on conflicts, and waits until this node

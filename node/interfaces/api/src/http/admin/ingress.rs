@@ -44,7 +44,7 @@ pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer
                 .iter()
                 .map(|endpoint| String::from(&*endpoint.identity.base_path))
                 .collect(),
-            error: bundle.error.clone(),
+            error: bundle.error.as_ref().map(ToString::to_string),
         }
     });
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_ingress_script::{
-    FieldFamily, ScriptHost, ScriptRequest, ScriptResponse, ScriptValue,
+    FieldFamily, ScriptHost, ScriptHostError, ScriptRequest, ScriptResponse, ScriptValue,
 };
 use http::header::HeaderName;
 use parking_lot::Mutex;
 
-use crate::message::{HttpMessage, header_value, pairs};
+use crate::message::{HttpMessage, InvalidHeader, header_value, pairs};
 use crate::outside::scripts::ScriptRunner;
 use crate::outside::{CallDestination, ResponseUse};
 use crate::target::exchange::PreparedCall;
@@ -50,22 +50,21 @@ impl FlowHost {
     }
 
     /// Charges `bytes` against the step's write limit, and reports the total to the runner.
-    fn count_written(&self, bytes: usize) -> Result<(), String> {
+    fn count_written(&self, bytes: usize) -> Result<(), ScriptHostError> {
         self.written_bytes.set(
             self.written_bytes
                 .get()
                 .saturating_add(bytes + ENTRY_OVERHEAD_BYTES),
         );
         if self.written_bytes.get() > MAX_WRITTEN_BYTES {
-            return Err(format!(
-                "the script has written more than {} MiB",
-                MAX_WRITTEN_BYTES >> 20
-            ));
+            return Err(ScriptHostError::WriteLimit {
+                max_bytes: MAX_WRITTEN_BYTES,
+            });
         }
 
         self.runner
             .hold_written(self.written_bytes.get() as u64)
-            .map_err(|failure| failure.to_string())
+            .map_err(ScriptHostError::Memory)
     }
 
     /// Whether the bundle names this destination: in a literal, or as the URL of the current
@@ -122,7 +121,7 @@ impl ScriptHost for FlowHost {
         }
     }
 
-    fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String> {
+    fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), ScriptHostError> {
         let value_bytes = if let ScriptValue::Text(text) = &value {
             text.len()
         } else {
@@ -163,10 +162,14 @@ impl ScriptHost for FlowHost {
         state.facts.echoes_body |= name == "message.content";
         state
             .write_named(name, value)
-            .map_err(|error| format!("{name}: {error}"))
+            .map_err(|error| invalid_value(name, error))
     }
 
-    fn fields(&self, message: &str, family: FieldFamily) -> Result<Vec<(String, String)>, String> {
+    fn fields(
+        &self,
+        message: &str,
+        family: FieldFamily,
+    ) -> Result<Vec<(String, String)>, ScriptHostError> {
         let state = self.state.lock();
         let Some(message) = find_message(&state, message) else {
             return Ok(Vec::new());
@@ -180,9 +183,7 @@ impl ScriptHost for FlowHost {
 
         let fields: Vec<_> = pairs::pairs(text).take(MAX_PARAMETERS + 1).collect();
         if fields.len() > MAX_PARAMETERS {
-            return Err(format!(
-                "the message has more than {MAX_PARAMETERS} parameters"
-            ));
+            return Err(ScriptHostError::TooManyParameters(MAX_PARAMETERS));
         }
         Ok(fields)
     }
@@ -193,7 +194,7 @@ impl ScriptHost for FlowHost {
         family: FieldFamily,
         name: &str,
         values: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), ScriptHostError> {
         let bytes: usize = values
             .iter()
             .map(|value| name.len() + value.len() + ENTRY_OVERHEAD_BYTES)
@@ -224,7 +225,7 @@ impl ScriptHost for FlowHost {
         java_time::format(pattern, milliseconds)
     }
 
-    fn send(&self, request: ScriptRequest) -> Result<u32, String> {
+    fn send(&self, request: ScriptRequest) -> Result<u32, ScriptHostError> {
         let ScriptRequest {
             url,
             method,
@@ -239,7 +240,7 @@ impl ScriptHost for FlowHost {
 
         // The error omits the URL, which may contain keys, because the client may see it.
         let url = TargetUrl::parse(&url.trim().replace(' ', "%20"), false, None);
-        let url = url.map_err(|error| format!("the URL is not valid: {}", error.1))?;
+        let url = url.map_err(|error| ScriptHostError::InvalidUrl(error.1))?;
         let url = TargetUrl {
             is_trusted: self.is_declared_destination(&url.destination),
             ..url
@@ -261,11 +262,11 @@ impl ScriptHost for FlowHost {
             .record_in_trace("(call)", || url.text.clone());
         let response_use = ResponseUse::Whole(ConnectionProperties::default().response_bytes);
         let call = PreparedCall::for_url(url.clone(), message, response_use)
-            .to_outbound(&url, CALL_TIMEOUT);
-        let call_id = self
-            .runner
-            .begin_call(call.map_err(|error| error.to_string())?);
-        call_id.ok_or_else(|| "the scripts of this request have made too many calls".to_owned())
+            .to_outbound(&url, CALL_TIMEOUT)
+            .map_err(|error| ScriptHostError::Call(error.to_string()))?;
+        self.runner
+            .begin_call(call)
+            .ok_or(ScriptHostError::TooManyCalls)
     }
 
     fn next_response(&self, timeout: Duration) -> Option<(u32, ScriptResponse)> {
@@ -319,7 +320,7 @@ fn replace_field(
     family: FieldFamily,
     name: &str,
     values: &[String],
-) -> Result<(), String> {
+) -> Result<(), ScriptHostError> {
     let replace = |text: &mut String| {
         pairs::remove(text, name, None);
         for value in values {
@@ -341,16 +342,23 @@ fn replace_field(
     Ok(())
 }
 
-fn add_header(message: &mut HttpMessage, name: &str, value: &str) -> Result<(), String> {
+fn add_header(message: &mut HttpMessage, name: &str, value: &str) -> Result<(), ScriptHostError> {
     if message.headers.len() >= MAX_HEADERS {
-        return Err(format!("a message has at most {MAX_HEADERS} headers"));
+        return Err(ScriptHostError::TooManyHeaders(MAX_HEADERS));
     }
 
     let header_name = HeaderName::from_bytes(name.as_bytes())
-        .map_err(|_| format!("{name:?} is no name of a header"))?;
+        .map_err(|_| ScriptHostError::InvalidHeaderName(name.to_owned()))?;
     message.headers.append(
         header_name,
-        header_value(value).map_err(|error| format!("{name}: {error}"))?,
+        header_value(value).map_err(|error| invalid_value(name, error))?,
     );
     Ok(())
+}
+
+fn invalid_value(name: &str, error: InvalidHeader) -> ScriptHostError {
+    ScriptHostError::InvalidValue {
+        name: name.to_owned(),
+        reason: error.to_string(),
+    }
 }
