@@ -418,7 +418,7 @@ impl<H: RequestHandler> RequestHandler for MonitoringPort<H> {
         if head.headers.contains_key(ACCEPT_LANGUAGE)
             && let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Allowed)
         {
-            return text(StatusCode::FORBIDDEN, refusal).map(ServedResponse::from);
+            return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
         }
         self.handler.handle(Request::from_parts(head, body)).await
     }

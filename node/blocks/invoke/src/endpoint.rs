@@ -60,7 +60,7 @@ impl RequestHandler for AppEndpoint {
 
         let (head, body) = request.into_parts();
         if let Some(refusal) = self.sites.refusal(self.client, &head, LinkUse::Refused) {
-            return text(StatusCode::FORBIDDEN, refusal).map(ServedResponse::from);
+            return text(StatusCode::FORBIDDEN, refusal.to_string()).map(ServedResponse::from);
         }
 
         let (body, _until_response) = Body::received(body, head.version, self.limit);

@@ -30,7 +30,7 @@ mod spiffe;
 mod tls;
 pub mod token;
 
-pub use material::TlsMaterial;
+pub use material::{CertificateRefusal, TlsMaterial};
 pub use spiffe::SpiffeId;
 pub use tls::{RenewalCounters, SecuredLinks};
 

@@ -92,7 +92,9 @@ pub use hello::{NodeIdentity, PeerId};
 pub use http2::MAX_HEADER_LIST_BYTES;
 use link::PeerLink;
 pub(crate) use messages::decode_response;
-pub use messages::{CallCancellation, PeerBody, PeerRefusal, PeerRequest, StoredBody};
+pub use messages::{
+    CallCancellation, PeerBody, PeerRefusal, PeerRequest, StoredBody, UndecodableBody,
+};
 pub use offset::ClockOffset;
 pub use paths::LinkRoute;
 use processes::LinkedProcesses;

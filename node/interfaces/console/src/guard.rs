@@ -7,7 +7,7 @@
 
 use std::net::IpAddr;
 
-use callboard_http::sites::{LinkUse, SiteRules};
+use callboard_http::sites::{LinkUse, SiteRefusal, SiteRules};
 use http::header::FORWARDED;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
@@ -34,7 +34,7 @@ impl OriginGuard {
 
     /// Strips the proxy headers from a request, and returns the reason to refuse it, if any. This
     /// applies to every route.
-    pub fn refusal(&self, client: IpAddr, head: &mut Parts) -> Option<String> {
+    pub fn refusal(&self, client: IpAddr, head: &mut Parts) -> Option<SiteRefusal> {
         // With DNS rebinding, a page can add these headers itself.
         let is_proxy_header =
             |name: &&HeaderName| **name == FORWARDED || name.as_str().starts_with("x-forwarded-");

@@ -111,7 +111,7 @@ impl ConsoleServer {
     async fn respond(&self, mut head: Parts, body: Body) -> Response<Body> {
         let refusal = self.guard.refusal(self.client, &mut head);
         let mut response = match (refusal, self.parse_visit(&head)) {
-            (Some(refusal), _) => text(StatusCode::FORBIDDEN, refusal),
+            (Some(refusal), _) => text(StatusCode::FORBIDDEN, refusal.to_string()),
             (None, None) => text(StatusCode::BAD_REQUEST, "the query has an invalid escape"),
             (None, Some(visit)) if head.method == Method::GET || head.method == Method::HEAD => {
                 handle_get(visit, &head.headers).await

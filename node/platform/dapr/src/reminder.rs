@@ -25,7 +25,7 @@ use callboard_util::parse::duration::{self, parse_period};
 use callboard_util::parse::json::{self, JsonFields, compact, quoted};
 use serde_json::value::RawValue;
 
-use job::JobSchedule;
+use job::{JobSchedule, JobScheduleError};
 use schedule::Schedule;
 
 /// The minimum time between attempts of a policy that has no limit, or that has used up its unpaced
@@ -135,25 +135,36 @@ pub enum StoredSchedule {
     Job(JobSchedule),
 }
 
+/// Why a [`StoredSchedule`] cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StoredScheduleError {
+    /// The schedule of a reminder is invalid.
+    #[error(transparent)]
+    Reminder(schedule::Error),
+    /// The schedule of a job is invalid.
+    #[error(transparent)]
+    Job(JobScheduleError),
+}
+
 impl StoredSchedule {
     /// Reads due time, period and ttl as they were given at `registered`.
     ///
     /// # Errors
     ///
-    /// They do not form a valid schedule. The text says why.
+    /// They do not form a valid schedule.
     pub fn read(
         actor_type: &str,
         (due_time, period, ttl): (&str, &str, &str),
         repeats: Option<u64>,
         registered: Timestamp,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, StoredScheduleError> {
         match job::parse_app_id(actor_type) {
             Some(_) => JobSchedule::new(due_time, period, repeats, ttl, registered)
                 .map(StoredSchedule::Job)
-                .map_err(|error| error.to_string()),
+                .map_err(StoredScheduleError::Job),
             None => Schedule::reminder(due_time, period, ttl, registered)
                 .map(StoredSchedule::Reminder)
-                .map_err(|error| error.to_string()),
+                .map_err(StoredScheduleError::Reminder),
         }
     }
 

@@ -36,6 +36,20 @@ pub enum LinkUse {
     Refused,
 }
 
+/// Why [`SiteRules`] refuse a request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SiteRefusal {
+    /// The request comes from a page of this origin, which is not allowed.
+    #[error("a web page of {0} may not use this node; --allowed-origins can allow it")]
+    Origin(String),
+    /// The request has no `Origin`, but the browser marks it as cross-site.
+    #[error("a web page of another site may not use this node")]
+    CrossSite,
+    /// A local client uses this foreign host name.
+    #[error("{0} is no name of this machine; --allowed-hosts can allow it")]
+    Host(String),
+}
+
 /// The pages and host names that may use this node, apart from those of this machine.
 pub struct SiteRules {
     /// `--allowed-origins`, in lower case.
@@ -64,7 +78,7 @@ impl SiteRules {
     }
 
     /// Returns the reason for refusing the request, or `None` if it is allowed.
-    pub fn refusal(&self, client: IpAddr, head: &Parts, link: LinkUse) -> Option<String> {
+    pub fn refusal(&self, client: IpAddr, head: &Parts, link: LinkUse) -> Option<SiteRefusal> {
         let headers = &head.headers;
         let is_preflight =
             head.method == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
@@ -97,9 +111,7 @@ impl SiteRules {
         if let Some(origin) = headers.get(ORIGIN).filter(|_| !is_passed_on) {
             let origin = origin.to_str().unwrap_or_default();
             if !self.admits_origin(origin, host) {
-                return Some(format!(
-                    "a web page of {origin} may not use this node; --allowed-origins can allow it"
-                ));
+                return Some(SiteRefusal::Origin(origin.to_owned()));
             }
         } else if site == Some("cross-site") {
             // If the user follows a link, the other site cannot read the response.
@@ -109,15 +121,13 @@ impl SiteRules {
                 && header("sec-fetch-user") == Some("?1");
             // Requests for images and scripts name their page only in `Referer`.
             if !is_link && !self.admits_origin(header("referer").unwrap_or_default(), host) {
-                return Some("a web page of another site may not use this node".to_owned());
+                return Some(SiteRefusal::CrossSite);
             }
         }
 
         // A local client that uses a foreign host name points to DNS rebinding.
         let (host, _) = foreign_target.filter(|_| client.is_loopback())?;
-        Some(format!(
-            "{host} is no name of this machine; --allowed-hosts can allow it"
-        ))
+        Some(SiteRefusal::Host((*host).to_owned()))
     }
 
     /// Whether pages of `origin` may use this node. Pages of `target_host`, to which the request is
@@ -237,7 +247,7 @@ mod tests {
         method: &str,
         headers: &[(&str, &str)],
         link: LinkUse,
-    ) -> Option<String> {
+    ) -> Option<SiteRefusal> {
         let mut request = Request::builder().method(method).uri("/v1.0/state/s");
         for (name, value) in headers {
             request = request.header(*name, *value);

@@ -108,18 +108,18 @@ impl TlsMaterial {
     ///
     /// # Errors
     ///
-    /// If the certificate is not accepted. The text is for logs.
+    /// If the certificate is not accepted.
     pub(crate) fn verify_peer(
         &self,
         chain: &[CertificateDer<'_>],
         end: ConnectionEnd,
         now: Timestamp,
-    ) -> Result<Option<SpiffeId>, String> {
+    ) -> Result<Option<SpiffeId>, CertificateRefusal> {
         if chain.is_empty() {
-            return Err("it shows no certificate".to_owned());
+            return Err(CertificateRefusal::Missing);
         }
         self.verify(chain, end, to_unix_time(now))
-            .map_err(|error| describe(&error))
+            .map_err(CertificateRefusal::from)
     }
 
     fn verify(
@@ -169,35 +169,56 @@ fn to_unix_time(at: Timestamp) -> UnixTime {
     ))
 }
 
-/// Describes why a certificate is refused, and a possible cause.
-fn describe(error: &webpki::Error) -> String {
-    let between =
-        |one: &UnixTime, other: &UnixTime| human::seconds(one.as_secs().abs_diff(other.as_secs()));
+/// Why the certificate of another node is not accepted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CertificateRefusal {
+    /// The chain is empty.
+    #[error("it shows no certificate")]
+    Missing,
+    /// No trusted authority has signed the certificate.
+    #[error(
+        "its certificate is of an authority that is not known here: if the keys of the \
+         cluster were changed, the node that joins needs the new token in \
+         CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
+    )]
+    UnknownAuthority,
+    /// The certificate has expired.
+    #[error("its certificate expired {} ago, by this node's clock", human::seconds(*.seconds))]
+    Expired {
+        /// The time since it expired.
+        seconds: u64,
+    },
+    /// The certificate is not valid yet.
+    #[error("its certificate becomes valid in {}, by this node's clock", human::seconds(*.seconds))]
+    NotYetValid {
+        /// The time until it becomes valid.
+        seconds: u64,
+    },
+    /// The certificate fails another check.
+    #[error("its certificate is not accepted here: {0}")]
+    Invalid(webpki::Error),
+}
 
-    // The second error means an authority with the same name but another key.
-    if matches!(
-        error,
-        webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey
-    ) {
-        return "its certificate is of an authority that is not known here: if the keys of the \
-                cluster were changed, the node that joins needs the new token in \
-                CALLBOARD_JOIN_TOKEN, and `callboard token` prints it"
-            .to_owned();
-    }
+impl From<webpki::Error> for CertificateRefusal {
+    fn from(error: webpki::Error) -> Self {
+        // The second error means an authority with the same name but another key.
+        if matches!(
+            error,
+            webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey
+        ) {
+            return Self::UnknownAuthority;
+        }
 
-    if let webpki::Error::CertExpired { time, not_after } = error {
-        return format!(
-            "its certificate expired {} ago, by this node's clock",
-            between(time, not_after)
-        );
+        if let webpki::Error::CertExpired { time, not_after } = &error {
+            let seconds = time.as_secs().abs_diff(not_after.as_secs());
+            return Self::Expired { seconds };
+        }
+        if let webpki::Error::CertNotValidYet { time, not_before } = &error {
+            let seconds = time.as_secs().abs_diff(not_before.as_secs());
+            return Self::NotYetValid { seconds };
+        }
+        Self::Invalid(error)
     }
-    if let webpki::Error::CertNotValidYet { time, not_before } = error {
-        return format!(
-            "its certificate becomes valid in {}, by this node's clock",
-            between(time, not_before)
-        );
-    }
-    format!("its certificate is not accepted here: {error}")
 }
 
 #[cfg(test)]

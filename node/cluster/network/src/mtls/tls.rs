@@ -40,7 +40,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::SpiffeId;
-use super::material::{ConnectionEnd, TlsMaterial, provider};
+use super::material::{CertificateRefusal, ConnectionEnd, TlsMaterial, provider};
 
 /// Encrypted links with certificates on both sides. Clones share the material.
 #[derive(Debug, Clone)]
@@ -217,8 +217,11 @@ impl SecuredLinks {
     ///
     /// # Errors
     ///
-    /// If the certificate is not accepted. The text is for logs.
-    pub fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Option<SpiffeId>, String> {
+    /// If the certificate is not accepted.
+    pub fn verify_client(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Option<SpiffeId>, CertificateRefusal> {
         self.current
             .material()
             .verify_peer(chain, ConnectionEnd::Dialling, clock::wall())
@@ -255,11 +258,6 @@ impl fmt::Debug for CurrentMaterial {
     }
 }
 
-/// The reason of a refusal, as an error that rustls can carry.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct HandshakeRefusal(String);
-
 impl ServerCertVerifier for CurrentMaterial {
     fn verify_server_cert(
         &self,
@@ -279,7 +277,7 @@ impl ServerCertVerifier for CurrentMaterial {
         {
             Ok(_) => Ok(ServerCertVerified::assertion()),
             Err(reason) => Err(Error::InvalidCertificate(CertificateError::Other(
-                OtherError(Arc::new(HandshakeRefusal(reason))),
+                OtherError(Arc::new(reason)),
             ))),
         }
     }

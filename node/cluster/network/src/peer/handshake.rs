@@ -115,7 +115,7 @@ pub(super) async fn accept(
                     app: app.map(Arc::new),
                     chain,
                 },
-                Err(reason) => DiallerAuth::Refused(reason.into()),
+                Err(reason) => DiallerAuth::Refused(reason.to_string().into()),
             };
             Ok((Either::Right(stream), auth))
         }

@@ -99,8 +99,8 @@ pub trait PeerBody: Sized + Send + 'static {
     ///
     /// # Errors
     ///
-    /// Says why the bytes cannot be decoded.
-    fn from_body(body: Bytes) -> Result<Self, String>;
+    /// The bytes are not a message of this type.
+    fn from_body(body: Bytes) -> Result<Self, UndecodableBody>;
 }
 
 impl<M: Message + Default + Send + 'static> PeerBody for M {
@@ -108,8 +108,8 @@ impl<M: Message + Default + Send + 'static> PeerBody for M {
         self.encode_to_vec().into()
     }
 
-    fn from_body(body: Bytes) -> Result<Self, String> {
-        M::decode(body).map_err(|error| error.to_string())
+    fn from_body(body: Bytes) -> Result<Self, UndecodableBody> {
+        M::decode(body).map_err(UndecodableBody::Message)
     }
 }
 
@@ -121,11 +121,22 @@ impl<T: Storable + Send + 'static> PeerBody for StoredBody<T> {
         Storable::encode(&self.0)
     }
 
-    fn from_body(body: Bytes) -> Result<Self, String> {
+    fn from_body(body: Bytes) -> Result<Self, UndecodableBody> {
         <T as Storable>::decode(&body)
             .map(Self)
-            .map_err(|error| error.to_string())
+            .map_err(UndecodableBody::Record)
     }
+}
+
+/// Why a [`PeerBody`] cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum UndecodableBody {
+    /// The bytes are not the protobuf message.
+    #[error(transparent)]
+    Message(prost::DecodeError),
+    /// The record of a [`StoredBody`] is corrupt, or has an unknown version.
+    #[error(transparent)]
+    Record(callboard_storage::Error),
 }
 
 /// The error of a handler.
@@ -155,6 +166,6 @@ impl PeerRefusal for wire::ActorError {
 pub(crate) fn decode_response<R: PeerRequest>(body: Bytes) -> Result<R::Response, PeerError> {
     <R::Response as PeerBody>::from_body(body).map_err(|reason| {
         tracing::warn!(kind = ?R::KIND, why = %reason, "the answer of another node cannot be decoded");
-        PeerError::Lost(reason)
+        PeerError::Lost(reason.to_string())
     })
 }

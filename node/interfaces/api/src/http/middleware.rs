@@ -134,7 +134,7 @@ impl ApiMiddleware {
         let link = link_use(&routed, &head);
         let refusal = match (&slot, self.sites.refusal(client, &head, link)) {
             (None, _) => Some(overloaded().into_response()),
-            (Some(_), Some(refusal)) => Some(text(StatusCode::FORBIDDEN, refusal)),
+            (Some(_), Some(refusal)) => Some(text(StatusCode::FORBIDDEN, refusal.to_string())),
             (Some(_), None) => console::redirect(&head, self.console_port),
         };
         let mut exchange = ApiExchange {

@@ -120,7 +120,7 @@ impl RequestHandler for RegistryApi {
         let site_refusal = self.sites.refusal(self.client, &head, LinkUse::Allowed);
         let response = match (&slot, site_refusal) {
             (None, _) => overloaded().into_response(),
-            (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal),
+            (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal.to_string()),
             (Some(_), None) if head.uri.path() == "/metrics" => self.admission.metrics.all.page(),
             (Some(_), None) => {
                 let handle = |request| {

@@ -555,7 +555,7 @@ fn parse_schedule(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredS
         Err(error) => {
             tracing::error!(
                 %actor,
-                error,
+                error = error.to_string(),
                 "cannot read a stored reminder's schedule; the reminder ends"
             );
             None

@@ -36,7 +36,7 @@ fn judged(
     let ends = [ConnectionEnd::Dialling, ConnectionEnd::Dialled]
         .map(|end| judge.verify_peer(&other.certified_key.cert, end, at));
     assert_eq!(ends[0], ends[1]);
-    ends[0].clone()
+    ends[0].clone().map_err(|refusal| refusal.to_string())
 }
 
 #[test]
@@ -110,6 +110,7 @@ fn a_missing_or_incomplete_chain_is_refused() {
         joining
             .verify_peer(&[], ConnectionEnd::Dialled, NOW)
             .unwrap_err()
+            .to_string()
             .contains("no certificate")
     );
     assert!(
