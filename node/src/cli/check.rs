@@ -28,14 +28,14 @@ use crate::boot::exposure;
 pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErrors> {
     match logging::init(&launch.log) {
         Ok(()) => super::log_notices(launch),
-        Err(error) => add_error(&mut errors, &error),
+        Err(error) => errors.add_error(error),
     }
 
     // With a wrong flag this could check the wrong directory.
     if errors.is_empty()
         && let Err(error) = data_dir::check(&launch.data, &launch.config.cluster)
     {
-        add_error(&mut errors, &error.to_string());
+        errors.add_error(error);
     }
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
         errors.add(child.program.to_string_lossy(), "there is no such program");
@@ -63,7 +63,7 @@ pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErro
     if errors.is_empty()
         && let Err(error) = crate::boot::read_trace_settings(&launch.config)
     {
-        add_error(&mut errors, &error.to_string());
+        errors.add_error(error);
     }
 
     if !errors.is_empty() {
@@ -102,10 +102,9 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
     let config = &launch.config;
     let first_error = match crate::boot::resource_source(config).check() {
         Ok(report) => {
-            report
-                .faults
-                .iter()
-                .for_each(|fault| add_error(usage_errors, fault));
+            for fault in report.faults {
+                usage_errors.add(fault.subject, fault.reason);
+            }
             crate::boot::redis_warning::check(
                 &report.redis_stores,
                 &config.namespace,
@@ -124,9 +123,7 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
         };
         // A pipeline has its middleware only when all files are read together.
         let error = crate::boot::resource_source(&config).load().err();
-        error
-            .filter(|error| !matches!(error, ResourceError::WithoutEffect(_)))
-            .map(|error| error.to_string())
+        error.filter(|error| !matches!(error, ResourceError::WithoutEffect(_)))
     };
 
     let directories = config
@@ -137,22 +134,22 @@ fn check_resources(launch: &NodeLaunch, usage_errors: &mut UsageErrors) -> usize
         .configurations
         .chunks(1)
         .filter_map(|file| load_error(&[], file));
-    let mut errors: Vec<String> = directories.chain(files).collect();
+    let mut errors: Vec<ResourceError> = directories.chain(files).collect();
     if errors.is_empty() {
         // Only reading them together shows a conflict between two directories.
-        errors.push(first_error.to_string());
+        errors.push(first_error);
     }
 
-    errors
-        .iter()
-        .for_each(|error| add_error(usage_errors, error));
+    for error in errors {
+        match error {
+            // No single flag is at fault.
+            ResourceError::Duplicate { .. } => usage_errors.add("start", error.to_string()),
+            ResourceError::Read { .. }
+            | ResourceError::Configuration { .. }
+            | ResourceError::WithoutEffect(_) => usage_errors.add_error(error),
+        }
+    }
     0
-}
-
-/// Adds an error whose text begins with its subject.
-fn add_error(errors: &mut UsageErrors, error: &str) {
-    let (subject, problem) = error.split_once(": ").unwrap_or(("start", error));
-    errors.add(subject, problem);
 }
 
 #[cfg(test)]
@@ -234,10 +231,7 @@ mod tests {
             ("data-dir", &file),
         ]);
         let found = found.unwrap_err();
-        let lines: Vec<String> = found
-            .iter()
-            .map(|m| format!("{}: {}", m.subject, m.problem))
-            .collect();
+        let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
         assert_eq!(lines.len(), 4, "{lines:#?}");
         for (line, path) in lines.iter().zip([&file, &none, &file, &none]) {
             assert!(

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use callboard_config::Config;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
+use callboard_resources::ResourceFault;
 use callboard_resources::reload::UsableFiles;
 
 use super::resolve::NodeLaunch;
@@ -94,7 +95,11 @@ fn add_components(launch: &mut NodeLaunch, directory: PathBuf) {
             launch.implicit_files.extend(files.iter().cloned());
             config.resources = files;
             config.default_store = true;
-            launch.notices.extend(faults);
+            for ResourceFault { subject, reason } in faults {
+                launch
+                    .notices
+                    .push(format!("{subject} is not used: {reason}"));
+            }
             if !unsupported.is_empty() {
                 let names = unsupported.join(", ");
                 launch.remarks.push(format!(

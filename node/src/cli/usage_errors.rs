@@ -6,10 +6,20 @@ use std::fmt;
 /// One error in a command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsageError {
-    /// The flag with dashes and its value, for example `--app-port 70000`.
-    pub subject: String,
+    /// The flag with dashes and its value, for example `--app-port 70000`. `None` if `problem`
+    /// names its subject itself.
+    pub subject: Option<String>,
     /// What is wrong and what to write instead.
     pub problem: String,
+}
+
+impl fmt::Display for UsageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.subject {
+            Some(subject) => write!(f, "{subject}: {}", self.problem),
+            None => f.write_str(&self.problem),
+        }
+    }
 }
 
 /// A list of [`UsageError`]s.
@@ -19,8 +29,16 @@ pub struct UsageErrors(Vec<UsageError>);
 impl UsageErrors {
     pub fn add(&mut self, subject: impl Into<String>, problem: impl Into<String>) {
         self.0.push(UsageError {
-            subject: subject.into(),
+            subject: Some(subject.into()),
             problem: problem.into(),
+        });
+    }
+
+    /// Adds an error whose text already names the flag or the file.
+    pub fn add_error(&mut self, error: impl fmt::Display) {
+        self.0.push(UsageError {
+            subject: None,
+            problem: error.to_string(),
         });
     }
 
@@ -42,11 +60,10 @@ impl fmt::Display for UsageErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_slice() {
             [] => f.write_str("nothing is wrong"),
-            [only] => write!(f, "{}: {}", only.subject, only.problem),
+            [only] => write!(f, "{only}"),
             many => {
                 write!(f, "{} things are wrong:", many.len())?;
-                many.iter()
-                    .try_for_each(|error| write!(f, "\n  {}: {}", error.subject, error.problem))
+                many.iter().try_for_each(|error| write!(f, "\n  {error}"))
             }
         }
     }

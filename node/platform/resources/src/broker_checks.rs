@@ -8,6 +8,8 @@ use callboard_base::problems::{Problem, ProblemKind};
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 
+use crate::error::ResourceFault;
+
 const REMOTE: &str =
     "names a broker on another host, but no event goes to that broker or comes from it";
 const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \
@@ -21,9 +23,12 @@ pub(super) fn unconfirmed_remote(components: &[Arc<PubsubComponent>]) -> Vec<Str
     remote.map(|component| component.name.clone()).collect()
 }
 
-/// Formats the `--check` line for a Component that names a remote broker.
-pub(super) fn remote_fault(name: &str) -> String {
-    format!("Component {name:?}: it {REMOTE}; {ADVICE}")
+/// Builds the `--check` error for a Component that names a remote broker.
+pub(super) fn remote_fault(name: &str) -> ResourceFault {
+    ResourceFault {
+        subject: format!("Component {name:?}"),
+        reason: format!("it {REMOTE}; {ADVICE}"),
+    }
 }
 
 /// Builds the problem for a Component that names a remote broker.
@@ -36,20 +41,23 @@ pub(super) fn remote_problem(name: String) -> Problem {
     .with_subject(name)
 }
 
-/// Returns a `--check` line for each subscription that the broker cannot honour.
+/// Returns a `--check` error for each subscription that the broker cannot honour.
 pub(super) fn refused_subscriptions(
     components: &[Arc<PubsubComponent>],
     subscriptions: &[Arc<TopicSubscription>],
-) -> Vec<String> {
+) -> Vec<ResourceFault> {
     let refusal = |subscription: &Arc<TopicSubscription>| {
         let component = components
             .iter()
             .find(|candidate| candidate.name == subscription.pubsub)?;
         let reason = subscription.terms(component).err()?;
-        Some(format!(
-            "Subscription to {:?} of {:?}: {reason}",
-            subscription.topic, subscription.pubsub
-        ))
+        Some(ResourceFault {
+            subject: format!(
+                "Subscription to {:?} of {:?}",
+                subscription.topic, subscription.pubsub
+            ),
+            reason: reason.to_string(),
+        })
     };
     subscriptions.iter().filter_map(refusal).collect()
 }

@@ -36,6 +36,16 @@ pub enum Error {
     WithoutEffect(String),
 }
 
+/// An error in one resource or file. The others can still be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{subject}: {reason}")]
+pub struct ResourceFault {
+    /// The file, the resource, or both.
+    pub subject: String,
+    /// What is wrong with it.
+    pub reason: String,
+}
+
 /// A resource that has no effect, and why.
 #[derive(Debug)]
 pub struct IgnoredResource {

@@ -84,7 +84,7 @@ pub use binding::{
 pub use configuration::Configuration;
 pub use document::{EnvVars, ResourceMetadata, ResourceReader, is_truthy, may_be_read, merge_keys};
 pub use endpoint::HttpEndpoint;
-pub use error::{Error, IgnoredResource};
+pub use error::{Error, IgnoredResource, ResourceFault};
 pub use files::{ResourceFiles, read_text};
 pub use misspelling::{may_have_rules, resembles};
 pub use resources::current::{LiveResources, ResourcePart};

@@ -17,7 +17,7 @@ use super::binding::{BINDING_TYPES, BindingComponent};
 use super::configuration::Configuration;
 use super::document::{ResourceDocument, ResourceMetadata, ResourceReader, WORKFLOW_POLICY};
 use super::endpoint::HttpEndpoint;
-use super::error::{Error, IgnoreReason, IgnoredResource};
+use super::error::{Error, IgnoreReason, IgnoredResource, ResourceFault};
 use super::executor::PolicyExecutors;
 use super::files::ResourceFiles;
 use super::middleware::{HttpMiddleware, HttpPipeline};
@@ -98,8 +98,8 @@ pub struct Resources {
 /// The result of `--check` for the resources.
 #[derive(Debug, PartialEq)]
 pub struct ResourceCheck {
-    /// One line for the user about each error, with its file if it has one.
-    pub faults: Vec<String>,
+    /// The errors, each with its file if it has one.
+    pub faults: Vec<ResourceFault>,
     /// How many resources or parts of them are not supported.
     pub ignored: usize,
     /// The names of the state stores of the type `state.redis`.
@@ -149,20 +149,18 @@ impl Resources {
             let IgnoredResource {
                 path, kind, name, ..
             } = complaint;
-            let resource = if kind.is_empty() {
-                String::new()
+            let subject = if kind.is_empty() {
+                path.display().to_string()
             } else {
-                format!(" {kind} {name:?}:")
+                format!("{}: {kind} {name:?}", path.display())
             };
-            Some(format!(
-                "{}:{resource} {}",
-                path.display(),
-                complaint.fault()?
-            ))
+            let reason = complaint.fault()?.clone();
+            Some(ResourceFault { subject, reason })
         });
 
-        let missing = resources.undefined_policies().map(|name| {
-            format!("Resiliency: a target names the policy {name}, which no resource defines")
+        let missing = resources.undefined_policies().map(|name| ResourceFault {
+            subject: "Resiliency".to_owned(),
+            reason: format!("a target names the policy {name}, which no resource defines"),
         });
         let refused =
             broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);

@@ -172,7 +172,7 @@ fn errors_of(words: &[&str]) -> Vec<(String, String)> {
     match parse(&argv, ProgramName::Callboard) {
         Err(ParseStop::Usage(found)) => found
             .iter()
-            .map(|m| (m.subject.clone(), m.problem.clone()))
+            .map(|m| (m.subject.clone().unwrap(), m.problem.clone()))
             .collect(),
         other => panic!("{words:?}: {other:?}"),
     }
@@ -335,7 +335,7 @@ fn unknown_flags_are_reported_together_with_suggestions() {
     let subjects: Vec<_> = run
         .errors
         .iter()
-        .map(|error| error.subject.as_str())
+        .map(|error| error.subject.as_deref().unwrap())
         .collect();
     assert_eq!(subjects, ["--app-prot", "--nonsense"]);
     let first = run.errors.iter().next().unwrap();

@@ -30,10 +30,7 @@ fn launch(pairs: &[(&'static str, &str)]) -> NodeLaunch {
 fn errors(pairs: &[(&'static str, &str)]) -> Vec<String> {
     match resolve(given(pairs), &home(), ProgramName::Callboard, None) {
         Ok(launch) => panic!("accepted: {launch:?}"),
-        Err(errors) => errors
-            .iter()
-            .map(|m| format!("{}: {}", m.subject, m.problem))
-            .collect(),
+        Err(errors) => errors.iter().map(ToString::to_string).collect(),
     }
 }
 

@@ -28,8 +28,8 @@ use super::{ResourceCheck, ResourceKey, Resources};
 use crate::document::ResourceDocument;
 use crate::files::{DirectoryState, is_deleted, read_referenced};
 use crate::{
-    EnvVars, Error, IgnoredResource, LiveResources, ResourceFiles, ResourceReader, StateComponent,
-    broker_checks, document, encryption, store, workflow,
+    EnvVars, Error, IgnoredResource, LiveResources, ResourceFault, ResourceFiles, ResourceReader,
+    StateComponent, broker_checks, document, encryption, store, workflow,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,7 +71,7 @@ pub struct UsableFiles {
     /// The files without errors that have a supported resource.
     pub files: Vec<PathBuf>,
     /// The errors of other files.
-    pub faults: Vec<String>,
+    pub faults: Vec<ResourceFault>,
     /// The resources of the remaining files. None of them is supported.
     pub unsupported: Vec<String>,
 }
@@ -240,11 +240,10 @@ impl ResourceSource {
     pub fn usable_files(&self) -> Result<UsableFiles, Error> {
         let (all, complaints) = Resources::read(&self.directories, &[], self.reader())?;
         let fault = |complaint: &IgnoredResource| {
-            Some(format!(
-                "{} is not used: {}",
-                complaint.path.display(),
-                complaint.fault()?
-            ))
+            Some(ResourceFault {
+                subject: complaint.path.display().to_string(),
+                reason: complaint.fault()?.clone(),
+            })
         };
         let faults = complaints.iter().filter_map(fault).collect();
         let mut usable = UsableFiles {

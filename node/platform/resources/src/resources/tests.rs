@@ -836,9 +836,10 @@ fn configured(text: &str) -> (Configuration, Vec<String>) {
             .unwrap_or("public"),
         read.configuration.trust_domain
     );
+    let faults = Resources::check(&[], &files, reader).unwrap().faults;
     (
         read.configuration,
-        Resources::check(&[], &files, reader).unwrap().faults,
+        faults.iter().map(ToString::to_string).collect(),
     )
 }
 
