@@ -311,6 +311,11 @@ impl Execution {
         version: Option<wire::WorkflowVersion>,
         count: usize,
     ) {
+        debug_assert!(
+            count <= self.inbox.len(),
+            "the events of a turn stay in the inbox until the turn ends"
+        );
+
         self.history.push(event(
             time,
             EventType::WorkflowStarted(wire::WorkflowStartedEvent { version }),
@@ -322,6 +327,11 @@ impl Execution {
 
         self.stored_inbox = 0;
         self.meta.needs_turn = false;
+
+        debug_assert!(
+            !self.inbox.is_empty() || self.inbox_bytes == 0,
+            "an empty inbox has no bytes"
+        );
     }
 
     /// Takes an external event, a suspension or its end. Returns whether it has an effect.
@@ -366,6 +376,11 @@ impl Execution {
 
     /// Sets the status of an execution that has neither ended nor stalled.
     pub(crate) fn refresh_status(&mut self) {
+        debug_assert!(
+            !is_terminal(self.status()),
+            "a terminal status never changes"
+        );
+
         let unsuspended = if self.meta.first_turn.is_some() {
             Status::Running
         } else {
@@ -448,6 +463,11 @@ impl Execution {
                 self.accept(scope.now, EventType::TimerFired(fired), None);
             }
         }
+
+        debug_assert!(
+            self.history.open_timers().all(|(due, _)| due > scope.now),
+            "no timer that is due stays open"
+        );
     }
 
     /// Marks the execution as stalled. Returns whether this is a new stall.
@@ -549,6 +569,12 @@ impl Execution {
         event_id: i32,
         end: wire::ExecutionCompletedEvent,
     ) {
+        debug_assert!(!is_terminal(self.status()), "an execution ends once");
+        debug_assert!(
+            is_terminal(end.workflow_status()),
+            "an execution ends with a terminal status"
+        );
+
         let status = end.workflow_status();
         self.record_end_note(scope, status, end.failure_details.as_ref());
 

@@ -346,6 +346,18 @@ impl WorkflowInstance {
             .write_wake_ups(&self.scope.key, self.wake_ups(), now, &mut commit);
         self.stored.write_alarm(self.alarm(), &mut commit.ops);
 
+        debug_assert!(
+            self.scope.outbox.count() == 0
+                || self.retry_at.is_some()
+                || !self.stored.wake_ups.is_empty(),
+            "an undelivered message has a retry time or a wake-up"
+        );
+        debug_assert!(
+            !self.execution().is_some_and(Execution::needs_turn)
+                || self.stored.wake_ups.contains(&*self.scope.key.app),
+            "a turn that is due has a wake-up"
+        );
+
         self.uncommitted = Uncommitted::Nothing;
         commit
     }
@@ -478,6 +490,10 @@ impl WorkflowInstance {
         execution.meta.start_request = change.id;
         execution.meta.retention = change.retention;
         if let Some(previous) = self.execution.replace(execution) {
+            debug_assert!(
+                is_terminal(previous.status()),
+                "a start replaces only an execution that has ended"
+            );
             self.receipts.add(previous.meta.start_request);
         }
         self.uncommitted = Uncommitted::Step;

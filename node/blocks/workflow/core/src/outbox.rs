@@ -145,6 +145,11 @@ impl InstanceOutbox {
     /// it.
     pub fn take_ready(&mut self) -> Option<InstanceMessage> {
         let target = self.ready.pop_first()?;
+        debug_assert!(
+            self.queues.contains_key(&target),
+            "a ready target has a queue"
+        );
+
         let mut queued = self
             .queues
             .get(&target)?
@@ -167,6 +172,7 @@ impl InstanceOutbox {
         let Some(queue) = self.queues.get_mut(target) else {
             return;
         };
+        debug_assert!(!queue.is_empty(), "an empty queue is removed");
         let Some(number) = queue.pop_front() else {
             return;
         };
@@ -191,6 +197,10 @@ impl InstanceOutbox {
     }
 
     pub fn pause(&mut self, target: InstanceAddress) {
+        debug_assert!(
+            self.queues.contains_key(&target),
+            "a paused target has a queue"
+        );
         self.paused.insert(target);
     }
 
@@ -211,6 +221,11 @@ impl InstanceOutbox {
     }
 
     pub fn write(&mut self, ops: &mut Vec<ActorOp>) {
+        debug_assert!(
+            self.rows.is_empty() || !self.queues.is_empty(),
+            "a row is kept only while a target waits for it"
+        );
+
         for number in std::mem::take(&mut self.changed) {
             let key = row_key(OUTBOX, number);
             ops.push(match self.rows.get(&number) {

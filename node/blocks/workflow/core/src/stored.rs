@@ -204,6 +204,11 @@ fn write_events(
     rows: &mut u64,
     ops: &mut Vec<ActorOp>,
 ) {
+    debug_assert!(
+        *stored <= events.len(),
+        "the stored events are a prefix of those in memory"
+    );
+
     let former_rows = *rows;
     if *stored == 0 || (*rows >= MAX_EVENT_ROWS && *stored < events.len()) {
         *stored = 0;

@@ -119,6 +119,10 @@ impl ConcurrencyLedger {
         let Some(tickets) = self.classes.get_mut(class) else {
             return;
         };
+        debug_assert!(
+            tickets.running > 0 || tickets.waiting.contains(&ticket),
+            "an item that leaves is running or waiting"
+        );
         tickets.running -= usize::from(!tickets.waiting.remove(&ticket));
         if tickets.running == 0 && tickets.waiting.is_empty() {
             self.classes.remove(class);

@@ -76,6 +76,11 @@ impl<T> Default for WorkTable<T> {
 impl<T> WorkTable<T> {
     /// Adds a stream.
     pub fn open(&mut self, stream: u64, traits: WorkerTraits) {
+        debug_assert!(
+            !self.streams.contains_key(&stream),
+            "a stream is opened once"
+        );
+
         self.streams.insert(
             stream,
             StreamLoad {
@@ -132,6 +137,10 @@ impl<T> WorkTable<T> {
         };
 
         let kind = id.key.kind();
+        debug_assert!(
+            load.in_flight[kind as usize] < load.traits.capacity(kind),
+            "a stream gets an item only if it has a free slot"
+        );
         load.in_flight[kind as usize] += 1;
         load.total_activities += u64::from(kind == WorkKind::Activity);
 
@@ -230,6 +239,7 @@ impl<T> WorkTable<T> {
     /// Frees the slot of an item that has got its response.
     pub fn release(&mut self, stream: u64, kind: WorkKind) {
         if let Some(load) = self.streams.get_mut(&stream) {
+            debug_assert!(load.in_flight[kind as usize] > 0, "a slot is released once");
             load.in_flight[kind as usize] -= 1;
         }
     }
@@ -249,6 +259,7 @@ impl<T> WorkTable<T> {
         let mut abandoned = Vec::new();
 
         self.items.retain(|key, items| {
+            debug_assert!(!items.is_empty(), "a key without items is removed");
             let mut renewed = Instant::ZERO;
             for item in items.iter_mut().filter(|item| item.open.is_some()) {
                 let Some(wait) = wait(item) else { continue };
