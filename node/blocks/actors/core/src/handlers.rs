@@ -1,35 +1,31 @@
-//! The handlers that run in one app, or may still run there: which turn a write of the app belongs
-//! to.
+//! Tracks the handlers that may be running in an app, to attribute each write to its turn.
 //!
-//! A write names its actor, and the [`fence`](super::fence) gives it the token of the actor's
-//! present instance. That is right as long as the host sees the end of each handler. It does not
-//! see the end of an *orphan*: a handler whose request the node has given up, mostly because the
-//! node's process has ended. Its write would count for a later turn.
+//! A write names only its actor, and the [`fence`](super::fence) gives it the token of the actor's
+//! current instance. This is correct as long as the host sees every handler finish. It cannot see
+//! an *orphan* finish: a handler whose request the node has abandoned, usually because the node's
+//! process exited. An orphan's write would be attributed to a later turn.
 //!
 //! ```text
-//!   Running --the app answers--> (forgotten)
-//!      |---the app answers after a move has cut the turn off-----------------------> CutOff
-//!      |---the node ends or gives up----> Orphan --------timeout, or the app ends--> CutOff
-//!      |---the app's server gives up----> Disconnected --timeout, or the app ends--> Failed
-//!      \---the app answers with an error-------------------------------------------> Failed
+//!   Running --the app responds--> (forgotten)
+//!      |---the app responds after a move has cut the turn off-----------------------> CutOff
+//!      |---the node exits or gives up---> Orphan --------timeout, or the app exits--> CutOff
+//!      |---the app's server gives up----> Disconnected --timeout, or the app exits--> Failed
+//!      \---the app responds with an error-------------------------------------------> Failed
 //! ```
 //!
-//! Three rules keep such writes out:
+//! Three rules prevent such writes:
 //!
-//! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to
-//!   it.
-//! - A write is refused at any time if its context names a turn of the same actor that was cut off.
-//!   So is a publish.
-//! - A server gives up by closing the connection, or by a response such as 504. It does so when a
-//!   handler is slow, but also when it has crashed, and a quarantine would turn each crash into an
-//!   outage. So an actor with a *disconnected* handler gets its turns, but may write its state only
-//!   in them.
+//! - An actor with an orphan is *quarantined*: the app receives no requests for it, and may not
+//!   write its state.
+//! - A write or a publish is always refused if its context names a turn of the same actor that was
+//!   cut off.
+//! - An actor with a *disconnected* handler still gets turns, but may write its state only during
+//!   them. A handler is disconnected when the app's server closes the connection, or responds with
+//!   a status such as 504. Servers do that for both slow and crashed handlers, so a quarantine
+//!   would turn every crash into an outage.
 //!
-//! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure
-//! Call", 1981.
-
-#[cfg(test)]
-mod tests;
+//! The term "orphan" and the idea of waiting for orphans to expire are from Nelson, "Remote
+//! Procedure Call", 1981.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -497,3 +493,6 @@ fn slots_for(
         .range((actor, 0)..=(actor, usize::MAX))
         .map(|(_, slot)| *slot)
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,36 +1,32 @@
-//! Whether a failed call to an actor is tried again, and for how long.
+//! Decides whether a failed actor call is retried, and for how long.
 //!
-//! One [`RoutedCall`] belongs to one call on the node where the call came in. The shell sends the
-//! call to the owner that it knows, on this node or on another one, and asks here when that has
-//! failed. Between two attempts the shell waits, or continues early because the ownership has
-//! changed.
+//! The node that receives a call keeps a [`RoutedCall`] for it. The shell sends the call to the
+//! last known owner, local or remote, and reports each failure here. It backs off between attempts,
+//! and retries early if the ownership changes.
 //!
-//! *A call that may have had an effect is not repeated.* If it certainly had none, it is tried
-//! again until its time is over; otherwise the caller decides. With an idempotency key he has
-//! decided in advance: if a planned change cuts the turn off, the call runs again, and the key
-//! keeps it from taking effect twice.
+//! *A call that may have had an effect is not retried:* that decision is left to the caller. A call
+//! that certainly had none is retried until its time limit. With an idempotency key, the caller
+//! also allows a retry after a planned change has cut the turn off. The key prevents the call from
+//! taking effect twice.
 //!
-//! | failure | had an effect? | tried again |
+//! | failure | had an effect? | retried |
 //! |---|---|---|
-//! | not the owner, or none is known | no | until the caller's deadline, else [`RouteLimits::retry_for`] |
-//! | the owner's node is not reached, nothing sent | no | same |
-//! | cut off by a planned change, with an idempotency key | the key knows | same, from the cut on |
+//! | wrong or unknown owner | no | until the caller's deadline, or else for [`RouteLimits::retry_for`] |
+//! | owner unreachable, nothing sent | no | as above |
+//! | cut off by a planned change, with an idempotency key | possibly, but not twice | as above, counted from the cut |
 //! | all hosts have quarantined the actor | no | as long as the call may wait for its turn |
-//! | no host has the type; the app is away, nothing sent | no | [`RouteLimits::host_wait`], or an earlier deadline |
-//! | refused: mailbox full, invalid, fenced | no | never: the response is clear |
-//! | cut off without a key; sent and no response | perhaps | never |
+//! | no host for the type; app unreachable, nothing sent | no | for [`RouteLimits::host_wait`], or until an earlier deadline |
+//! | refused: mailbox full, invalid, fenced | no | never: the refusal is final |
+//! | cut off without a key; sent without a response | possibly | never |
 //!
-//! Time counts from the first of several failures in a row, not from the arrival of the call:
-//! waiting in a mailbox is not a failure, and a call whose owner moves after a long wait has the
-//! full time to find the next one. An app that is away may take seconds to fail an attempt, as if
-//! the call had waited for its turn. Such a call is tried for [`RouteLimits::retry_for`] after the
-//! first attempt. [`RouteLimits::max_age`] limits all of it.
+//! The time limits count from the first of consecutive failures, not from the arrival of the call.
+//! So if the owner moves after the call has waited long in a mailbox, the call still has the full
+//! time to find the next owner. An attempt on an unreachable app may take seconds to fail, which
+//! looks like a wait in the mailbox. Such a call is retried for [`RouteLimits::retry_for`] after
+//! the first attempt. No call is retried beyond [`RouteLimits::max_age`].
 //!
-//! The wait for a host may become longer or shorter meanwhile ([`RoutedCall::set_host_wait`]): a
-//! host that restarts needs more time.
-
-#[cfg(test)]
-mod tests;
+//! [`RoutedCall::set_host_wait`] changes the wait for a host between attempts, because a restarting
+//! host needs more time.
 
 use std::time::Duration;
 
@@ -181,3 +177,6 @@ impl RoutedCall {
             .min(self.arrived.saturating_add(limits.max_age))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,34 +1,28 @@
-//! The ring: which members a key prefers, in order, so that a member that joins or leaves moves
-//! only its share of the keys.
+//! A consistent-hash ring, which maps each key to its members in order of preference.
 //!
-//! Each member has many positions on the ring, its *virtual nodes*; a hash decides where they are.
-//! A key has a position, too. From there the ring is read clockwise: the member of the first
-//! virtual node *at or after* the key is the preferred one, the next *other* member is the second
-//! choice, and so on; each member counts once. When a member leaves, only the keys that preferred
-//! it get another one. When a member joins, it takes only the keys right before its virtual nodes.
+//! Each member is hashed to many positions on the ring, its *virtual nodes*, and each key to one. A
+//! lookup walks clockwise from the key. The first virtual node *at or after* the key gives the
+//! preferred member, the next *distinct* member is the second choice, and so on. When a member
+//! leaves, only the keys that preferred it move. When a member joins, it takes only the keys just
+//! before its virtual nodes.
 //!
-//! There are two uses. Partitions need the order of all storage nodes ([`Ring::order`]);
-//! [`placement`](crate::placement) uses it only as a preference, since any ring spreads a few large
-//! partitions unevenly. Service calls with a hash key need one instance ([`Ring::get`], or the
-//! first healthy one of the order).
+//! The ring has two uses. [`placement`](crate::placement) orders all storage nodes for a partition
+//! ([`Ring::order`]). It treats that order only as a preference, because a ring spreads a few large
+//! partitions unevenly. A service call with a hash key selects one instance ([`Ring::get`], or the
+//! first healthy one in the order).
 //!
-//! All nodes of a cluster must agree on the positions: two builds that disagreed would undo each
-//! other's moves for ever. So the positions are xxh3-64 over fixed bytes with fixed seeds, equal
-//! positions are ordered by id, and the order and repeats of the members do not matter.
-//! [`RING_VERSION`] is stored with the cluster's settings, and golden vectors check the positions.
+//! All nodes must compute the same positions, or two builds would keep undoing each other's moves.
+//! So positions are xxh3-64 hashes of fixed bytes with fixed seeds, ties are broken by id, and
+//! neither the order of the members nor duplicates matter. The `hashring` crate stores the
+//! positions without hashing them again ([`IdentityHasher`]). [`RING_VERSION`] is stored in the
+//! cluster's settings, and golden vectors pin the positions.
 //!
-//! A member of weight w has w times [`VNODES`] virtual nodes. With 128 of them the shares differ by
-//! about 4 % at 3 members and by 25 % at 100.
-//!
-//! The ring itself is that of the `hashring` crate. It takes positions as they are
-//! ([`IdentityHasher`]), because all nodes must agree on them.
+//! A member has [`VNODES`] virtual nodes per unit of weight. With 128, the members' shares differ
+//! by about 4 % for 3 members, and by 25 % for 100.
 //!
 //! Sources: Karger et al., "Consistent Hashing and Random Trees", 1997; for virtual nodes and the
 //! order of preference, DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007,
 //! sections 4.2 and 4.3.
-
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -166,3 +160,6 @@ fn vnode_position(id: u64, number: u32) -> u64 {
     bytes[8..].copy_from_slice(&number.to_le_bytes());
     xxh3_64_with_seed(&bytes, VNODE_SEED)
 }
+
+#[cfg(test)]
+mod tests;
