@@ -804,6 +804,12 @@ impl ActivationFence {
 
     /// Registers a turn as in flight and returns its pass.
     fn issue_pass(&mut self, slot: usize, dispatch: DispatchHeader<'_>) -> TurnPass {
+        debug_assert_eq!(
+            self.instances[slot].token,
+            Some(dispatch.token),
+            "a turn is dispatched only under the token of its instance"
+        );
+
         self.serial += 1;
         self.running += 1;
 
@@ -897,6 +903,11 @@ impl ActivationFence {
     fn forget(&mut self, slot: usize) {
         self.running -= self.instances.remove(slot).running().count();
         self.doubtful.remove(&slot);
+
+        debug_assert!(
+            !self.is_empty() || (self.running == 0 && self.doubtful.is_empty()),
+            "running turns and pending removals belong to an instance"
+        );
     }
 
     /// Seals the instances that `selects` accepts, and forgets the vacant entries among them.

@@ -274,6 +274,11 @@ impl<K: Ord, V> OutputGate<K, V> {
     /// Queues a batch for commit, merged into the last waiting one if it fits. Returns the commit
     /// to wait for.
     fn enqueue(&mut self, batch: GateBatch<K, V>) -> CommitNumber {
+        debug_assert!(
+            !self.has_failed || batch.values.is_empty(),
+            "no write is queued after a failed commit"
+        );
+
         if !batch.values.is_empty() {
             let (is_waiting, limits) =
                 (self.ended.len() > usize::from(self.in_flight), self.limits);
@@ -286,6 +291,10 @@ impl<K: Ord, V> OutputGate<K, V> {
                 None => self.ended.push_back(batch),
             }
         }
+        debug_assert!(
+            self.ended.len() <= MAX_BATCHES,
+            "a batch is admitted only if the queue has capacity for it"
+        );
         self.latest()
     }
 
@@ -307,6 +316,10 @@ impl<K: Ord, V> OutputGate<K, V> {
     /// Records that the commit in flight is durable.
     pub fn finish_commit(&mut self) {
         if std::mem::take(&mut self.in_flight) {
+            debug_assert!(
+                !self.ended.is_empty(),
+                "a batch stays queued while its commit is in flight"
+            );
             self.ended.pop_front();
             self.durable += 1;
         }

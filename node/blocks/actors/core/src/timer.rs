@@ -238,6 +238,11 @@ impl TimerTable {
     /// Takes up to `max` ticks that are due, earliest first. Each is in flight until
     /// [`finished`](Self::finish_tick).
     pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<TimerTick> {
+        debug_assert!(
+            self.queue.len() <= self.len,
+            "a timer is queued at most once"
+        );
+
         let mut ticks = Vec::new();
         while ticks.len() < max && self.queue.first().is_some_and(|(due, ..)| *due <= now) {
             let Some((due, instance, actor, name)) = self.queue.pop_first() else {

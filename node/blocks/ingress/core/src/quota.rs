@@ -30,6 +30,11 @@ struct PolicyWindows {
 impl PolicyWindows {
     /// Returns the window of a key, creating it if needed, or `None` if there are too many keys.
     fn get_or_create(&mut self, key: &str, now: i64) -> Option<&mut QuotaWindow> {
+        debug_assert!(
+            self.windows.len() <= MAX_KEYS,
+            "a policy tracks a limited number of keys"
+        );
+
         if self.windows.len() >= MAX_KEYS && !self.windows.contains_key(key) {
             if now.abs_diff(self.cleaned_at) >= CLEANUP_INTERVAL_MS {
                 self.cleaned_at = now;

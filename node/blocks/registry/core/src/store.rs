@@ -226,6 +226,10 @@ impl RowStore {
             }
         }
 
+        debug_assert!(
+            !self.rows.is_empty() || (self.bytes == 0 && self.counts.is_empty()),
+            "an empty store has no bytes and no counts"
+        );
         Some(RowChange {
             key: key.into(),
             before: Some(row),

@@ -200,6 +200,15 @@ impl CircuitBreaker {
     /// Returns the state at `now`, first ending an open period or a counting interval that has
     /// expired.
     pub fn state(&mut self, settings: &BreakerSettings, now: Instant) -> BreakerState {
+        debug_assert!(
+            self.state != BreakerState::Open || self.expires_at.is_some(),
+            "a breaker is open only for a limited time"
+        );
+        debug_assert!(
+            self.state != BreakerState::HalfOpen || self.counts.total_failures == 0,
+            "the first failed trial opens the breaker"
+        );
+
         if self.expires_at.is_some_and(|until| now >= until) {
             let next = if self.state == BreakerState::Open {
                 BreakerState::HalfOpen

@@ -145,6 +145,11 @@ impl HostedInstance {
 
     /// Makes the entry live under `token`, for the same instance or a new one.
     pub(super) fn occupy(&mut self, token: FencingToken) {
+        debug_assert!(
+            self.in_flight.is_empty(),
+            "an instance is occupied only while it has no turn in flight"
+        );
+
         self.state = InstanceState::Live;
         self.token = Some(token);
         self.higher = None;

@@ -272,6 +272,10 @@ impl OwnerLeases {
         for (&owner, session) in &mut self.current {
             let number = session.number;
             session.confirmed.retain(|&partition, confirmed| {
+                debug_assert!(
+                    confirmed.until <= confirmed.in_doubt_at,
+                    "a lease is not in doubt before it ends"
+                );
                 let holds = now < confirmed.in_doubt_at;
                 if !holds {
                     lapsed.push((SessionId { owner, number }, partition));

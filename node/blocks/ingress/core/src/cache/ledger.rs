@@ -70,6 +70,12 @@ impl CacheLedger {
         *self.used.entry(charge.proxy.clone()).or_default() += charge.cost(&id);
         self.by_expiry.insert((charge.expires_at, id.clone()));
         self.charges.insert(id, charge);
+
+        debug_assert_eq!(
+            self.charges.len(),
+            self.by_expiry.len(),
+            "each charge has one entry in the expiry index"
+        );
     }
 
     /// Refunds the charge of an entry to its proxy.

@@ -101,6 +101,11 @@ impl LoginGuard {
                 last_failure_at: now,
             },
         );
+
+        debug_assert!(
+            self.failed.len() <= MAX_LOGINS,
+            "eviction keeps the failed logins within their limit"
+        );
     }
 
     /// Removes expired entries. If the table is still full, evicts the oldest entry, preferring

@@ -211,6 +211,16 @@ impl LeaseTable {
     /// An instance that is not removed is returned again after two seconds, unless a heartbeat
     /// arrives.
     pub fn expired(&mut self, now: Duration) -> Vec<Bytes> {
+        debug_assert_eq!(
+            self.timers.len(),
+            self.leases.len(),
+            "each lease has one timer"
+        );
+        debug_assert!(
+            self.unresponsive_count <= self.leases.len(),
+            "an unresponsive lease is counted once"
+        );
+
         let mut expired = Vec::new();
         for _ in 0..MAX_SCANNED {
             if expired.len() == MAX_EXPIRED
