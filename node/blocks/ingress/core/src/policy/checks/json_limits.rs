@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::fmt;
 
+use http::header::CONTENT_TYPE;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::elements::{parse_limit, refuse_unknown_children, source_message};
@@ -47,7 +48,10 @@ impl JsonLimits {
     /// Checks the body against the limits. As at the vendor, a body of another content type passes.
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
-        let is_json = message.content_type().to_ascii_lowercase().contains("json");
+        // If the message has several types, a server may take any of them.
+        let is_json = message
+            .header_values(&CONTENT_TYPE)
+            .any(|kind| kind.to_ascii_lowercase().contains("json"));
         let Some(text) = message.text().filter(|text| is_json && !text.is_empty()) else {
             return Ok(());
         };

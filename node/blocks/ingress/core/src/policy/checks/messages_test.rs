@@ -391,3 +391,16 @@ fn a_value_must_fit_its_schema() {
         assert!(read(&schema).is_err(), "{schema}");
     }
 }
+
+#[test]
+fn json_limits_apply_if_any_content_type_is_json() {
+    let policy = "<JSONThreatProtection name='J'><ContainerDepth>1</ContainerDepth>\
+        </JSONThreatProtection>";
+    let response = post(
+        policy,
+        "/p",
+        &[("content-type", "text/plain"), JSON],
+        "[[]]",
+    );
+    assert_eq!(outcome(&response), "500 ExecutionFailed");
+}
