@@ -518,7 +518,8 @@ impl SpikeArrest {
         let weight = self
             .weight
             .as_ref()
-            .and_then(|weight| weight.read(state).trim().parse().ok())
+            .and_then(|weight| weight.read(state).trim().parse::<i64>().ok())
+            .filter(|weight| *weight >= 0)
             .unwrap_or(1);
         let identifier = self
             .identifier
@@ -751,5 +752,16 @@ mod tests {
             );
         }
         assert_eq!(month_window(0, u64::MAX, 0), None);
+    }
+
+    #[test]
+    fn a_negative_weight_does_not_bypass_a_spike_arrest() {
+        let arrest = "<SpikeArrest name='S'><Rate>1ps</Rate>\
+            <MessageWeight ref='request.queryparam.weight'/></SpikeArrest>";
+        let proxy = TestBundle::new(&[arrest]).compile();
+        let ingress = TestIngress::default();
+
+        let passes = || ingress.get(&proxy, "/p?weight=-1", &[]).status == StatusCode::OK;
+        assert_eq!([passes(), passes()], [true, false]);
     }
 }
