@@ -287,7 +287,7 @@ impl HttpMessage {
 
     /// Replaces the `nth` value of a header, counting from 1, or adds it if there are fewer. The
     /// other values stay in their lines.
-    fn set_nth_header(
+    pub(crate) fn set_nth_header(
         &mut self,
         name: &HeaderName,
         mut nth: usize,

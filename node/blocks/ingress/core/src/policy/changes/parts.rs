@@ -168,19 +168,26 @@ pub fn write(
     adds: bool,
 ) -> Result<(), InvalidHeader> {
     let is_request = message.kind == MessageKind::Request;
-    let write = if adds { pairs::add } else { pairs::set };
+    let write = |list: &mut String, name: &str, nth: Option<usize>, value: &str| match (adds, nth) {
+        (true, _) => pairs::add(list, name, value),
+        (false, Some(nth)) => pairs::set_nth(list, name, nth, value),
+        (false, None) => pairs::set(list, name, value),
+    };
 
     match part {
         ChangedPart::Header(Some(name), _) if adds => {
             message.headers.append(name.clone(), header_value(&text)?);
         }
-        ChangedPart::Header(Some(name), _) => {
+        ChangedPart::Header(Some(name), Some(nth)) => message.set_nth_header(name, *nth, &text)?,
+        ChangedPart::Header(Some(name), None) => {
             message.headers.insert(name.clone(), header_value(&text)?);
         }
-        ChangedPart::Query(Some(name), _) => {
-            message.change_query(|query| write(query, name, &text))
+        ChangedPart::Query(Some(name), nth) => {
+            message.change_query(|query| write(query, name, *nth, &text))
         }
-        ChangedPart::Form(Some(name), _) => message.change_form(|form| write(form, name, &text)),
+        ChangedPart::Form(Some(name), nth) => {
+            message.change_form(|form| write(form, name, *nth, &text))
+        }
         ChangedPart::Header(None, _) | ChangedPart::Query(None, _) | ChangedPart::Form(None, _) => {
         }
         ChangedPart::Payload => message.set_content(text),
@@ -199,4 +206,28 @@ pub fn write(
         ChangedPart::Verb | ChangedPart::Path | ChangedPart::Status | ChangedPart::Reason => {}
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_an_indexed_value_keeps_the_others() {
+        let name = HeaderName::from_static("a");
+        let mut message = HttpMessage::new(MessageKind::Request);
+        for part in [
+            ChangedPart::Header(Some(name.clone()), Some(2)),
+            ChangedPart::Query(Some("a".to_owned()), Some(2)),
+            ChangedPart::Form(Some("a".to_owned()), Some(2)),
+        ] {
+            for (value, adds) in [("1", true), ("2", true), ("x", false)] {
+                assert!(write(&mut message, &part, value.to_owned(), adds).is_ok());
+            }
+        }
+
+        assert_eq!(message.header_values(&name).collect::<Vec<_>>(), ["1", "x"]);
+        assert_eq!(message.query, "a=1&a=x");
+        assert_eq!(message.form(), Some("a=1&a=x"));
+    }
 }
