@@ -68,6 +68,9 @@ pub enum Error {
     Body(#[from] callboard_http::body::Error),
     #[error("stopped after 10 redirects")]
     Redirects,
+    /// Following a redirect has failed. The first server has already seen the request.
+    #[error(transparent)]
+    AfterRedirect(Box<Error>),
     #[error("the endpoint lacks a secret: {0}")]
     MissingSecret(String),
 }
@@ -164,10 +167,12 @@ impl ExternalClient {
         }
 
         let mut replay = RequestReplay::capture(&mut request).await?;
-        for _ in 0..=MAX_REDIRECTS {
-            let response = self
-                .send(&url, Some(endpoint), DIAL_TIMEOUT, request)
-                .await?;
+        for redirects in 0..=MAX_REDIRECTS {
+            let response = match self.send(&url, Some(endpoint), DIAL_TIMEOUT, request).await {
+                Ok(response) => response,
+                Err(error) if redirects == 0 => return Err(error),
+                Err(error) => return Err(Error::AfterRedirect(Box::new(error))),
+            };
             let Some(next) = redirect_target(&response, &url) else {
                 return Ok(response);
             };

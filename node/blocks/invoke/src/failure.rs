@@ -143,6 +143,7 @@ impl InvokeRequest<'_> {
     /// The failure of a call to a URL outside the cluster.
     pub(super) fn external_failure(&self, error: &external::Error) -> CallFailure {
         let outcome = match error {
+            external::Error::AfterRedirect(cause) => self.external_failure(cause).outcome,
             external::Error::Body(body::Error::NoMemory(full)) => {
                 let outcome = AttemptOutcome::Failed(FailureKind::NoResponse);
                 return CallFailure::new(ApiError::no_memory(*full), outcome);
@@ -158,10 +159,11 @@ impl InvokeRequest<'_> {
 
         let is_unsent = match error {
             external::Error::Send(error) => error.is_unsent(),
-            external::Error::Body(_) => false,
+            external::Error::Body(_)
+            | external::Error::Redirects
+            | external::Error::AfterRedirect(_) => false,
             external::Error::Url(_)
             | external::Error::Tls(_)
-            | external::Error::Redirects
             | external::Error::MissingSecret(_) => true,
         };
 
@@ -234,6 +236,22 @@ mod tests {
                 is_away,
                 "{error:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_redirected_request_counts_as_sent() {
+        let invalid_url = || external::Error::Url(String::new());
+        for (error, is_unsent) in [
+            (invalid_url(), true),
+            (external::Error::Redirects, false),
+            (
+                external::Error::AfterRedirect(Box::new(invalid_url())),
+                false,
+            ),
+        ] {
+            let failure = InvokeRequest::without_key("shop").external_failure(&error);
+            assert_eq!(failure.error.is_unsent, is_unsent, "{error:?}");
         }
     }
 }
