@@ -142,7 +142,7 @@ fn create(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let mut removed = 0;
     for number in numbers {
         if removed < surplus && !is_deployed(draft, bundle, Some(&number.to_string()))? {
-            remove_revision(bundle, &number.to_string(), draft);
+            remove_revision(bundle, &number.to_string(), draft)?;
             removed += 1;
         }
     }
@@ -167,10 +167,9 @@ fn put_file(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let content = call.request.body.clone();
 
     let row = revision_key(bundle, revision);
-    if draft.peek(&row)?.is_none() {
+    if draft.get(&row)?.is_none() {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     }
-    draft.expect_present(&row);
     if is_deployed(draft, bundle, Some(revision))? {
         return Err(refuse(
             StatusCode::CONFLICT,
@@ -225,11 +224,20 @@ fn is_deployed(
     }))
 }
 
-fn remove_revision(bundle: BundleName<'_>, revision: &str, draft: &mut Draft<'_>) {
-    draft.delete(&revision_key(bundle, revision));
+fn remove_revision(
+    bundle: BundleName<'_>,
+    revision: &str,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
+    let key = revision_key(bundle, revision);
+    // Reading the key makes the commit conflict with a concurrent deployment.
+    draft.get(&key)?;
+
+    draft.delete(&key);
     for table in [RegistryTable::BundleFile, RegistryTable::BundleContent] {
         draft.delete_prefix(&RowKey::<()>::new(table, &[bundle.0, bundle.1, revision]));
     }
+    Ok(())
 }
 
 /// Deletes all revisions of a bundle.
@@ -250,7 +258,7 @@ fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     }
 
     for (key_parts, _) in existing {
-        remove_revision(bundle, key_parts.last().map_or("", String::as_str), draft);
+        remove_revision(bundle, key_parts.last().map_or("", String::as_str), draft)?;
     }
     Ok(HandlerResponse::empty())
 }
@@ -268,7 +276,7 @@ fn delete_revision(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         ));
     }
 
-    remove_revision(bundle, revision, draft);
+    remove_revision(bundle, revision, draft)?;
     Ok(HandlerResponse::empty())
 }
 
@@ -279,10 +287,11 @@ fn deploy(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let revision = call.request.query("revision").unwrap_or_default();
 
     let key = revision_key(bundle, revision);
-    let (Ok(number), Some(_)) = (revision.parse(), draft.peek(&key)?) else {
+    let (Ok(number), Some(row)) = (revision.parse(), draft.get(&key)?) else {
         return Err(refuse(StatusCode::NOT_FOUND, "there is no such revision"));
     };
-    draft.expect_present(&key);
+    // Rewriting the row makes a concurrent change or removal of the revision conflict.
+    draft.put(&key, &row);
 
     let deployment = BundleDeployment {
         revision: number,
@@ -415,7 +424,10 @@ pub fn names(store: &RowStore, kind: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use callboard_machine::registry::{RegistryCommand, RegistryResponse, apply};
+
     use super::*;
+    use crate::dispatch::handle;
     use crate::memory::MemoryRegistry;
 
     fn run(
@@ -539,5 +551,43 @@ mod tests {
             .0,
             400
         );
+    }
+
+    #[test]
+    fn a_change_conflicts_with_a_concurrent_deployment() {
+        let revision = ["bundles", "proxy", "a", "1"];
+        let bundle = &revision[..3];
+        for (verb, path) in [
+            (Verb::Delete, bundle),
+            (Verb::Delete, &revision[..]),
+            (Verb::Put, &revision[..]),
+        ] {
+            let mut registry = MemoryRegistry::default();
+            run(&mut registry, Verb::Post, bundle, &[], "");
+
+            let change = request(verb, path, &[("path", "a.xml")], Bytes::new(), 7);
+            let mut draft = Draft::new(&registry.store, &|_| None, 0);
+            assert!(handle(&change, &registry.settings, &mut draft).is_ok());
+            let transaction = draft.finish();
+
+            let deployment = ["deployments", "prod", "proxy", "a"];
+            run(
+                &mut registry,
+                Verb::Put,
+                &deployment,
+                &[("revision", "1")],
+                "",
+            );
+
+            let index: u64 = 100;
+            let command = RegistryCommand {
+                id: index.into(),
+                checks: transaction.checks,
+                writes: transaction.writes,
+                response: Bytes::new(),
+            };
+            let Ok((response, _)) = apply(&mut registry.rows, index, &command);
+            assert!(matches!(response, RegistryResponse::Conflict), "{path:?}");
+        }
     }
 }
