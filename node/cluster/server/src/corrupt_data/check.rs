@@ -319,6 +319,7 @@ impl DataCheck {
         let result = tokio::task::spawn_blocking(move || write_membership(&file, &content)).await;
         if let Ok(Err(error)) = &result {
             tracing::debug!(%error, "the place of this node is not written down");
+            return;
         }
         *written = Some(membership);
     }
