@@ -364,12 +364,7 @@ impl RunFileApp {
 /// Reads the apps of a run file, or of stdin for `-`.
 fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     if file == Path::new("-") {
-        let mut text = String::new();
-        std::io::stdin()
-            .lock()
-            .take(MAX_FILE_BYTES)
-            .read_to_string(&mut text)
-            .context("--run-file -")?;
+        let text = read_limited(std::io::stdin().lock()).context("--run-file -")?;
         return parse_apps(&text, &std::env::current_dir()?).context("--run-file -");
     }
 
@@ -381,6 +376,16 @@ fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
         .parent()
         .map_or_else(|| PathBuf::from("/"), Path::to_owned);
     parse_apps(&text, &base).with_context(|| format!("--run-file {}", file.display()))
+}
+
+/// Reads `input` to its end. Fails if it has more than [`MAX_FILE_BYTES`].
+fn read_limited(input: impl Read) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    input.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        bail!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
+    }
+    Ok(String::from_utf8(bytes)?)
 }
 
 fn resolve_file(path: &Path) -> PathBuf {
@@ -856,5 +861,12 @@ apps:
         assert!(parse_apps("version: 1", dir.path()).is_err());
         assert!(parse_apps("apps: []", dir.path()).is_err());
         assert!(parse_apps("just text", dir.path()).is_err());
+    }
+
+    #[test]
+    fn oversized_input_is_refused() {
+        let input = |size: u64| std::io::repeat(b'#').take(size);
+        assert!(read_limited(input(MAX_FILE_BYTES)).is_ok());
+        assert!(read_limited(input(MAX_FILE_BYTES + 1)).is_err());
     }
 }
