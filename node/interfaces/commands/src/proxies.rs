@@ -20,6 +20,7 @@ use callboard_ingress_server::sources::{
 };
 use callboard_util::human;
 use clap::{Args, Subcommand};
+use http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -156,6 +157,18 @@ fn encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
+/// A refusal of the management API. The user sees only its message.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.message)]
+struct ManagementApiRefusal(AdminRefusal);
+
+/// Whether the management API has responded with 404.
+fn is_not_found(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<ManagementApiRefusal>()
+        .is_some_and(|refusal| refusal.0.status == StatusCode::NOT_FOUND)
+}
+
 /// Sends a request to Apigee's management API, which is not part of the cluster API.
 async fn call_management_api(
     context: &ClientContext<'_>,
@@ -177,9 +190,7 @@ async fn call_management_api(
     if response.status.is_success() {
         return Ok(response);
     }
-    Err(anyhow!(
-        AdminRefusal::from_response(response.status, &response.body).message
-    ))
+    Err(ManagementApiRefusal(AdminRefusal::from_response(response.status, &response.body)).into())
 }
 
 /// Reduces a refusal of the cluster API to its message, like an error of the management API.
@@ -296,7 +307,7 @@ async fn deploy(
     Ok(0)
 }
 
-/// Deploys an earlier revision of the proxy `name` or, failing that, of the shared flow.
+/// Deploys an earlier revision of the proxy `name` or, if there is none, of the shared flow.
 async fn redeploy(
     context: &ClientContext<'_>,
     name: &str,
@@ -304,12 +315,11 @@ async fn redeploy(
     environment: &str,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let deployed = deploy_revision(context, "apis", (name, revision), environment).await;
-    if deployed.is_err() {
-        deploy_revision(context, "sharedflows", (name, revision), environment)
-            .await
-            .or(deployed)?;
+    let mut deployed = deploy_revision(context, "apis", (name, revision), environment).await;
+    if deployed.as_ref().is_err_and(is_not_found) {
+        deployed = deploy_revision(context, "sharedflows", (name, revision), environment).await;
     }
+    deployed?;
 
     writeln!(
         out,
@@ -318,7 +328,7 @@ async fn redeploy(
     Ok(0)
 }
 
-/// Undeploys the proxy `name` or, failing that, the shared flow.
+/// Undeploys the proxy `name` or, if none is deployed, the shared flow.
 async fn undeploy(
     context: &ClientContext<'_>,
     name: &str,
@@ -332,12 +342,11 @@ async fn undeploy(
             encode(name)
         )
     };
-    if call_management_api(context, "DELETE", path("apis"), Vec::new())
-        .await
-        .is_err()
-    {
-        call_management_api(context, "DELETE", path("sharedflows"), Vec::new()).await?;
+    let mut undeployed = call_management_api(context, "DELETE", path("apis"), Vec::new()).await;
+    if undeployed.as_ref().is_err_and(is_not_found) {
+        undeployed = call_management_api(context, "DELETE", path("sharedflows"), Vec::new()).await;
     }
+    undeployed?;
 
     writeln!(out, "{name} is not served any more")?;
     Ok(0)
@@ -526,4 +535,21 @@ async fn trace(
 fn one_line(value: &str) -> String {
     const MAX_LENGTH: usize = 100;
     human::ellipsize(&value.replace(['\n', '\r'], " "), MAX_LENGTH)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_404_means_that_there_is_no_such_proxy() {
+        let refusal = |status| {
+            anyhow::Error::new(ManagementApiRefusal(AdminRefusal::from_response(
+                status, b"",
+            )))
+        };
+        assert!(is_not_found(&refusal(StatusCode::NOT_FOUND)));
+        assert!(!is_not_found(&refusal(StatusCode::SERVICE_UNAVAILABLE)));
+        assert!(!is_not_found(&anyhow!("connection reset")));
+    }
 }
