@@ -505,7 +505,9 @@ async fn trace(
     writeln!(
         out,
         "{}: {} in {} ms",
-        response.request, response.status, response.took
+        table::printable(&response.request),
+        response.status,
+        response.took
     )?;
 
     for step in &response.steps {
@@ -521,11 +523,12 @@ async fn trace(
                     .value
                     .as_deref()
                     .map_or("(unset)".to_owned(), one_line);
-                writeln!(out, "             {sign} {} = {value}", variable.name)?;
+                let name = table::printable(&variable.name);
+                writeln!(out, "             {sign} {name} = {value}")?;
             }
         }
         if let Some(fault) = &step.fault {
-            writeln!(out, "             ! {fault}")?;
+            writeln!(out, "             ! {}", table::printable(fault))?;
         }
     }
     Ok(0)
@@ -534,7 +537,7 @@ async fn trace(
 /// Formats a value as one short line.
 fn one_line(value: &str) -> String {
     const MAX_LENGTH: usize = 100;
-    human::ellipsize(&value.replace(['\n', '\r'], " "), MAX_LENGTH)
+    human::ellipsize(&table::printable(value), MAX_LENGTH)
 }
 
 #[cfg(test)]
@@ -551,5 +554,10 @@ mod tests {
         assert!(is_not_found(&refusal(StatusCode::NOT_FOUND)));
         assert!(!is_not_found(&refusal(StatusCode::SERVICE_UNAVAILABLE)));
         assert!(!is_not_found(&anyhow!("connection reset")));
+    }
+
+    #[test]
+    fn a_traced_value_cannot_control_the_terminal() {
+        assert_eq!(one_line("a\u{1b}[2J\nb"), "a [2J b");
     }
 }
