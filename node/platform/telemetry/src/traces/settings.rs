@@ -39,7 +39,7 @@ pub struct ExportSettings {
     pub format: CollectorFormat,
     /// A host name or an IP address. An IPv6 address is in brackets.
     pub host: String,
-    /// The port. Defaults to the standard port of the format.
+    /// The port. Defaults to that of the URL's scheme or, for gRPC or a bare host, of the format.
     pub port: u16,
     /// The path of each request. Over gRPC, it is the method.
     pub path: String,
@@ -322,9 +322,9 @@ impl CollectorAddress {
             .to_owned();
         let port = url.port_u16().unwrap_or(match (format, is_url, is_secure) {
             (CollectorFormat::Grpc, _, _) => 4_317,
-            (CollectorFormat::Zipkin, _, _) => 9_411,
-            (CollectorFormat::Http, true, true) => 443,
-            (CollectorFormat::Http, true, false) => 80,
+            (CollectorFormat::Zipkin, false, _) => 9_411,
+            (CollectorFormat::Http | CollectorFormat::Zipkin, true, true) => 443,
+            (CollectorFormat::Http | CollectorFormat::Zipkin, true, false) => 80,
             (CollectorFormat::Http, false, _) => 4_318,
         });
         let path = match (format, url.path()) {

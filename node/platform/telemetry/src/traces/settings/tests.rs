@@ -231,3 +231,11 @@ fn an_error_names_the_wrong_setting() {
         assert!(why.contains(words), "{yaml}: {why}");
     }
 }
+
+#[test]
+fn a_zipkin_url_defaults_to_the_port_of_its_scheme() {
+    for (address, port) in [("https://z", 443), ("http://z", 80), ("z", 9_411)] {
+        let yaml = format!("zipkin: {{endpointAddress: '{address}'}}");
+        assert_eq!(found(&yaml, &[]).unwrap().unwrap().port, port, "{address}");
+    }
+}
