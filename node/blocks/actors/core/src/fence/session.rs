@@ -18,8 +18,8 @@
 //! instances are not in doubt yet, because this owner gives their actors to no other host: the next
 //! owner says which activations live on.
 //!
-//! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, two in
-//! a row may get lost. It may also send none: without pings the leases end, and that is always
+//! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, one
+//! ping may get lost. It may also send none: without pings the leases end, and that is always
 //! safe.
 //!
 //! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File

@@ -32,8 +32,8 @@ use tokio::sync::{Notify, watch};
 
 use super::actor_host::ActorHost;
 
-/// The interval between two pings of one owner. Three pings in a row may get lost before the lease
-/// expires.
+/// The interval between two pings of one owner. The lease lasts three intervals, so it survives one
+/// lost ping.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// The length of a ping period. A session goes idle after one to two periods without a request,
 /// unless the app has actors of it.

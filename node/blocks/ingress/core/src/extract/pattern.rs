@@ -39,7 +39,7 @@ impl TextPattern {
     ///
     /// # Errors
     ///
-    /// A brace does not end, or has no name.
+    /// A name in braces is empty or contains `{`. A missing `}` at the end is tolerated.
     pub fn parse(
         text: &str,
         is_path: bool,
