@@ -17,7 +17,7 @@ SEEDS ?= 500
 DOSE ?= full
 
 .PHONY: help tools binaries build dist install test test-all test-crate test-one sim sdk sdk-all pictures conversations mutants \
-	rehearsal faults faults-small faults-full soak demo bench fuzz fmt lint package test-image image chart check-version push-image publish ci
+	rehearsal faults faults-small faults-full soak demo bench bench-limits fuzz fmt lint package test-image image chart check-version push-image publish ci
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 18
@@ -116,6 +116,7 @@ faults-full: sim build
 	@.ci/packages nftables faketime
 	@CALLBOARD_BIN=$(RELEASE) .ci/faults
 
+soak: export CALLBOARD_TIME_LIMITS := 1
 soak: build ## what takes long: services come and go, bits rot, a million actors and workflows, large joins, a large registry, an hour of mixed load (two hours)
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test machine -- --ignored --nocapture --test-threads=1
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture thirty::
@@ -137,6 +138,12 @@ bench: dist ## speed of the shipped binary: a node, three nodes and the ingress 
 	@$(SHIPPED) bench pubsub --nats-server /usr/sbin/nats-server
 	@$(SHIPPED) bench workflow
 	@$(PROGRESS) cargo bench --locked -p callboard-bench --bench peer
+	@$(MAKE) --no-print-directory bench-limits
+
+bench-limits: build ## the tests with an upper limit on real time, one at a time, with the optimised binary (needs an idle machine)
+	@.ci/packages nftables faketime
+	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) .ci/bench-limits
+	@.ci/test -p callboard-raft --lib -- --ignored --test-threads=1 time_limit_test::
 
 # cargo-fuzz sets RUSTFLAGS, which hides those of .cargo/config.toml, and a sanitizer would go into RocksDB as well: either
 # compiles it another time. The product has no unsafe code that a sanitizer could watch. What is built is instrumented, so

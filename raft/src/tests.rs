@@ -42,6 +42,7 @@ mod replication_test;
 mod snapshot_test;
 mod split_test;
 mod suite_test;
+mod time_limit_test;
 mod topic_test;
 mod transfer_test;
 

@@ -35,6 +35,7 @@ pub mod reaper;
 pub mod registry;
 pub mod retries;
 pub mod slots;
+pub mod time_limit;
 pub mod tls;
 pub mod together;
 pub mod wait;

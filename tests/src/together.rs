@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 
 use crate::node::Node;
+use crate::time_limit;
 use crate::wait::{TIMEOUT, eventually};
 
 /// All nodes must be ready within this time after their cluster's store is open. The promise is a
@@ -65,10 +66,7 @@ pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open_message:
     );
 
     assert!(failures.is_empty(), "all nodes were healthy: {failures:#?}");
-    assert!(
-        ready_after < MAX_READY_TIME,
-        "ready {ready_after:?} after the store was open"
-    );
+    time_limit::check("all nodes are ready", ready_after, MAX_READY_TIME);
     for node in nodes {
         let log = node.log();
         assert_eq!(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use callboard_machine::partition::PartitionResponse;
 use callboard_types::GroupId;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
 use crate::ProposeError;
@@ -153,11 +154,16 @@ async fn proposals_beyond_the_limit_are_refused_and_abandoned_ones_still_count()
 async fn a_check_costs_microseconds() {
     let groups = start_in(&MemoryDisk::new(), 1).await;
     let lease = claim(&first_partition(&groups)).await;
+    let cpu_time = || {
+        let time = clock_gettime(ClockId::ThreadCPUTime);
+        Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    };
+
     // The best of several rounds, because other work on the machine only adds time.
     let best = (0..20).map(|_| {
-        let start = std::time::Instant::now();
+        let start = cpu_time();
         (0..1_000).for_each(|_| lease.check().unwrap());
-        start.elapsed()
+        cpu_time() - start
     });
     let best = best.min().unwrap();
     assert!(

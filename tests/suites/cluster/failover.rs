@@ -7,6 +7,7 @@ use callboard_tests::app::App;
 use callboard_tests::cluster::{Cluster, WriterLog, Writers, acknowledged, ids, until_written};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::{Node, Setup};
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_types::{ActorKey, PartitionMap};
 use futures_util::future::join_all;
@@ -42,10 +43,7 @@ async fn a_killed_node_loses_no_acknowledged_write_and_its_actors_answer_again_s
         );
         let wrong = cluster.check_writes(&others, CAT, &told).await;
         assert!(wrong.is_empty(), "node {victim}: {wrong:#?}");
-        assert!(
-            longest < ANSWERED_AGAIN,
-            "node {victim}: the last actor answers after {longest:?}"
-        );
+        time_limit::check("the last actor answers again", longest, ANSWERED_AGAIN);
         cluster.node_mut(victim).restart_ready().await;
         cluster.wait_settled().await;
     }

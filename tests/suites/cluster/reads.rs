@@ -8,8 +8,8 @@ use serde_json::json;
 
 use crate::CAT;
 
-/// Far longer than a read takes, far shorter than a lease.
-const AT_ONCE: Duration = Duration::from_millis(250);
+/// Longer than a lease, so that the lease decides whether a read succeeds.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How many of the actors can be read through node 0 right after the other two nodes were paused.
 async fn read_without_a_quorum(mode: &str) -> usize {
@@ -45,7 +45,7 @@ async fn read_without_a_quorum(mode: &str) -> usize {
         cluster
             .node(0)
             .get(&path)
-            .timeout(AT_ONCE)
+            .timeout(READ_TIMEOUT)
             .try_send()
             .await
             .is_ok_and(|response| response.status == 200)

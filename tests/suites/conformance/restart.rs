@@ -105,7 +105,7 @@ async fn instants_missed_while_the_node_was_down_are_caught_up() {
     )
     .await;
     node.restart_ready().await;
-    app.wait_for(8, callback, Duration::from_secs(10)).await;
+    app.wait_for(8, callback, TIMEOUT).await;
     stays(
         Duration::from_secs(2),
         "the number of firings",

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::lan::{BRIDGE, Lan};
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 
@@ -48,10 +49,7 @@ async fn served(cluster: &Cluster) -> Duration {
     }
     invoked(cluster).await;
     let took = since.elapsed();
-    assert!(
-        took < SERVED_WITHIN * slack(),
-        "all is served only after {took:?}"
-    );
+    time_limit::check("all is served", took, SERVED_WITHIN * slack());
     took
 }
 
@@ -147,10 +145,7 @@ async fn with_udp_closed_on_all_nodes_calls_and_a_fail_over_work() {
     let killed = cluster.kill(1);
     let waits = probe_actors(&cluster, &[0, 2], &ids("firewall", 64), killed).await;
     let slowest = waits.into_values().max().unwrap_or_default();
-    assert!(
-        slowest < SERVED_WITHIN * slack(),
-        "the fail-over has taken {slowest:?}"
-    );
+    time_limit::check("the fail-over", slowest, SERVED_WITHIN * slack());
     lan.heal();
     logged(&cluster, "UDP datagrams from app-2 arrive again").await;
     cluster.node_mut(1).restart_ready().await;

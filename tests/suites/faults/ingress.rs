@@ -9,6 +9,7 @@ use callboard_tests::app::{App, Reply};
 use callboard_tests::http::{Session, request};
 use callboard_tests::ingress::{IngressCluster, write_proxy};
 use callboard_tests::process::resident_memory;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use futures_util::future::join_all;
 
@@ -292,9 +293,6 @@ async fn a_backend_that_hangs_holds_up_only_its_own_clients() {
         Duration::from_millis(5)
     };
     let limit = (before * 2).max(shortest) * slack();
-    assert!(
-        during <= limit,
-        "p99 {during:?} beside a hanging backend, {before:?} without"
-    );
+    time_limit::check("p99 beside a hanging backend", during, limit);
     assert!(grown <= PER_CLIENT * HANGING as u64, "{grown} bytes more");
 }

@@ -15,6 +15,7 @@ use callboard_tests::http::{Session, request};
 use callboard_tests::node::Setup;
 use callboard_tests::process::resident_memory;
 use callboard_tests::slots::Slot;
+use callboard_tests::time_limit;
 use callboard_tests::wait::eventually;
 use chrono::{DateTime, SecondsFormat, Utc};
 use parking_lot::Mutex;
@@ -122,9 +123,10 @@ async fn many_reminders_are_registered_listed_and_fired_on_time_on_a_quiet_machi
     );
     let what = format!("reminders that are due one after another, {rate} a second");
     report(&what, &count.to_string(), &result);
-    assert!(
-        at(0.5) <= MEDIAN_LATE.as_secs_f64(),
-        "half of the firings are later than {MEDIAN_LATE:?}"
+    time_limit::check(
+        "the median lateness",
+        Duration::from_secs_f64(at(0.5)),
+        MEDIAN_LATE,
     );
 }
 

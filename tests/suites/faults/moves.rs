@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use callboard_tests::cluster::Cluster;
 use callboard_tests::http::request;
+use callboard_tests::time_limit;
 use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
 
@@ -50,7 +51,7 @@ fn told(fault: &str, rate: usize, seen: &LoadHistory) {
             pauses.len()
         ),
     );
-    assert!(p99 <= PAUSE, "{fault}: actors answer after {pauses:.0?}");
+    time_limit::check("p99 of the longest wait per actor", p99, PAUSE);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::request;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -91,19 +92,12 @@ async fn actors_of_a_killed_owner_answer_again_soon_and_nothing_acknowledged_is_
             again.len()
         ),
     );
-    assert!(
-        p99 <= PROMISED.0 * slack(),
-        "99 of 100 actors answer again within {p99:?}"
-    );
-    assert!(
-        max <= PROMISED.1 * slack(),
-        "the last actor answers again after {max:?}"
-    );
+    time_limit::check("99 of 100 actors answer again", p99, PROMISED.0 * slack());
+    time_limit::check("the last actor answers again", max, PROMISED.1 * slack());
     // With only a few calls, the 99th percentile has no meaning.
-    assert!(
-        rounds < 20 || others < baseline * 2,
-        "the others' calls take {others:?} after {baseline:?} before"
-    );
+    if rounds >= 20 {
+        time_limit::check("p99 of the other actors", others, baseline * 2);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

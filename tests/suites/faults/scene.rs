@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::request;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_types::PartitionMap;
 use callboard_types::bucket::StateBucket;
@@ -90,10 +91,7 @@ impl Scene {
         let probes = ids("healed", PROBES);
         let serving = probe_actors(cluster, node_indexes, &probes, healed_at).await;
         let slowest = serving.values().max().copied().unwrap_or_default();
-        assert!(
-            slowest < RECOVERY_TIMEOUT * slack(),
-            "a partition serves only {slowest:?} after the fault is over"
-        );
+        time_limit::check("all partitions serve", slowest, RECOVERY_TIMEOUT * slack());
 
         self.load.wait_for_calls(100).await;
         let history = self.load.stop(&http_endpoints(cluster, &self.spared)).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::http::request;
 use callboard_tests::ingress::{IngressCluster, bundles, write_proxy};
+use callboard_tests::time_limit;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -316,9 +317,10 @@ async fn maps_keep_their_last_values_while_most_nodes_are_down() {
     }
     // This node has read one of these values before.
     for (key, value) in [("a", "one"), ("b", "two")] {
-        let asked = request(cluster.address(0), "GET", &format!("/map?key={key}"))
-            .timeout(Duration::from_secs(10));
-        assert_eq!(asked.send().await.expect(200).text(), value);
+        let asked = request(cluster.address(0), "GET", &format!("/map?key={key}"));
+        let response =
+            time_limit::measure("a read of the map", Duration::from_secs(10), asked.send()).await;
+        assert_eq!(response.expect(200).text(), value);
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use callboard_tests::app::{App, Reply, TRUNCATED_RESPONSE};
 use callboard_tests::ingress::{IngressNode, hosts, write_proxy};
+use callboard_tests::time_limit;
 use callboard_tests::tls::Authority;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -114,10 +115,8 @@ async fn a_callout_never_takes_longer_than_its_timeout() {
     for path in ["/net/slow", "/net/trickles"] {
         let (why, took) = reason(path).await;
         assert_eq!(why, "timeout occurred in SC-Fixed");
-        assert!(
-            took >= Duration::from_millis(300) && took < Duration::from_secs(1) * 3,
-            "{path}: {took:?}"
-        );
+        assert!(took >= Duration::from_millis(300), "{path}: {took:?}");
+        time_limit::check(path, took, Duration::from_secs(3));
     }
     for path in ["/net/cut", "/net?to=mail.example", "/net?to=short.example"] {
         assert!(!reason(path).await.0.is_empty());
@@ -302,11 +301,13 @@ async fn a_callout_without_a_response_waits_for_its_server_no_longer_than_its_ti
     );
     let directory = TempDir::new().expect("make a folder");
     let node = with_callout(&callout, &json!({}), &directory).await;
-    node.get("/one")
-        .timeout(Duration::from_secs(1) * 3)
-        .send()
-        .await
-        .expect(500);
+    time_limit::measure(
+        "the callout fails",
+        Duration::from_secs(3),
+        node.get("/one").send(),
+    )
+    .await
+    .expect(500);
 }
 
 #[tokio::test(flavor = "multi_thread")]

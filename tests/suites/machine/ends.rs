@@ -7,6 +7,7 @@ use callboard_tests::app::{Reply, actor_path_prefix};
 use callboard_tests::cluster::ids;
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -254,17 +255,18 @@ async fn a_node_that_starts_while_the_holder_of_the_store_is_paused_says_so_and_
         node: setup.spawn(),
     };
     let why = format!("process {}", cart.node.id());
-    let response = eventually(
-        Duration::from_secs(9),
+    let answered = eventually(TIMEOUT, "the node says what it waits for", async || {
+        shop.node
+            .get("/v1.0/healthz")
+            .timeout(Duration::from_secs(1))
+            .try_send()
+            .await
+            .ok()
+    });
+    let response = time_limit::measure(
         "the node says what it waits for",
-        async || {
-            shop.node
-                .get("/v1.0/healthz")
-                .timeout(Duration::from_secs(1))
-                .try_send()
-                .await
-                .ok()
-        },
+        Duration::from_secs(9),
+        answered,
     )
     .await;
     response

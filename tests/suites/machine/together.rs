@@ -8,6 +8,7 @@ use callboard_tests::binary::callboard;
 use callboard_tests::node::{Setup, set_home};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
+use callboard_tests::time_limit;
 use callboard_tests::together::expect_ready_and_reachable;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
@@ -64,7 +65,7 @@ async fn a_service_alone_has_the_data_of_all_and_the_next_one_takes_over_when_it
     .await;
     let served = killed.elapsed();
     println!("the store is served {served:?} after its holder was killed");
-    assert!(served < TAKEOVER_TIMEOUT, "{served:?}");
+    time_limit::check("the takeover", served, TAKEOVER_TIMEOUT);
     assert_seeded_data(shop.node.http(), &names, &[&shop.app]).await;
 }
 

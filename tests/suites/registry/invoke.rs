@@ -12,6 +12,7 @@ use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::ports;
 use callboard_tests::registry::path;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -122,12 +123,9 @@ async fn a_dead_host_of_a_service_delays_its_calls_only_for_a_moment() {
         .send()
         .await
         .expect(200);
-    let price = |_| {
-        node.get("/v1.0/invoke/stock/method/price")
-            .timeout(DELAY)
-            .send()
-    };
-    for response in join_all((0..20).map(price)).await {
+    let price = |_| node.get("/v1.0/invoke/stock/method/price").send();
+    let calls = join_all((0..20).map(price));
+    for response in time_limit::measure("the slowest call", DELAY, calls).await {
         assert_eq!(response.expect(200).text(), "of the service");
     }
 }

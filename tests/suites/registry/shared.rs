@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::Setup;
 use callboard_tests::registry::{RegistryCluster, create_service, instance, path};
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -220,10 +221,12 @@ async fn shown(
             );
         };
         let from_its_own_rows = async {
+            let mut last_stale = Duration::ZERO;
             loop {
                 let asked = written.elapsed();
                 let found = find(cluster, session, at, id, "").await;
                 if found.as_deref() == status {
+                    time_limit::check("the last stale read", last_stale, SHOWN_WITHIN);
                     return asked;
                 }
                 assert!(
@@ -231,9 +234,10 @@ async fn shown(
                     "{what}, and that node shows {found:?} instead of {status:?}"
                 );
                 assert!(
-                    asked < SHOWN_WITHIN,
+                    asked < TIMEOUT,
                     "{what}: node {at} shows {found:?} after {asked:?}"
                 );
+                last_stale = asked;
             }
         };
         tokio::join!(through_the_leader, from_its_own_rows).1

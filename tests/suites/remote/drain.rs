@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::app::{App, Call, Reply, unique};
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
+use callboard_tests::time_limit;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -210,10 +211,8 @@ async fn fate(kind: &str) -> Fate {
 
 #[track_caller]
 fn was_cut(fate: &Fate, after: Duration) {
-    assert!(
-        fate.answered >= after && fate.answered < after + NOTICED,
-        "{fate:?}"
-    );
+    assert!(fate.answered >= after, "{fate:?}");
+    time_limit::check("the turn is cut", fate.answered, after + NOTICED);
     assert_eq!(
         (fate.response.as_str(), fate.runs),
         ("ERR_OUTCOME_UNKNOWN", (1, 0)),

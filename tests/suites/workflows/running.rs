@@ -7,6 +7,7 @@ use callboard_proto::taskhub::{
     ListInstanceIDsResponse, OrchestrationStatus,
 };
 use callboard_tests::grpc::{self, runtime};
+use callboard_tests::time_limit;
 use callboard_tests::wait::Gate;
 use callboard_tests::workflows::{Halt, Program, TaskHub, decode, outline};
 use serde_json::{Value, json};
@@ -343,9 +344,10 @@ async fn an_instance_runs_within_a_second_of_its_start_time_on_a_quiet_machine()
         let at = SystemTime::now() + Duration::from_millis(delay);
         start_at(hub, "echo", id, at).await;
         hub.output(id).await;
-        assert!(
-            at.elapsed().expect("it is not early") < Duration::from_secs(1),
-            "{id}"
+        time_limit::check(
+            id,
+            at.elapsed().expect("it is not early"),
+            Duration::from_secs(1),
         );
     }
 }

@@ -9,6 +9,7 @@ use callboard_tests::grpc::client;
 use callboard_tests::grpc::runtime::InvokeActorRequest;
 use callboard_tests::http::send_chunks;
 use callboard_tests::node::Setup;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
 use serde_json::json;
 use tonic::Code;
@@ -532,11 +533,12 @@ async fn a_call_to_a_type_without_a_host_fails_after_the_host_wait() {
         "error invoke actor method: failed to lookup actor: api error: code = FailedPrecondition \
          desc = did not find address for actor 'nobody/a'",
     );
-    let waited = begun.elapsed().as_secs_f64();
+    let waited = begun.elapsed();
     assert!(
-        (4.0..8.0).contains(&waited),
-        "waited {waited:.1} s instead of about 5"
+        waited >= Duration::from_secs(4),
+        "waited {waited:.1?} instead of about 5 s"
     );
+    time_limit::check("the call fails", waited, Duration::from_secs(8));
 }
 
 /// dapr.md 2.1, 15.10: before the actor runtime is ready, calls wait.
@@ -574,11 +576,12 @@ async fn a_call_that_waits_for_an_absent_app_fails_and_names_the_app() {
         "ERR_ACTOR_INVOKE_METHOD",
         &format!("the app at port {port} has not answered"),
     );
-    let waited = begun.elapsed().as_secs_f64();
+    let waited = begun.elapsed();
     assert!(
-        (4.0..8.0).contains(&waited),
-        "waited {waited:.1} s instead of about 5"
+        waited >= Duration::from_secs(4),
+        "waited {waited:.1?} instead of about 5 s"
     );
+    time_limit::check("the call fails", waited, Duration::from_secs(8));
 }
 
 /// actors/grpc/content_roundtrip.go, its HTTP twin

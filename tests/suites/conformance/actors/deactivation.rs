@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use callboard_tests::app::App;
 use callboard_tests::node::Setup;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually, stays};
 use serde_json::json;
 
@@ -18,16 +19,15 @@ async fn an_actor_idle_for_its_types_timeout_gets_one_delete() {
     stage.node.call(BRIEF, &id, "foo").await.expect(200);
     let begun = Instant::now();
     let path = format!("/actors/{BRIEF}/{id}");
-    let ended = eventually(
-        Duration::from_secs(5),
-        "the actor gets its DELETE",
-        async || (stage.app.count_with_method("DELETE", &path) > 0).then(|| begun.elapsed()),
-    )
+    let ended = eventually(TIMEOUT, "the actor gets its DELETE", async || {
+        (stage.app.count_with_method("DELETE", &path) > 0).then(|| begun.elapsed())
+    })
     .await;
     assert!(
         ended > Duration::from_millis(900),
         "after {ended:?}, before the timeout"
     );
+    time_limit::check("the deactivation", ended, Duration::from_secs(5));
     let deletes: Vec<_> = stage
         .app
         .calls_to(&path)

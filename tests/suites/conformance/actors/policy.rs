@@ -85,10 +85,9 @@ async fn four_retries_at_most_make_exactly_five_attempts() {
 /// dapr.md 5.2: without an interval, the retries follow at once.
 #[tokio::test]
 async fn a_constant_policy_without_interval_retries_at_once() {
-    let begun = std::time::Instant::now();
-    let policy = json!({"failurePolicy": {"constant": {"maxRetries": 20}}});
-    attempts_are(usize::MAX, 500, policy, 21, Duration::from_millis(500)).await;
-    assert!(begun.elapsed() < Duration::from_secs(10));
+    // At the default interval of a second, these retries would outlast the wait for them.
+    let policy = json!({"failurePolicy": {"constant": {"maxRetries": 60}}});
+    attempts_are(usize::MAX, 500, policy, 61, Duration::from_millis(500)).await;
 }
 
 /// dapr.md 5.2: without a limit, there is no limit of retries.

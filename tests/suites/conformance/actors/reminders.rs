@@ -32,10 +32,7 @@ async fn a_one_shot_reminder_fires_once_with_its_data() {
             json!({"dueTime": "1s", "data": "reminderdata"}),
         )
         .await;
-    let calls = stage
-        .app
-        .wait_for(1, &callback(&id, "r"), Duration::from_secs(10))
-        .await;
+    let calls = stage.app.wait_for(1, &callback(&id, "r"), TIMEOUT).await;
     let waited = calls[0].begun - begun;
     assert!(
         waited >= Duration::from_millis(999),
@@ -156,10 +153,7 @@ async fn a_due_time_of_zero_fires_at_once_and_the_period_waits() {
         .node
         .remind(CAT, &id, "r", json!({"dueTime": "0s", "period": "PT1M"}))
         .await;
-    stage
-        .app
-        .wait_for(1, &callback(&id, "r"), Duration::from_secs(5))
-        .await;
+    stage.app.wait_for(1, &callback(&id, "r"), TIMEOUT).await;
     stays(
         Duration::from_secs(2),
         "the number of firings",
@@ -324,19 +318,13 @@ async fn registering_again_replaces_everything() {
         .node
         .remind(CAT, &id, "r", json!({"dueTime": "1s", "data": "new"}))
         .await;
-    let calls = stage
-        .app
-        .wait_for(1, &callback(&id, "r"), Duration::from_secs(10))
-        .await;
+    let calls = stage.app.wait_for(1, &callback(&id, "r"), TIMEOUT).await;
     assert_eq!(calls[0].json()["data"], "new");
     stage
         .node
         .remind(CAT, &id, "r", json!({"period": "500ms"}))
         .await;
-    stage
-        .app
-        .wait_for(3, &callback(&id, "r"), Duration::from_secs(10))
-        .await;
+    stage.app.wait_for(3, &callback(&id, "r"), TIMEOUT).await;
     stage
         .node
         .delete(&path(&id, "r"))

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, busy, stays};
 use chrono::{SecondsFormat, Utc};
 use serde_json::{Value, json};
@@ -37,7 +38,7 @@ fn on_time(instants: &[Duration], first: Duration, period: Duration, late: Durat
         let due = first + period * n as u32;
         // Registration is timed by the client, so the node's own clock starts a little later.
         assert!(*seen >= due, "firing {n} at {seen:?}, before {due:?}");
-        assert!(*seen < due + late, "firing {n} at {seen:?}, due {due:?}");
+        time_limit::check("the lateness of a firing", *seen - due, late);
     }
 }
 
@@ -137,7 +138,11 @@ async fn a_count_without_interval_fires_that_often_back_to_back() {
         Duration::from_secs(1),
     )
     .await;
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    time_limit::check(
+        "three firings and a quiet second",
+        begun.elapsed(),
+        Duration::from_secs(5),
+    );
 }
 
 /// dapr.md 2.9: a due time in the past is due now.
@@ -145,7 +150,7 @@ async fn a_count_without_interval_fires_that_often_back_to_back() {
 async fn a_due_time_in_the_past_fires_at_once() {
     let past = (Utc::now() - chrono::Duration::hours(1)).to_rfc3339_opts(SecondsFormat::Secs, true);
     let instants = fires(json!({"dueTime": past}), 1, Duration::from_secs(1)).await;
-    assert!(instants[0] < Duration::from_secs(2));
+    time_limit::check("the firing", instants[0], Duration::from_secs(2));
 }
 
 /// dapr.md 2.9: sub-second precision of an instant is kept.
@@ -166,7 +171,7 @@ async fn an_instant_with_nanoseconds_is_kept() {
         "at {:?}, due after {wait:?}",
         instants[0]
     );
-    assert!(instants[0] < wait + Duration::from_secs(1));
+    time_limit::check("the firing", instants[0], wait + Duration::from_secs(1));
 }
 
 /// dapr.md 5.2: previous scheduled instant + period, so a slow callback makes the rest catch up and
@@ -181,16 +186,14 @@ async fn a_slow_callback_does_not_move_the_schedule() {
         callboard_tests::app::Reply::ok()
     });
     let begun = Instant::now();
+    // A schedule that drifts would expire before its tenth firing.
     stage
         .node
-        .remind(CAT, &id, "r", json!({"period": "200ms"}))
+        .remind(CAT, &id, "r", json!({"period": "200ms", "ttl": "2s"}))
         .await;
     let calls = stage.app.wait_for(10, &callback, TIMEOUT).await;
     let last = calls[9].begun - begun;
-    assert!(
-        last < Duration::from_millis(2000 + 700),
-        "the tenth firing came after {last:?}"
-    );
+    time_limit::check("the tenth firing", last, Duration::from_millis(2000 + 700));
     assert!(
         last >= Duration::from_millis(2000),
         "the tenth firing came after {last:?}"

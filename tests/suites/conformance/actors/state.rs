@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use chrono::{DateTime, Utc};
 use serde_json::{Value, json};
@@ -270,10 +271,11 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_is_gone_after_it() {
     let expiry = DateTime::parse_from_rfc3339(expiry)
         .expect("an RFC 3339 instant")
         .to_utc();
-    let off = (expiry - begun).num_milliseconds() - 2000;
+    // The header has whole seconds.
+    let second = chrono::Duration::seconds(1);
     assert!(
-        off.abs() <= 1000,
-        "the expiry is {off} ms from two seconds after the write"
+        (begun + second..=Utc::now() + second * 3).contains(&expiry),
+        "{expiry} is not two seconds after the write, which began at {begun}"
     );
     assert!(
         stage
@@ -284,11 +286,11 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_is_gone_after_it() {
             .header("metadata.ttlExpireTime")
             .is_none()
     );
-    eventually(Duration::from_secs(5), "the key is gone", async || {
+    let gone = eventually(TIMEOUT, "the key is gone", async || {
         let response = stage.node.get_state(CAT, &id, "short").await;
         (response.status == 204).then(|| response.expect_empty())
-    })
-    .await;
+    });
+    time_limit::measure("the key is gone", Duration::from_secs(5), gone).await;
     assert!(
         Utc::now() >= begun + chrono::Duration::seconds(2),
         "gone before its time"

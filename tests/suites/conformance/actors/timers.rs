@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use callboard_tests::app::App;
 use callboard_tests::node::Setup;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, busy, eventually, stays};
 use serde_json::{Value, json};
 
@@ -68,10 +69,7 @@ async fn a_timer_calls_back_with_put_and_its_registered_strings() {
             .send()
             .await
             .expect_empty();
-        let calls = stage
-            .app
-            .wait_for(1, &callback(&id, "t"), Duration::from_secs(5))
-            .await;
+        let calls = stage.app.wait_for(1, &callback(&id, "t"), TIMEOUT).await;
         assert_eq!(calls[0].method, "PUT");
         assert_eq!(calls[0].header("content-type"), Some("application/json"));
         assert_eq!(
@@ -121,13 +119,20 @@ async fn a_slow_tick_does_not_move_the_next_ones() {
         callboard_tests::app::Reply::ok()
     });
     let begun = Instant::now();
-    set(&id, "t", json!({"dueTime": "200ms", "period": "200ms"})).await;
+    // A schedule that drifts would expire before its tenth tick.
+    set(
+        &id,
+        "t",
+        json!({"dueTime": "200ms", "period": "200ms", "ttl": "2s"}),
+    )
+    .await;
     let calls = stage.app.wait_for(10, &callback(&id, "t"), TIMEOUT).await;
     let last = calls[9].begun - begun;
     assert!(
-        (Duration::from_millis(2000)..Duration::from_millis(2700)).contains(&last),
+        last >= Duration::from_secs(2),
         "the tenth tick after {last:?}"
     );
+    time_limit::check("the tenth tick", last, Duration::from_millis(2700));
     unset(&id, "t").await;
 }
 

@@ -1,9 +1,12 @@
 //! Invocation of targets outside the cluster: a URL in place of the target, and HTTPEndpoint
 //! resources.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::node::Setup;
+use callboard_tests::time_limit;
 use callboard_tests::tls::Authority;
 
 use crate::stage::node_without_app;
@@ -150,9 +153,10 @@ async fn a_named_endpoint_is_called_with_its_headers_and_listed_in_metadata() {
             "ERR_DIRECT_INVOKE",
             "failed to invoke, id: bank, err: ",
         );
-    assert!(
-        begun.elapsed().as_secs() < 3,
-        "a refused connection is not retried"
+    time_limit::check(
+        "a refused connection is not retried",
+        begun.elapsed(),
+        Duration::from_secs(3),
     );
 }
 
@@ -436,9 +440,10 @@ async fn an_endpoint_that_lacks_a_secret_is_listed_and_refuses_calls() {
              \"authorization\""
         );
         assert!(message.starts_with(&start), "{message}");
-        assert!(
-            begun.elapsed().as_secs() < 3,
-            "what is missing is not looked for again"
+        time_limit::check(
+            "what is missing is not looked for again",
+            begun.elapsed(),
+            Duration::from_secs(3),
         );
     }
     assert_eq!(outside.calls().len(), 0);

@@ -7,6 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::node::Setup;
 use callboard_tests::ports;
+use callboard_tests::time_limit;
 use callboard_tests::wait::stays;
 use serde_json::json;
 
@@ -297,11 +298,12 @@ async fn an_app_that_starts_is_waited_for_and_called_once() {
         "ERR_DIRECT_INVOKE",
         &format!("the app at port {port} has not answered within 5.0 s"),
     );
-    let waited = begun.elapsed().as_secs_f64();
+    let waited = begun.elapsed();
     assert!(
-        (4.0..8.0).contains(&waited),
-        "waited {waited:.1} s instead of about 5"
+        waited >= Duration::from_secs(4),
+        "waited {waited:.1?} instead of about 5 s"
     );
+    time_limit::check("the call fails", waited, Duration::from_secs(8));
     let call = tokio::spawn(
         node.post("/v1.0/invoke/myapp/method/healthz")
             .body("x")

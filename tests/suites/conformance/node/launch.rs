@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::symlink;
 use std::process::Command;
-use std::time::Duration;
 
 use callboard_tests::app::App;
 use callboard_tests::binary::callboard;
@@ -116,7 +115,7 @@ async fn run_as_dapr_prints_the_ready_lines_and_ends_the_child() {
     let stop = stop.expect("run stop");
     let said = [stop.stdout, stop.stderr].concat();
     assert!(stop.status.success(), "{}", String::from_utf8_lossy(&said));
-    eventually(Duration::from_secs(5), "the child has ended", async || {
+    eventually(TIMEOUT, "the child has ended", async || {
         // A zombie has ended, even if its parent has not collected it yet.
         let state = std::fs::read_to_string(format!("/proc/{child}/stat")).ok();
         state

@@ -9,6 +9,7 @@ use callboard_tests::app::App;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use rustix::process::Signal;
 
@@ -148,11 +149,12 @@ async fn an_app_that_ignores_sigterm_is_killed_after_the_grace_time_with_its_chi
     let begun = Instant::now();
     node.terminate();
     assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(1));
-    let took = begun.elapsed().as_secs_f64();
+    let took = begun.elapsed();
     assert!(
-        (1.9..10.0).contains(&took),
-        "it took {took:.1} s instead of about 2"
+        took >= Duration::from_millis(1900),
+        "it took {took:.1?} instead of about 2 s"
     );
+    time_limit::check("the node ends", took, Duration::from_secs(10));
     for pid in pids.split_whitespace() {
         let ended = || {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::app::{App, Reply};
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
+use callboard_tests::time_limit;
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::json;
 
@@ -48,18 +49,15 @@ async fn shutdown_by_the_api_ends_with_code_0() {
 #[tokio::test]
 async fn a_forced_shutdown_answers_and_ends_with_code_1() {
     for value in ["true", "True"] {
-        let (_app, _gate, mut node, _call) = blocked(Setup::default()).await;
-        let begun = Instant::now();
+        // A node that waited for the call would outlast the wait for its exit.
+        let (_app, _gate, mut node, _call) =
+            blocked(Setup::default().arg("--dapr-graceful-shutdown-seconds=60")).await;
         node.post("/v1.0/shutdown")
             .header("dapr-force-shutdown", value)
             .send()
             .await
             .expect_empty();
         assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(1));
-        assert!(
-            begun.elapsed() < Duration::from_secs(3),
-            "it has nothing to wait for"
-        );
     }
 }
 
@@ -67,9 +65,13 @@ async fn a_forced_shutdown_answers_and_ends_with_code_1() {
 #[tokio::test]
 async fn an_idle_node_ends_within_its_grace() {
     let app = App::plain().await;
-    let mut node = Setup::default().app(&app).ready().await;
+    let mut node = Setup::default()
+        .app(&app)
+        .arg("--dapr-graceful-shutdown-seconds=60")
+        .ready()
+        .await;
     node.terminate();
-    assert_eq!(node.wait_exit(Duration::from_secs(5)).await.code(), Some(0));
+    assert_eq!(node.wait_exit(TIMEOUT).await.code(), Some(0));
 }
 
 /// daprd/shutdown/graceful/timeout.go
@@ -152,13 +154,12 @@ async fn a_second_interrupt_ends_at_once() {
     .await;
     assert!(node.is_running());
     // An interrupt right after the first one is the same request, passed on by a wrapper.
-    let limit = Duration::from_secs(5);
-    eventually(limit, "another interrupt ends it", async || {
+    eventually(TIMEOUT, "another interrupt ends it", async || {
         node.interrupt();
         (!node.is_running()).then_some(())
     })
     .await;
-    let status = node.wait_exit(limit).await;
+    let status = node.wait_exit(TIMEOUT).await;
     assert!(!status.success(), "{status}");
 }
 
@@ -344,5 +345,5 @@ async fn an_app_that_is_slow_to_end_an_actor_does_not_hold_its_node() {
     node.terminate();
     let status = node.wait_exit(TIMEOUT).await;
     assert_eq!(status.code(), Some(0), "{}", node.log());
-    assert!(begun.elapsed() < 3 * GRACE, "after {:?}", begun.elapsed());
+    time_limit::check("the node ends", begun.elapsed(), 3 * GRACE);
 }

@@ -1,7 +1,5 @@
 //! `GET /cluster/v1/reminders`: registered reminders and dropped firings.
 
-use std::time::Duration;
-
 use callboard_tests::app::App;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -50,8 +48,5 @@ async fn firings_that_were_given_up_are_shown_and_kept() {
     .await;
     node.kill();
     node.restart_ready().await;
-    eventually(Duration::from_secs(10), "it is still shown", async || {
-        shown(&node).await
-    })
-    .await;
+    eventually(TIMEOUT, "it is still shown", async || shown(&node).await).await;
 }

@@ -9,6 +9,7 @@ use callboard_tests::grpc::runtime::{
     DeleteBulkStateRequest, DeleteStateRequest, GetBulkStateRequest, GetStateRequest,
     SaveStateRequest,
 };
+use callboard_tests::time_limit;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use chrono::{DateTime, Utc};
 use serde_json::{Value, json};
@@ -279,15 +280,15 @@ async fn a_key_with_a_ttl_shows_its_expiry_and_expires() {
         found.header(TTL_EXPIRES),
         Some(response.metadata["ttlExpireTime"].as_str())
     );
-    eventually(Duration::from_secs(10), "the key is gone", async || {
+    let gone = eventually(TIMEOUT, "the key is gone", async || {
         let response = client
             .get_state(of(&key))
             .await
             .expect("an answer")
             .into_inner();
         response.data.is_empty().then_some(())
-    })
-    .await;
+    });
+    time_limit::measure("the key is gone", Duration::from_secs(10), gone).await;
     get(node, &key).await.expect_empty();
     // After its expiry, the key counts as one that never existed.
     let options = json!({"concurrency": "first-write"});

@@ -129,11 +129,14 @@ async fn a_silent_link_ends_within_about_a_second() {
         () = gate.wait_for_calls(1) => {}
         response = &mut call => panic!("{response:?}"),
     }
+    // Only timers act on a silent link, so this part runs on virtual time.
+    tokio::time::pause();
     let held = tokio::time::Instant::now();
     wire.hold();
     let outcome = call.await;
     assert!(matches!(outcome, Err(PeerError::Lost(_))), "{outcome:?}");
     let noticed = held.elapsed();
+    tokio::time::resume();
     assert!(noticed < Duration::from_secs(3), "{noticed:?}");
     // A call that is made while the peer is silent is not sent.
     let outcome = a.call(&b, "x").await;
@@ -247,17 +250,20 @@ async fn a_call_waits_for_a_link_but_not_for_long() {
         (LONG_TIMEOUT, config().connect_wait),
         (Duration::from_millis(50), Duration::from_millis(50)),
     ] {
-        let begun = tokio::time::Instant::now();
         let outcome = call(timeout).await;
         let Err(PeerError::NotSent(why)) = outcome else {
             panic!("{outcome:?}")
         };
         assert!(why.contains("refused"), "{why}");
-        assert!(
-            begun.elapsed() >= most && begun.elapsed() < most * 5,
-            "{:?}",
-            begun.elapsed()
-        );
+
+        // The refusal needs real time. The length of the wait is measured on virtual time.
+        tokio::time::pause();
+        let begun = tokio::time::Instant::now();
+        let outcome = call(timeout).await;
+        let waited = begun.elapsed();
+        tokio::time::resume();
+        assert!(matches!(outcome, Err(PeerError::NotSent(_))), "{outcome:?}");
+        assert!(waited >= most && waited < most * 5, "{waited:?}");
     }
     let waiting = call(LONG_TIMEOUT);
     let late = async {

@@ -97,7 +97,7 @@ mod tests {
 
     const OWN_PERMITS: usize = 16;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_type_whose_turns_hang_leaves_permits_to_the_others() {
         let (shares, common) = (
             ReminderShares::default(),
