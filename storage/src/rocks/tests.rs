@@ -818,10 +818,12 @@ fn size_of(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     entries
         .map(|entry| {
-            if entry.path().is_dir() {
-                size_of(&entry.path())
-            } else {
-                entry.metadata().unwrap().len()
+            match entry.metadata() {
+                Ok(metadata) if metadata.is_dir() => size_of(&entry.path()),
+                Ok(metadata) => metadata.len(),
+                // RocksDB deletes files in the background.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
+                Err(error) => panic!("{}: {error}", entry.path().display()),
             }
         })
         .sum()
