@@ -596,7 +596,7 @@ fn the_clock_is_read_in_one_place() {
         "node/platform/base/src/clock.rs",
         "node/interfaces/bench/",
         "node/interfaces/commands/",
-        "node/src/cli/",
+        "node/src/cli",
         "node/blocks/registry/core/examples/",
     ];
     let words = [
@@ -625,7 +625,7 @@ fn the_clock_is_read_in_one_place() {
 #[test]
 fn only_the_gossip_module_names_its_library() {
     let of_gossip = |path: &str| {
-        path.starts_with("node/cluster/network/src/gossip/") || path.ends_with("/tidy.rs")
+        path.starts_with("node/cluster/network/src/gossip") || path.ends_with("/tidy.rs")
     };
     let found: Vec<_> = files(&[".rs"])
         .into_iter()

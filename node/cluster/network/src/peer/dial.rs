@@ -24,7 +24,7 @@ use tonic::Streaming;
 use super::config::{PeerConfig, PeerLane};
 use super::counters::{LinkCounters, increment};
 use super::handshake::{HandshakeError, NOT_ENCRYPTED};
-use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerId, PeerIntroduction};
+use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerId};
 use super::http2::{self, KeepAlive};
 use super::link::PeerLink;
 use super::offset::{OffsetEstimator, RoundTrip};
