@@ -75,16 +75,7 @@ impl RunningServers {
 
         registered::start(node, &listeners.app_endpoint, &invoker)?;
         let sites = api_site_rules(node, &listeners.app_endpoint);
-        let limit = config.http.max_body;
-        let client = Ipv4Addr::LOCALHOST.into();
-        let registry = node.registry.clone();
-        let endpoint = AppEndpoint {
-            invoker: invoker.clone(),
-            registry,
-            limit,
-            sites: sites.clone(),
-            client,
-        };
+        let endpoint = app_endpoint(node, &invoker, &sites);
         let ingress_invoker = invoker.clone();
         let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());
         let grpc_api = api.grpc();
@@ -121,17 +112,7 @@ impl RunningServers {
         }
 
         let sites = monitoring_site_rules(node, &listeners.public, &listeners.metrics);
-        for listener in listeners.public {
-            public.serve(
-                "public",
-                listener,
-                MonitoringPort {
-                    handler: api.public(),
-                    sites: sites.clone(),
-                    client,
-                },
-            )?;
-        }
+        serve_monitoring(&public, "public", listeners.public, &sites, || api.public())?;
 
         serve_registry(
             node,
@@ -186,14 +167,8 @@ impl RunningServers {
         }
 
         let metrics_server = server(ServerProtocols::Http1, limits(budget.monitoring));
-        for listener in listeners.metrics {
-            let handler = MonitoringPort {
-                handler: MetricsPort(metrics.clone()),
-                sites: sites.clone(),
-                client,
-            };
-            metrics_server.serve("metrics", listener, handler)?;
-        }
+        let page = || MetricsPort(metrics.clone());
+        serve_monitoring(&metrics_server, "metrics", listeners.metrics, &sites, page)?;
 
         let servers = vec![
             ingress,
@@ -212,6 +187,40 @@ impl RunningServers {
             _sockets: sockets,
         })
     }
+}
+
+/// Builds the handler of the app endpoint.
+fn app_endpoint(
+    node: &NodeContext,
+    invoker: &ServiceInvoker,
+    sites: &Arc<SiteRules>,
+) -> AppEndpoint {
+    AppEndpoint {
+        invoker: invoker.clone(),
+        registry: node.registry.clone(),
+        limit: node.config.http.max_body,
+        sites: sites.clone(),
+        client: Ipv4Addr::LOCALHOST.into(),
+    }
+}
+
+/// Serves the public port or the metrics port, with a new handler for each listener.
+fn serve_monitoring<H: RequestHandler>(
+    server: &HttpServer,
+    name: &'static str,
+    listeners: Vec<BoundTcp>,
+    sites: &Arc<SiteRules>,
+    new_handler: impl Fn() -> H,
+) -> std::io::Result<()> {
+    for listener in listeners {
+        let port = MonitoringPort {
+            handler: new_handler(),
+            sites: sites.clone(),
+            client: Ipv4Addr::LOCALHOST.into(),
+        };
+        server.serve(name, listener, port)?;
+    }
+    Ok(())
 }
 
 /// Creates the output bindings, and starts the ticks of cron bindings.

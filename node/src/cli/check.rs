@@ -27,7 +27,7 @@ use crate::boot::exposure;
 /// The `errors` of the command line, and all that this check finds.
 pub fn run(launch: &NodeLaunch, mut errors: UsageErrors) -> Result<u8, UsageErrors> {
     match logging::init(&launch.log) {
-        Ok(()) => super::log_notices(launch),
+        Ok(()) => super::startup::log_notices(launch),
         Err(error) => errors.add_error(error),
     }
 

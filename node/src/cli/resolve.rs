@@ -6,37 +6,38 @@
 //! id, as the original does. `dapr` uses free ports on the loopback address. `callboard` uses its
 //! default ports on the loopback address, or free ones if they are taken.
 
+mod app_flags;
+mod log_flags;
+mod store_flags;
+
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use app_flags::app;
 use callboard_actors_core::missed;
 use callboard_base::held;
-use callboard_cluster_core::placement::ring::MAX_WEIGHT;
 use callboard_config::metrics::MetricsSpec;
-use callboard_config::readiness::{AppReadiness, ReadinessProbe};
-use callboard_config::{
-    AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode,
-    ServerCertificate, ShutdownConfig,
-};
+use callboard_config::{Config, HttpConfig, NodeRole, ServerCertificate, ShutdownConfig};
 use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::memory_pressure::memory_size;
 use callboard_os::program_name::ProgramName;
 use callboard_os::{app_process, data_dir};
-use callboard_types::MAX_PARTITIONS;
+use log_flags::{log_plan, log_settings};
+use store_flags::{
+    at_least_a_mebibyte, bootstrap, choose_data_dir, read_mode, store_jobs, store_memory, weight,
+};
 
 use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, FlagValues};
-use super::logs::{self, LogDestination};
+use super::logs;
 use super::usage_errors::UsageErrors;
 use super::{
     app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags,
     secret_flags,
 };
 
-/// The maximum number of replicas of a partition.
-const MAX_REPLICAS: u32 = 7;
 /// The allowed values for the largest header block of a request.
 const READ_BUFFER_RANGE: std::ops::RangeInclusive<u64> = 1 << 10..=16 << 20;
 
@@ -111,7 +112,35 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
     report_ignored_flags(reader);
     warn_blank_variables(reader);
 
-    let app_id = app_id::read(reader, child.as_ref());
+    let (config, data) = read_config(reader, child.as_ref());
+    check_config(reader, &config);
+
+    let log = log_settings(reader, &config.app_id);
+    let logs = log_plan(reader);
+    let template = run_template(reader);
+    let check_only = reader.switch("check", false);
+
+    NodeLaunch {
+        config,
+        data,
+        child,
+        log,
+        log_plan: logs,
+        template,
+        check_only,
+        has_mtls_flag: reader.flags.has("enable-mtls"),
+        notices: std::mem::take(&mut reader.notices),
+        remarks: std::mem::take(&mut reader.remarks),
+        implicit_files: Vec::new(),
+    }
+}
+
+/// Reads the node's configuration, and chooses its data directory.
+fn read_config(
+    reader: &mut FlagReader<'_>,
+    child: Option<&app_process::AppCommand>,
+) -> (Config, data_dir::DataDirChoice) {
+    let app_id = app_id::read(reader, child);
     let cluster = reader.name("cluster", callboard_config::DEFAULT_CLUSTER);
     let node_name = reader.name("node-name", &app_id::default_node_name(reader, &app_id));
 
@@ -193,26 +222,7 @@ fn read_launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppComman
         node_name,
         ..base
     };
-    check_config(reader, &config);
-
-    let log = log_settings(reader, &config.app_id);
-    let logs = log_plan(reader);
-    let template = run_template(reader);
-    let check_only = reader.switch("check", false);
-
-    NodeLaunch {
-        config,
-        data,
-        child,
-        log,
-        log_plan: logs,
-        template,
-        check_only,
-        has_mtls_flag: reader.flags.has("enable-mtls"),
-        notices: std::mem::take(&mut reader.notices),
-        remarks: std::mem::take(&mut reader.remarks),
-        implicit_files: Vec::new(),
-    }
+    (config, data)
 }
 
 fn metrics_listen(reader: &mut FlagReader<'_>, http: &HttpConfig) -> Vec<IpAddr> {
@@ -340,152 +350,6 @@ fn role(reader: &mut FlagReader<'_>) -> Option<NodeRole> {
     }
 }
 
-fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
-    let port = match reader.flags.text("app-port").map(str::parse::<i64>) {
-        None => None,
-        Some(Ok(port)) if port <= 0 => None,
-        Some(Ok(port)) if u16::try_from(port).is_ok() => u16::try_from(port).ok(),
-        Some(_) => {
-            reader.reject("app-port", "not a port: give a number from 1 to 65535");
-            None
-        }
-    };
-
-    let protocol = app_protocol(reader);
-    let health = health(reader);
-    let readiness = readiness(reader);
-    let (read_config, read_subscriptions) = init_endpoints(reader);
-    let max_concurrency = usize::try_from(reader.number::<i64>("app-max-concurrency", -1))
-        .ok()
-        .filter(|max| *max > 0);
-    let address = reader
-        .flags
-        .text("app-channel-address")
-        .unwrap_or("127.0.0.1")
-        .to_owned();
-
-    port.map(|port| AppConfig {
-        port,
-        address,
-        protocol,
-        max_concurrency,
-        health,
-        readiness,
-        read_config,
-        read_subscriptions,
-    })
-}
-
-/// Reads the source of the app's readiness. The status of a pod includes all its probes, so it
-/// takes precedence.
-fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
-    if let Some(pod) = reader.flags.text("app-readiness-of-pod") {
-        return Some(AppReadiness::Pod(pod.to_owned()));
-    }
-
-    match serde_json::from_str::<Vec<ReadinessProbe>>(reader.flags.text("app-readiness-probes")?) {
-        Ok(probes) => (!probes.is_empty()).then_some(AppReadiness::Probes(probes)),
-        Err(error) => {
-            let problem =
-                format!("write a JSON list of probes with httpGet, tcpSocket or grpc ({error})");
-            reader.errors.add("--app-readiness-probes", problem);
-            None
-        }
-    }
-}
-
-fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {
-    let tls = reader.switch("app-ssl", false);
-    let protocol = match reader
-        .flags
-        .text("app-protocol")
-        .map(str::to_ascii_lowercase)
-        .as_deref()
-    {
-        None | Some("http") => AppProtocol::Http,
-        Some("https") => AppProtocol::Https,
-        Some("h2c") => AppProtocol::H2c,
-        Some("grpc") => AppProtocol::Grpc,
-        Some("grpcs") => AppProtocol::Grpcs,
-        Some(_) => {
-            reader.reject("app-protocol", "write http, https, h2c, grpc or grpcs");
-            AppProtocol::Http
-        }
-    };
-
-    match (tls, protocol) {
-        (true, AppProtocol::Http | AppProtocol::Https) => AppProtocol::Https,
-        (true, AppProtocol::Grpc | AppProtocol::Grpcs) => AppProtocol::Grpcs,
-        (true, AppProtocol::H2c) => {
-            reader.errors.add(
-                "--app-ssl",
-                "h2c is HTTP/2 without TLS; write --app-protocol https instead",
-            );
-            protocol
-        }
-        (false, _) => protocol,
-    }
-}
-
-fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
-    let default = HealthCheck::default();
-    let interval: i64 = reader.number("app-health-probe-interval", 0);
-    let timeout: i64 = reader.number("app-health-probe-timeout", 0);
-    let threshold: i64 = reader.number("app-health-threshold", 0);
-    let path = reader
-        .flags
-        .text("app-health-check-path")
-        .unwrap_or(&default.path);
-    let path = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
-    };
-
-    let positive = |n: i64| u64::try_from(n).ok().filter(|n| *n > 0);
-    let health = HealthCheck {
-        path,
-        interval: positive(interval).map_or(default.interval, Duration::from_secs),
-        timeout: positive(timeout).map_or(default.timeout, Duration::from_millis),
-        threshold: positive(threshold)
-            .map_or(default.threshold, |n| u32::try_from(n).unwrap_or(u32::MAX)),
-    };
-
-    if !reader.switch("enable-app-health-check", false) {
-        return None;
-    }
-    if health.timeout > health.interval {
-        let problem = format!(
-            "longer than the time between probes, which is {} s",
-            health.interval.as_secs()
-        );
-        reader.errors.add(
-            format!("--app-health-probe-timeout {}", health.timeout.as_millis()),
-            problem,
-        );
-    }
-    Some(health)
-}
-
-/// Whether the node asks the app for its configuration, and for its subscriptions.
-fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
-    let mut config = true;
-    let mut subscriptions = true;
-    for endpoint in reader.flags.list("disable-init-endpoints") {
-        match endpoint.as_str() {
-            "config" => config = false,
-            "subscribe" => subscriptions = false,
-            other => {
-                reader.errors.add(
-                    format!("--disable-init-endpoints {other}"),
-                    "write config or subscribe",
-                );
-            }
-        }
-    }
-    (config, subscriptions)
-}
-
 fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
     let listen = reader
         .addresses("dapr-listen-addresses")
@@ -541,86 +405,6 @@ fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
     }
 }
 
-fn choose_data_dir(
-    reader: &mut FlagReader<'_>,
-    cluster: &str,
-    node_name: &str,
-    join: &[String],
-    advertise: Option<&str>,
-) -> data_dir::DataDirChoice {
-    if reader.flags.is_blank("data-dir") {
-        reader.reject_blank("data-dir");
-    }
-
-    let explicit = reader.flags.text("data-dir").map(PathBuf::from);
-    if reader.switch("ephemeral", false) {
-        if let Some(path) = explicit {
-            let problem = "excludes --ephemeral, which keeps nothing; leave one of the two out";
-            reader
-                .errors
-                .add(format!("--data-dir {}", path.display()), problem);
-        }
-        reader.notices.push(
-            "--ephemeral: data is in a temporary folder; acknowledged writes do not survive the \
-             end of this process"
-                .into(),
-        );
-        return data_dir::DataDirChoice::Ephemeral;
-    }
-    if let Some(path) = explicit {
-        return data_dir::DataDirChoice::Explicit(path);
-    }
-
-    let directory = data_dir::user_data_root(reader.env).join(cluster);
-    let name = node_name.to_owned();
-    if reader.flags.text("node-name").is_some() {
-        data_dir::DataDirChoice::Explicit(directory.join(name))
-    } else if !join.is_empty() || reader.flags.has("bootstrap-expect") {
-        data_dir::DataDirChoice::Default { directory, name }
-    } else if reader.switch("standalone", false) {
-        data_dir::DataDirChoice::Standalone { directory, name }
-    } else if advertise.is_some() {
-        data_dir::DataDirChoice::Advertised { directory, name }
-    } else {
-        data_dir::DataDirChoice::Shared { directory, name }
-    }
-}
-
-fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapConfig {
-    let default = BootstrapConfig::default();
-    let partitions = reader.number("partitions", default.partitions);
-    if !(1..=MAX_PARTITIONS).contains(&partitions) {
-        reader.reject(
-            "partitions",
-            &format!("give a number from 1 to {MAX_PARTITIONS}"),
-        );
-    }
-
-    let replicas = reader.number("replicas", default.replicas);
-    if replicas.is_multiple_of(2) || replicas > MAX_REPLICAS {
-        reader.reject(
-            "replicas",
-            &format!("give an odd number from 1 to {MAX_REPLICAS}, so that a majority is clear"),
-        );
-    }
-
-    let auto_split = reader.switch("auto-split", default.auto_split);
-    BootstrapConfig {
-        partitions,
-        auto_split,
-        replicas,
-        expect: cluster_flags::bootstrap_expect(reader, role),
-    }
-}
-
-fn weight(reader: &mut FlagReader<'_>) -> u32 {
-    let weight = reader.number("weight", 1);
-    if !(1..=MAX_WEIGHT).contains(&weight) {
-        reader.reject("weight", &format!("give a number from 1 to {MAX_WEIGHT}"));
-    }
-    weight
-}
-
 fn shutdown(reader: &mut FlagReader<'_>) -> ShutdownConfig {
     let default = ShutdownConfig::default();
     // As in Dapr, a negative number stands for the default.
@@ -643,112 +427,6 @@ fn missed_firings(reader: &mut FlagReader<'_>) -> String {
         reader.reject("missed-firings", &problem);
     }
     rules
-}
-
-fn store_memory(reader: &mut FlagReader<'_>) -> u64 {
-    /// The smallest allowed size. With less, RocksDB flushes after every few writes.
-    const MIN_BYTES: u64 = 8 << 20;
-    let bytes = reader.size("store-memory", MIN_BYTES);
-    if bytes < MIN_BYTES {
-        reader.reject("store-memory", "must be 8Mi or more");
-    }
-    bytes
-}
-
-fn store_jobs(reader: &mut FlagReader<'_>) -> u8 {
-    let jobs = reader.number("store-jobs", 2);
-    if !(2..=64).contains(&jobs) {
-        reader.reject("store-jobs", "give a number from 2 to 64");
-    }
-    jobs
-}
-
-/// Reads a transfer rate or a split size, which must be at least 1 MiB.
-///
-/// At a lower rate, a receiver could wait so long for a large row that it gives up the transfer. A
-/// lower split size would split the partitions irreversibly, and is likely a wrong unit.
-fn at_least_a_mebibyte(reader: &mut FlagReader<'_>, flag: &str, default: u64) -> u64 {
-    let bytes = reader.size(flag, default);
-    if bytes < 1 << 20 {
-        reader.reject(flag, "must be 1Mi or more");
-    }
-    bytes
-}
-
-fn read_mode(reader: &mut FlagReader<'_>) -> ReadMode {
-    match reader.flags.text("reads") {
-        None | Some("lease") => ReadMode::Lease,
-        Some("index") => ReadMode::Index,
-        Some(_) => {
-            reader.reject("reads", "write lease or index");
-            ReadMode::Lease
-        }
-    }
-}
-
-fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
-    let level = match reader
-        .flags
-        .text("log-level")
-        .map(str::to_ascii_lowercase)
-        .as_deref()
-    {
-        None | Some("info") => logging::LogLevel::Info,
-        Some("trace" | "debug") => logging::LogLevel::Debug,
-        Some("warn" | "warning") => logging::LogLevel::Warn,
-        Some("error" | "fatal" | "panic") => logging::LogLevel::Error,
-        Some(_) => {
-            reader.reject("log-level", "write debug, info, warn or error");
-            logging::LogLevel::Info
-        }
-    };
-
-    let json = match reader.flags.text("log-format") {
-        None => reader.switch("log-as-json", false),
-        Some("json") => true,
-        Some("text") => false,
-        Some(_) => {
-            reader.reject("log-format", "write text or json");
-            false
-        }
-    };
-
-    logging::LogSettings {
-        level,
-        format: match reader.program {
-            _ if json => logging::LogFormat::Json,
-            ProgramName::Callboard => logging::LogFormat::Text,
-            ProgramName::Dapr | ProgramName::Daprd => logging::LogFormat::Logfmt,
-        },
-        output: match reader.program {
-            ProgramName::Callboard => logging::LogOutput::Stderr,
-            ProgramName::Dapr | ProgramName::Daprd => logging::LogOutput::Stdout,
-        },
-        app_id: app_id.to_owned(),
-        filter: reader.env.get("CALLBOARD_LOG").map(str::to_owned),
-        shared: None,
-    }
-}
-
-fn log_plan(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
-    let mut destination =
-        |flag, default_destination| match reader.flags.text(flag).map(LogDestination::parse) {
-            None => default_destination,
-            Some(Some(destination)) => destination,
-            Some(None) => {
-                reader.reject(flag, "write console, file or fileAndConsole");
-                default_destination
-            }
-        };
-
-    let app = destination("app-log-destination", LogDestination::Both);
-    let node = destination("daprd-log-destination", LogDestination::File);
-    let directory = reader.flags.text("log-folder").map(PathBuf::from)?;
-    Some(logs::LogPlan {
-        directory,
-        app,
-        node,
-    })
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@
 //! - A delayed event gets one position, and not before it is due
 //!   (`partition/topic_draft/delay.rs`).
 //! - A trim stays behind the slowest group; a backlog keeps its limit; no group needs a retained
-//!   event (`partition/topic_draft.rs`; `node/blocks/pubsub/core/src/shard/retention.rs`).
+//!   event (`partition/topic_draft/events.rs`; `node/blocks/pubsub/core/src/shard/retention.rs`).
 //! - An actor commits at most one turn for an event (`partition/topic_draft.rs`, checked first in
 //!   `node/blocks/actors/server/src/owner/turn_events.rs`).
 //! - A request with an idempotency key takes effect once; only its caller gets its response; no

@@ -1,11 +1,12 @@
 //! Protobuf conversions for a partition's commands, and for the parts of them that are also stored
 //! as rows.
 
-use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
-use callboard_machine::partition::topic::TopicRejection;
+mod response;
+
+use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp};
 use callboard_machine::partition::{
-    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, IntentId,
-    PartitionCommand, PartitionLineage, PartitionResponse, ReminderSpec, RestoreHold, SplitCommand,
+    ActorCommand, ActorOp, BatchCommand, ClaimCommand, HoldScope, IntentId, PartitionCommand,
+    PartitionLineage, ReminderSpec, RestoreHold, SplitCommand,
 };
 use callboard_proto::disk;
 use callboard_types::{
@@ -473,99 +474,6 @@ impl FromDisk<disk::ReminderSpec> for ReminderSpec {
             repeats: spec.repeats,
             expires_at: time_from_disk(spec.expires_at),
             policy,
-        })
-    }
-}
-
-impl ToDisk<disk::Response> for PartitionResponse {
-    fn to_disk(&self) -> disk::Response {
-        use disk::response::Response as Stored;
-
-        let response = match self {
-            PartitionResponse::Claimed { epoch } => {
-                Stored::Claimed(disk::Claimed { epoch: epoch.0 })
-            }
-            PartitionResponse::Done => Stored::Done(disk::Done {}),
-            PartitionResponse::Fenced { current } => {
-                Stored::Fenced(disk::Fenced { current: current.0 })
-            }
-            PartitionResponse::Rejected(CommandRejection::ReminderExists { name }) => {
-                Stored::ReminderExists(disk::ReminderExists { name: name.clone() })
-            }
-            PartitionResponse::Rejected(CommandRejection::Restoring) => {
-                Stored::Restoring(disk::Restoring {})
-            }
-            PartitionResponse::Rejected(CommandRejection::StaleWrite { given, last }) => {
-                Stored::StaleWrite(disk::StaleWrite {
-                    given: *given,
-                    last: *last,
-                })
-            }
-            PartitionResponse::Rejected(CommandRejection::Unexpected { key, revision }) => {
-                Stored::Unexpected(disk::Unexpected {
-                    key: key.clone(),
-                    revision: *revision,
-                })
-            }
-            PartitionResponse::Rejected(CommandRejection::Key(refusal)) => {
-                Stored::KeyRefused(*refusal as u64)
-            }
-            PartitionResponse::Rejected(CommandRejection::Topic(rejection)) => match rejection {
-                TopicRejection::BacklogFull { topic } => Stored::BacklogFull(topic.clone()),
-                TopicRejection::AlreadySeen => Stored::AlreadySeen(disk::AlreadySeen {}),
-                TopicRejection::TooManyGroups => Stored::TooManyGroups(disk::TooManyGroups {}),
-            },
-        };
-
-        disk::Response {
-            response: Some(response),
-        }
-    }
-}
-
-impl FromDisk<disk::Response> for PartitionResponse {
-    fn from_disk(response: disk::Response) -> Result<Self, Invalid> {
-        use disk::response::Response as Stored;
-
-        let topic_rejection =
-            |rejection| PartitionResponse::Rejected(CommandRejection::Topic(rejection));
-        Ok(match required("response", response.response)? {
-            Stored::Claimed(claimed) => PartitionResponse::Claimed {
-                epoch: Epoch(claimed.epoch),
-            },
-            Stored::Done(disk::Done {}) => PartitionResponse::Done,
-            Stored::Fenced(fenced) => PartitionResponse::Fenced {
-                current: Epoch(fenced.current),
-            },
-            Stored::ReminderExists(exists) => {
-                PartitionResponse::Rejected(CommandRejection::ReminderExists { name: exists.name })
-            }
-            Stored::Restoring(disk::Restoring {}) => {
-                PartitionResponse::Rejected(CommandRejection::Restoring)
-            }
-            Stored::StaleWrite(stale) => {
-                PartitionResponse::Rejected(CommandRejection::StaleWrite {
-                    given: stale.given,
-                    last: stale.last,
-                })
-            }
-            Stored::Unexpected(unexpected) => {
-                PartitionResponse::Rejected(CommandRejection::Unexpected {
-                    key: unexpected.key,
-                    revision: unexpected.revision,
-                })
-            }
-            Stored::KeyRefused(number) => {
-                let refusal = required("refusal", KeyRefusal::from_number(number))?;
-                PartitionResponse::Rejected(CommandRejection::Key(refusal))
-            }
-            Stored::BacklogFull(topic) => topic_rejection(TopicRejection::BacklogFull { topic }),
-            Stored::AlreadySeen(disk::AlreadySeen {}) => {
-                topic_rejection(TopicRejection::AlreadySeen)
-            }
-            Stored::TooManyGroups(disk::TooManyGroups {}) => {
-                topic_rejection(TopicRejection::TooManyGroups)
-            }
         })
     }
 }

@@ -7,7 +7,7 @@ use callboard_types::{ActorKey, Timestamp};
 use super::*;
 use crate::codec::StoredValue;
 use crate::conformance::{self, ConformanceEngine};
-use crate::keyspace;
+use crate::{CacheLookup, Error, LogEntry, ReplicaClock, ScanReach, StateBatch, StateDb, keyspace};
 
 #[derive(Default)]
 struct InMemory(MemoryDisk);

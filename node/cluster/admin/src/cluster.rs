@@ -1,10 +1,20 @@
 //! Responses that describe the cluster, its console, its services and its proxies.
 
+mod proxies;
+mod services;
+
 use std::fmt;
 
 use callboard_util::human;
 use serde::{Deserialize, Serialize};
 
+pub use self::proxies::{
+    DeployedProxyRow, ProxiesAnswer, ProxyTraceAnswer, ProxyTraceStep, ProxyTraceVariable,
+};
+pub use self::services::{
+    CatalogueMethodRow, InstancesAnswer, MethodsAnswer, RegisteredService, SchemasAnswer,
+    ServiceInstanceRow, ServiceLabel, ServiceSchemaRow, ServicesAnswer,
+};
 use crate::body::LongOperation;
 
 /// The address of the queried node's console, and a ticket to log in to it.
@@ -606,224 +616,4 @@ pub struct NameOwnership {
 pub struct NewRootPassword {
     /// The password, in clear text.
     pub password: String,
-}
-
-/// One page of the registry's services.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ServicesAnswer {
-    /// One row for each version.
-    pub services: Vec<RegisteredService>,
-    /// The cursor to send as `after` for the next page.
-    pub next: Option<String>,
-}
-
-/// Identifies one version of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct ServiceLabel {
-    /// The domain, which together with `project` identifies the tenant.
-    pub domain: String,
-    /// The project within the domain.
-    pub project: String,
-    /// The environment, or empty if the service has none.
-    pub environment: String,
-    /// The application, called `appId` in the API of ServiceComb.
-    pub application: String,
-    /// The service name, never its alias.
-    pub name: String,
-    /// The version, as dot-separated numbers.
-    pub version: String,
-    /// The service id, which is unique within the tenant.
-    pub service_id: String,
-}
-
-/// One version of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct RegisteredService {
-    /// The identity of the service.
-    #[serde(flatten)]
-    pub service: ServiceLabel,
-    /// The number of instances with any status.
-    pub instances: usize,
-    /// The number of instances with status `UP`.
-    pub up: usize,
-    /// `SDK`, `SIDECAR`, `PLATFORM`, `UNKNOWN`, or empty.
-    pub registered_by: String,
-    /// The UUID by which the catalogue knows the application.
-    pub catalogue_app_id: String,
-}
-
-/// One page of instances.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct InstancesAnswer {
-    /// The instances, sorted by service and id.
-    pub instances: Vec<ServiceInstanceRow>,
-    /// The cursor to send as `after` for the next page.
-    pub next: Option<String>,
-}
-
-/// An instance of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct ServiceInstanceRow {
-    /// The identity of the service.
-    #[serde(flatten)]
-    pub service: ServiceLabel,
-    /// The instance id, which is unique within the service.
-    pub instance_id: String,
-    /// The host name that the instance has given.
-    pub host: String,
-    /// `UP`, `DOWN`, `STARTING`, `TESTING` or `OUTOFSERVICE`.
-    pub status: String,
-    /// The addresses at which clients reach the instance.
-    pub endpoints: Vec<String>,
-}
-
-/// One page of contracts, without their texts.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct SchemasAnswer {
-    /// The contracts, sorted by service and id.
-    pub schemas: Vec<ServiceSchemaRow>,
-    /// The cursor to send as `after` for the next page, or `None` on the last page.
-    pub next: Option<String>,
-}
-
-/// A contract of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct ServiceSchemaRow {
-    /// The identity of the service.
-    #[serde(flatten)]
-    pub service: ServiceLabel,
-    /// The contract's id, which is unique within the service.
-    pub schema: String,
-    /// The size of the text in bytes. `None` if the service has announced the contract, but not
-    /// sent it.
-    pub size: Option<usize>,
-    /// The checksum that the client has sent, or empty.
-    pub summary: String,
-}
-
-/// The methods that the catalogue derives from one page of contracts.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct MethodsAnswer {
-    /// The methods, sorted by service and contract.
-    pub methods: Vec<CatalogueMethodRow>,
-    /// The cursor to send as `after` for the next page.
-    pub next: Option<String>,
-}
-
-/// A method of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase")]
-pub struct CatalogueMethodRow {
-    /// The id of the service.
-    pub service_id: String,
-    /// The id of the contract.
-    pub schema: String,
-    /// The name of the method.
-    pub name: String,
-    /// The method's description, or empty.
-    pub detail: String,
-    /// HTTP methods. Empty for Dubbo.
-    pub verbs: Vec<String>,
-    /// HTTP paths. Empty for Dubbo.
-    pub paths: Vec<String>,
-    /// The parameters, each as `name: type`.
-    pub parameters: Vec<String>,
-    /// The type of the result.
-    pub returns: String,
-}
-
-/// The proxies that the queried node's ingress serves.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ProxiesAnswer {
-    /// The ingress port, or `None` if the node has none.
-    pub port: Option<u16>,
-    /// The environment that the node serves.
-    pub environment: String,
-    /// The deployed bundles.
-    pub proxies: Vec<DeployedProxyRow>,
-}
-
-/// A deployed bundle.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct DeployedProxyRow {
-    /// The name of the bundle.
-    pub name: String,
-    /// `proxy` or `sharedflow`.
-    pub kind: String,
-    /// The revision that is deployed.
-    pub revision: u32,
-    /// The environment to which it is deployed.
-    pub environment: String,
-    /// The base paths of its endpoints.
-    pub paths: Vec<String>,
-    /// The reason why the bundle is not served, if any.
-    pub error: Option<String>,
-}
-
-/// One request to a proxy, step by step.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ProxyTraceAnswer {
-    /// The name of the proxy that handled the request.
-    pub proxy: String,
-    /// The proxy's revision at that time.
-    pub revision: u32,
-    /// The verb and the path.
-    pub request: String,
-    /// The status of the response to the client.
-    pub status: u16,
-    /// The duration of the request, in milliseconds.
-    pub took: u64,
-    /// The steps, in the order in which they ended.
-    pub steps: Vec<ProxyTraceStep>,
-}
-
-/// The record of one step of a flow.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ProxyTraceStep {
-    /// The name of the flow.
-    pub flow: String,
-    /// The name of the policy.
-    pub step: String,
-    /// Whether the step was skipped, because its condition is false or it is disabled.
-    pub skipped: bool,
-    /// The start of the step, in milliseconds since the request arrived.
-    pub begun: i64,
-    /// The duration of the step, in milliseconds.
-    pub took: i64,
-    /// The fault, if the step failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub fault: Option<String>,
-    /// The variables that it has read.
-    pub read: Vec<ProxyTraceVariable>,
-    /// The variables that it has set or removed.
-    pub written: Vec<ProxyTraceVariable>,
-}
-
-/// A variable of a flow. The values of secrets are hidden.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ProxyTraceVariable {
-    /// The name, such as `request.header.accept`.
-    pub name: String,
-    /// The value, or `None` if the variable has none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub value: Option<String>,
 }

@@ -23,7 +23,8 @@
 //! that they can join without a flag. The token that the user has given may be older than such a
 //! file, because the cluster changes its keys while it runs. So a node that joins uses both.
 
-use std::collections::BTreeSet;
+mod first_keys;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_config::{Config, MtlsConfig};
 use callboard_machine::meta::{
-    ClusterSecret, ClusterSecrets, MetaCommand, MetaRejection, MetaResponse, MetaState, StoredRole,
+    ClusterSecret, ClusterSecrets, MetaCommand, MetaRejection, MetaResponse,
 };
 use callboard_network::gossip::ClusterKeys;
 use callboard_network::meta::{self, MetaClient};
@@ -44,13 +45,12 @@ use callboard_network::mtls::files::CertificateContent;
 use callboard_network::mtls::{SecuredLinks, SpiffeId, TlsMaterial, token};
 use callboard_network::peer::NodeLinks;
 use callboard_os::small_files::write_secret;
-use callboard_proto::calls::BootstrapMessage;
-use callboard_types::{ClusterId, NodeId, Timestamp};
-use futures_util::future::join_all;
+use callboard_types::{ClusterId, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::address::{MemberScope, is_same_machine};
+use self::first_keys::{check_all_encrypt, others_encrypt};
+use crate::address::MemberScope;
 
 /// The file of the join token, in the data directory.
 pub const TOKEN: &str = "join-token";
@@ -62,8 +62,6 @@ const RENEW_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The remaining validity below which a certificate file causes a warning.
 const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_secs(60 * 60);
-/// How long to wait for another node's response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a key rotation to take effect on this node.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -596,126 +594,6 @@ impl Keyring {
             MetaResponse::Rejected(rejection) => Err(Error::Rejected(rejection)),
         }
     }
-}
-
-/// Whether enough other nodes respond over this node's encrypted links for the first keys to be
-/// set.
-async fn others_encrypt(meta: &MetaClient, peers: &NodeLinks, scope: MemberScope) -> bool {
-    let state = meta.state();
-    let local_node = peers.identity().node;
-
-    let mut responsive = BTreeSet::from([local_node]);
-    if !may_set_first_keys(&state, local_node, scope, &responsive) {
-        responsive.extend(responsive_peers(&state, peers).await);
-    }
-    may_set_first_keys(&state, local_node, scope, &responsive)
-}
-
-/// Checks that this permissive node may give the cluster its first keys. The error is for the log.
-///
-/// Only the preferred leader of the meta group queries the others: there may be thousands.
-async fn check_all_encrypt(
-    meta: &MetaClient,
-    peers: &NodeLinks,
-    secured: &SecuredLinks,
-) -> Result<(), String> {
-    const OPEN: &str =
-        "mTLS is not on yet: this node still takes links without it (--mtls-permissive)";
-
-    let state = meta.state();
-    let local_node = peers.identity().node;
-    if state
-        .meta
-        .voters()
-        .next()
-        .is_none_or(|first| first.node != local_node)
-    {
-        return Err(OPEN.to_owned());
-    }
-
-    let responsive = responsive_peers(&state, peers).await;
-    let encrypting = responsive
-        .into_iter()
-        .filter(|node| secured.encrypts_to(*node))
-        .chain([local_node])
-        .collect();
-
-    // A node may have joined meanwhile.
-    match nodes_without_mtls(&meta.state(), &encrypting).join(", ") {
-        names if names.is_empty() => Ok(()),
-        names => Err(format!(
-            "{OPEN}. These nodes are down, or do not encrypt: {names}"
-        )),
-    }
-}
-
-/// Returns the name and address of each registered node that is not in `encrypting`. Keys would
-/// lock it out.
-fn nodes_without_mtls(state: &MetaState, encrypting: &BTreeSet<NodeId>) -> Vec<String> {
-    let missing = state
-        .nodes
-        .iter()
-        .filter(|(node, _)| !encrypting.contains(*node));
-    missing
-        .map(|(_, record)| format!("{} at {}", record.name, record.address))
-        .collect()
-}
-
-/// Calls all other registered nodes, and returns those that respond.
-async fn responsive_peers(state: &MetaState, peers: &NodeLinks) -> Vec<NodeId> {
-    let local_node = peers.identity().node;
-    let others: Vec<NodeId> = state
-        .nodes
-        .keys()
-        .copied()
-        .filter(|node| *node != local_node)
-        .collect();
-
-    let request = BootstrapMessage::default();
-    let calls: Vec<_> = others
-        .iter()
-        .map(|node| peers.request(*node, &request, RESPONSE_TIMEOUT))
-        .collect();
-    let responses = join_all(calls).await;
-
-    others
-        .iter()
-        .zip(responses)
-        .filter(|(_, response)| response.is_ok())
-        .map(|(node, _)| *node)
-        .collect()
-}
-
-/// Whether a cluster without keys may get its first ones, which cannot be undone.
-///
-/// A commit is not enough, because one node may be the only voter. `encrypting` must include a
-/// majority of the storage nodes, and a member other than this one, if there is any.
-fn may_set_first_keys(
-    state: &MetaState,
-    local_node: NodeId,
-    scope: MemberScope,
-    encrypting: &BTreeSet<NodeId>,
-) -> bool {
-    let local_address = state
-        .nodes
-        .get(&local_node)
-        .map_or("", |record| record.address.as_str());
-
-    let mut storage = Vec::new();
-    let mut others = Vec::new();
-    for (node, record) in &state.nodes {
-        if record.role == StoredRole::Storage {
-            storage.push(encrypting.contains(node));
-        }
-        if *node != local_node
-            && !(scope == MemberScope::Machine && is_same_machine(&record.address, local_address))
-        {
-            others.push(encrypting.contains(node));
-        }
-    }
-
-    storage.iter().filter(|encrypts| **encrypts).count() * 2 > storage.len()
-        && (others.is_empty() || others.contains(&true))
 }
 
 /// The result of checking the keys and the certificate.

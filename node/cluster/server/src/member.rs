@@ -5,17 +5,16 @@
 //! which the caller starts the other parts of the node: [`StartingMember::start`],
 //! [`StartingMember::serve`] and [`ClusterMember::start_tasks`].
 
+mod parts;
+
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_base::clock::{self, OwnClock};
-use callboard_base::sockets::{BoundTcp, BoundUdp};
 use callboard_base::tasks::TaskKind;
-use callboard_cluster_core::view::{NodePresence, ViewRole};
+use callboard_cluster_core::view::NodePresence;
 use callboard_machine::meta::{NodeRecord, StoredRole};
-use callboard_network::gossip::{
-    AnnouncedPhase, ClusterKeys, GossipHandle, MAX_SEEDS, MembershipConfig,
-};
+use callboard_network::gossip::{AnnouncedPhase, GossipHandle};
 use callboard_network::known_cluster::ClusterUpdates;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::queries::{NodeQueryClient, NodeQueryHandlers};
@@ -26,11 +25,14 @@ use callboard_types::NodeId;
 use callboard_util::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::parts::{
+    accept_links, data_check, keep_entry, recovery_coordinator, start_gossip, store_holder_lookup,
+};
 use crate::address::AdvertisedAddress;
 use crate::corrupt_data::DataCheck;
 use crate::departure::{self, NodeDeparture, RemainingData};
 use crate::disk_upkeep::DiskUpkeep;
-use crate::gossip_sync::{self, GossipSync};
+use crate::gossip_sync::GossipSync;
 use crate::joined_node::JoinedNode;
 use crate::meta_records::node_record;
 use crate::operators::OperatorTokens;
@@ -38,7 +40,6 @@ use crate::placement::{self, GroupLeadership};
 use crate::recovery::{self, RecoveryCoordinator, RecoveryLosses, RecoveryParticipant};
 use crate::registration::register;
 use crate::reports::{LocalReporter, ReportClient};
-use crate::shared_dir::SHARED_STORE;
 use crate::short_disks::ShortDiskWatch;
 use crate::status::{
     ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch,
@@ -50,8 +51,6 @@ use crate::{clocks, disk_usage, handlers, key_rotation, keyring, second_cluster}
 const GOSSIP_PROPAGATION_DELAY: Duration = Duration::from_millis(250);
 /// How often a stopping node checks whether a turn still runs in its partitions.
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the node checks whether its entry on this machine is still there.
-const ENTRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A node that is part of its cluster, until its tasks are stopped. Clones share it.
 #[derive(Clone)]
@@ -550,137 +549,4 @@ impl ClusterMember {
         store.groups.shutdown().await;
         store.state
     }
-}
-
-/// Periodically restores the node's entry on this machine, until the node stops.
-async fn keep_entry(joined: Arc<JoinedNode>) {
-    loop {
-        tokio::select! {
-            biased;
-            () = joined.tasks().stopping() => return,
-            () = tokio::time::sleep(ENTRY_CHECK_INTERVAL) => joined.local.restore_entry(),
-        }
-    }
-}
-
-/// Returns a function that finds the other node of this process, if this node is the shared store.
-fn store_holder_lookup(joined: &JoinedNode) -> impl Fn() -> Option<NodeId> + Send + Sync + use<> {
-    let (nodes, node) = (joined.local.process.nodes.clone(), joined.node());
-    let is_store = joined.local.config.node_name == SHARED_STORE;
-    move || {
-        nodes
-            .find_neighbour(node)
-            .filter(|_| is_store)
-            .map(|other| other.node)
-    }
-}
-
-fn recovery_coordinator(
-    joined: &JoinedNode,
-    gossip: &GossipHandle,
-    reports: ReportClient,
-    participant: RecoveryParticipant,
-) -> RecoveryCoordinator {
-    RecoveryCoordinator {
-        store: joined.local.store.clone(),
-        meta: joined.meta.clone(),
-        peers: joined.local.peers.clone(),
-        links: joined.links.clone(),
-        reports,
-        view: gossip.view(),
-        participant,
-    }
-}
-
-fn data_check(joined: &JoinedNode, gossip: &GossipHandle, reports: ReportClient) -> DataCheck {
-    DataCheck {
-        state: joined.local.store.state.clone(),
-        node: joined.node(),
-        config: joined.local.config.clone(),
-        dir: joined.local.dir.clone(),
-        groups: joined.groups().clone(),
-        meta: joined.meta.clone(),
-        reports,
-        view: gossip.view(),
-        shutdown: joined.local.process.shutdown.clone(),
-    }
-}
-
-/// Starts serving the requests of other nodes, including those in this process.
-fn accept_links(
-    joined: &JoinedNode,
-    listeners: Vec<BoundTcp>,
-    handlers: PeerHandlers,
-    bootstrap: Option<PeerHandlers>,
-) -> anyhow::Result<()> {
-    let peers = &joined.local.peers;
-    let process = &joined.local.process;
-    process.nodes.add(&peers.identity(), handlers.clone());
-
-    match bootstrap {
-        Some(served) => served.hand_over(handlers),
-        None => {
-            for listener in listeners {
-                peers.serve(listener, handlers.clone())?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Starts gossip on a storage node. A gateway only follows the gossip of others.
-fn start_gossip(
-    joined: &JoinedNode,
-    record: &NodeRecord,
-    sockets: Vec<BoundUdp>,
-) -> anyhow::Result<GossipHandle> {
-    let config = &joined.local.config;
-    let node = joined.node();
-    let state = joined.meta.state();
-
-    // A node that has come back as a gateway may still have the only replicas.
-    let gossips = record.role == StoredRole::Storage || !joined.groups().statuses().is_empty();
-    let role = if gossips {
-        ViewRole::Storage
-    } else {
-        ViewRole::Gateway
-    };
-    let announcement =
-        gossip_sync::announcement(config, joined.cluster()?, role, &joined.address.peer);
-    let seeds = config
-        .join
-        .iter()
-        .cloned()
-        .chain(gossip_sync::seeds(&state, node, |_| !gossips))
-        .take(MAX_SEEDS)
-        .collect();
-
-    let start = u64::try_from(clock::wall().as_micros()).unwrap_or(1);
-    let keys = match joined.local.peers.secured() {
-        Some(_) => joined
-            .local
-            .keyring
-            .gossip(joined.cluster()?, state.keys.as_ref()),
-        None => ClusterKeys::from_cluster_id(joined.cluster()?),
-    };
-    let mut settings =
-        MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
-    settings.foreign = joined.local.peers.foreign_contacts().clone();
-    settings.links = Some(joined.local.peers.reach());
-
-    let gossip = if gossips {
-        GossipHandle::start(settings, sockets, announcement, seeds, joined.tasks())?
-    } else {
-        let links = (joined.links.clone(), joined.local.peers.clone());
-        GossipHandle::follow(
-            settings,
-            sockets,
-            links,
-            announcement,
-            seeds,
-            joined.tasks(),
-        )?
-    };
-    gossip.set_storage_nodes(gossip_sync::storage_nodes(&state));
-    Ok(gossip)
 }

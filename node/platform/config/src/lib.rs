@@ -10,20 +10,26 @@
 //! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI,
 //! and Kubernetes".
 
+mod app;
 pub mod metrics;
+mod ports;
 pub mod readiness;
+mod registry;
 pub mod secrets;
+mod tls;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_machine::meta::ClusterSecret;
-use callboard_types::RegistryQuotas;
 use ipnet::IpNet;
 use metrics::MetricsSpec;
 use secrets::SecretsConfig;
+
+pub use app::{AppConfig, AppProtocol, HealthCheck};
+pub use ports::{PortChoice, PortConfig, PortPurpose, all_interfaces, loopback};
+pub use registry::{AccountsConfig, RegistryConfig, RegistryScope};
+pub use tls::{CertificateFiles, MtlsConfig, ServerCertificate};
 
 /// All settings of a node.
 #[derive(Debug, Clone)]
@@ -268,41 +274,6 @@ impl Config {
     }
 }
 
-/// What a port of a node is for. Ports with one purpose listen on the same addresses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PortPurpose {
-    /// The Dapr API over HTTP and gRPC, and the cluster API.
-    Api,
-    /// Links and gossip of other nodes.
-    Peer,
-    /// Metrics for Prometheus.
-    Metrics,
-    /// `--dapr-public-port`: health and metadata.
-    Public,
-    /// `--registry-port` and `--nacos-port`.
-    Registry,
-    /// Where clients of the registry call the node's app.
-    AppEndpoint,
-    /// `--ingress-port`.
-    Ingress,
-    /// `--console-port`.
-    Console,
-}
-
-impl PortPurpose {
-    /// All purposes, in the order in which they are logged.
-    pub const ALL: [Self; 8] = [
-        Self::Api,
-        Self::Peer,
-        Self::Registry,
-        Self::AppEndpoint,
-        Self::Ingress,
-        Self::Metrics,
-        Self::Public,
-        Self::Console,
-    ];
-}
-
 /// The namespace of a node whose environment has no `NAMESPACE`.
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// The Dapr version whose interface a node implements. Dapr's SDKs, launchers and editors query it.
@@ -313,57 +284,6 @@ pub const JOIN_TOKEN_PREFIX: &str = "callboard-join-";
 pub const DEFAULT_CLUSTER: &str = "default";
 /// The app id of a node without an app.
 pub const WITHOUT_APP: &str = "app";
-
-/// Returns both loopback addresses. A machine without IPv6 only uses the first.
-pub fn loopback() -> Vec<IpAddr> {
-    vec![
-        IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(Ipv6Addr::LOCALHOST),
-    ]
-}
-
-/// Returns the wildcard address of each family.
-pub fn all_interfaces() -> Vec<IpAddr> {
-    vec![
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-    ]
-}
-
-/// The settings for encrypted links. A cluster with encrypted links keeps them, even if they are
-/// off here.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MtlsConfig {
-    /// `--enable-mtls`: if this node forms a cluster, its links are encrypted.
-    pub enabled: bool,
-    /// `--join-token` or `CALLBOARD_JOIN_TOKEN`.
-    pub token: Option<ClusterSecret>,
-    /// `--tls-cert`, `--tls-key` and `--tls-ca`.
-    pub files: Option<CertificateFiles>,
-    /// `--mtls-permissive`: until the cluster has keys, this node also talks to nodes that do not
-    /// encrypt.
-    pub permissive: bool,
-}
-
-/// The files of the certificate for links, if another system manages it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CertificateFiles {
-    /// This node's certificate, followed by the intermediate ones up to the authority.
-    pub certificate: PathBuf,
-    /// The private key of the certificate, in PEM form.
-    pub key: PathBuf,
-    /// The authorities whose certificates this node trusts.
-    pub authority: PathBuf,
-}
-
-/// The files of a server's certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerCertificate {
-    /// The certificate, followed by the intermediate ones.
-    pub chain: PathBuf,
-    /// The private key of the certificate, in PEM form.
-    pub key: PathBuf,
-}
 
 /// The settings of continuous backups.
 #[derive(Clone, PartialEq, Eq)]
@@ -412,115 +332,6 @@ pub enum DataDir {
     Ephemeral,
 }
 
-/// The app this node is the sidecar of.
-#[derive(Debug, Clone)]
-pub struct AppConfig {
-    /// `--app-port`.
-    pub port: u16,
-    /// `--app-channel-address`, default 127.0.0.1.
-    pub address: String,
-    /// `--app-protocol`, default `http`.
-    pub protocol: AppProtocol,
-    /// `--app-max-concurrency`. `None` if it is not positive.
-    pub max_concurrency: Option<usize>,
-    /// `--enable-app-health-check`.
-    pub health: Option<HealthCheck>,
-    /// `--app-readiness-probes` or `--app-readiness-of-pod`. `None`: the app is always ready.
-    pub readiness: Option<readiness::AppReadiness>,
-    /// Whether the node fetches `/dapr/config`. Off with `--disable-init-endpoints config`.
-    pub read_config: bool,
-    /// Whether the node fetches the app's subscriptions. Off with
-    /// `--disable-init-endpoints subscribe`.
-    pub read_subscriptions: bool,
-}
-
-impl AppConfig {
-    /// The app's address, if it is on the loopback interface. `localhost` counts as 127.0.0.1.
-    pub fn loopback_address(&self) -> Option<std::net::SocketAddr> {
-        let ip: IpAddr = if self.address == "localhost" {
-            loopback()[0]
-        } else {
-            self.address.parse().ok()?
-        };
-        ip.is_loopback().then_some((ip, self.port).into())
-    }
-
-    /// Returns the default settings for an HTTP app on the loopback address.
-    pub fn new(port: u16) -> Self {
-        Self {
-            port,
-            address: "127.0.0.1".to_owned(),
-            protocol: AppProtocol::Http,
-            max_concurrency: None,
-            health: None,
-            readiness: None,
-            read_config: true,
-            read_subscriptions: true,
-        }
-    }
-}
-
-/// How the node calls its app. With TLS, the app's certificate is not verified.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AppProtocol {
-    /// HTTP/1.1.
-    Http,
-    /// HTTP/1.1 over TLS.
-    Https,
-    /// HTTP/2 without TLS.
-    H2c,
-    /// Dapr's service `AppCallback`.
-    Grpc,
-    /// `AppCallback` over TLS.
-    Grpcs,
-}
-
-impl AppProtocol {
-    /// The value of `--app-protocol`, which the app also gets in `APP_PROTOCOL`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Http => "http",
-            Self::Https => "https",
-            Self::H2c => "h2c",
-            Self::Grpc => "grpc",
-            Self::Grpcs => "grpcs",
-        }
-    }
-
-    /// Whether the app uses gRPC. The node does not ask such an app for its actor types: the app
-    /// sends them over a stream.
-    pub const fn is_grpc(self) -> bool {
-        match self {
-            Self::Http | Self::Https | Self::H2c => false,
-            Self::Grpc | Self::Grpcs => true,
-        }
-    }
-}
-
-/// How the node probes its app. See Dapr's page "App health checks".
-#[derive(Debug, Clone)]
-pub struct HealthCheck {
-    /// `--app-health-check-path`, default `/healthz`. Not used over gRPC.
-    pub path: String,
-    /// `--app-health-probe-interval`, default 5 s.
-    pub interval: Duration,
-    /// `--app-health-probe-timeout`, default 500 ms.
-    pub timeout: Duration,
-    /// `--app-health-threshold`: after so many failures in a row the app is unhealthy. Default 3.
-    pub threshold: u32,
-}
-
-impl Default for HealthCheck {
-    fn default() -> Self {
-        Self {
-            path: "/healthz".to_owned(),
-            interval: Duration::from_secs(5),
-            timeout: Duration::from_millis(500),
-            threshold: 3,
-        }
-    }
-}
-
 /// The addresses and limits of the HTTP API and the gRPC API.
 #[derive(Debug, Clone)]
 pub struct HttpConfig {
@@ -544,60 +355,6 @@ pub struct HttpConfig {
     pub read_buffer: usize,
 }
 
-/// The service registry on this node.
-#[derive(Debug, Clone, Default)]
-pub struct RegistryConfig {
-    /// `--registry-port`: separate ports. Each serves the whole registry, like the port of the HTTP
-    /// API.
-    pub ports: Vec<PortChoice>,
-    /// `--registry-engine-ports`. Only the value on the node that leads the registry counts.
-    /// `None`: the default ports.
-    pub engine_ports: Option<std::ops::RangeInclusive<u16>>,
-    /// `--nacos-port`: one more such port, and the port for gRPC of Nacos, which is 1000 higher.
-    pub nacos_ports: Option<[PortChoice; 2]>,
-    /// `--registry-listen-addresses`. Empty: those of the HTTP API.
-    pub listen: Vec<IpAddr>,
-    /// `--registry-tls-cert` and `--registry-tls-key`: its ports speak TLS.
-    pub tls: Option<ServerCertificate>,
-    /// `--app-contract`: an OpenAPI document of the app, for clients and for the catalogue.
-    pub contract: Option<PathBuf>,
-    /// `--app-metadata`: the properties of the app's instance.
-    pub app_metadata: BTreeMap<String, String>,
-    /// `--registry-app-port`: where clients of the registry reach the node's app.
-    pub app_port: Option<PortChoice>,
-    /// `--registry-proxies`: how many proxies are in front of the node. Each adds the address of
-    /// its client to a header.
-    pub proxies: usize,
-    /// `--registry-accounts`.
-    pub accounts: AccountsConfig,
-    /// `--registry-quota`. Only the value on the node that leads the registry counts.
-    pub quotas: RegistryQuotas,
-    /// `--registry-scope`.
-    pub scope: RegistryScope,
-    /// `--registry-editable-schemas`: contracts of services in production may be changed.
-    pub schemas_editable: bool,
-    /// `--registry-call-instances`: the node asks registered instances for their contracts, and
-    /// checks their health.
-    pub calls_instances: bool,
-    /// `--registry-open-configuration`: clients read the values of the domain `default` without an
-    /// account.
-    pub is_configuration_open: bool,
-    /// `--registry-double-encoding`: in the catalogue, types and paths of methods are JSON lists
-    /// inside a string.
-    pub methods_double_encoded: bool,
-    /// `--registry-shared-services`: the services that consumers of every tenant can discover.
-    pub shared_services: BTreeSet<String>,
-    /// `--registry-instance-properties`: the properties that every instance gets.
-    pub instance_properties: BTreeMap<String, String>,
-}
-
-impl RegistryConfig {
-    /// Whether the node serves the registry on other ports than that of the HTTP API.
-    pub fn has_own_ports(&self) -> bool {
-        !self.ports.is_empty() || self.nacos_ports.is_some()
-    }
-}
-
 /// The HTTP ingress on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IngressConfig {
@@ -616,54 +373,6 @@ pub struct IngressConfig {
     pub proxies: Option<PathBuf>,
     /// `--ingress-environment`: an environment file, in place of the cluster's.
     pub environment: Option<PathBuf>,
-}
-
-/// `--registry-scope`: where the node's app is registered, and where the services that it calls are
-/// looked for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RegistryScope {
-    /// The domain, which identifies the tenant together with `project`. Not empty.
-    pub domain: String,
-    /// A part of the domain. Not empty.
-    pub project: String,
-    /// The application that the service belongs to. Default: `default`.
-    pub application: String,
-    /// The environment, or empty for none.
-    pub environment: String,
-}
-
-impl RegistryScope {
-    /// Whether the domain is that of this namespace, or the default one.
-    pub fn is_within(&self, namespace: &str) -> bool {
-        self.domain == namespace || self.domain == Self::default().domain
-    }
-}
-
-impl Default for RegistryScope {
-    fn default() -> Self {
-        let name = || "default".to_owned();
-        Self {
-            domain: name(),
-            project: name(),
-            application: name(),
-            environment: String::new(),
-        }
-    }
-}
-
-/// `--registry-accounts`: whether callers of the registry need an account.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum AccountsConfig {
-    /// The cluster's setting does not change.
-    #[default]
-    Unchanged,
-    /// On, for the whole cluster. The account `root` gets this password when it is created.
-    On {
-        /// The password in plain text. It does not change the password of an existing account.
-        root_password: String,
-    },
-    /// Off, for the whole cluster.
-    Off,
 }
 
 /// Upper limit for gRPC metadata. Links between nodes can carry twice as much.
@@ -689,61 +398,6 @@ impl Default for HttpConfig {
             body_memory: 1 << 30,
             max_body: 4 << 20,
             read_buffer: 4 << 10,
-        }
-    }
-}
-
-/// A port, and whether another one may be used instead.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PortChoice {
-    /// The port number. 0 means any free port.
-    pub number: u16,
-    /// Whether the user has given the port, in which case it is an error if it is taken. Otherwise
-    /// a free one is used instead.
-    pub explicit: bool,
-}
-
-impl PortChoice {
-    /// A port that is replaced by a free one if it is taken. 0 means any free port.
-    pub const fn preferred(number: u16) -> Self {
-        Self {
-            number,
-            explicit: false,
-        }
-    }
-
-    /// A port that is never replaced.
-    pub const fn fixed(number: u16) -> Self {
-        Self {
-            number,
-            explicit: true,
-        }
-    }
-}
-
-/// The ports of Dapr's flags.
-#[derive(Debug, Clone)]
-pub struct PortConfig {
-    /// `--dapr-http-port`, default 3500.
-    pub http: PortChoice,
-    /// `--dapr-grpc-port`, default 50001.
-    pub grpc: PortChoice,
-    /// `--dapr-internal-grpc-port`, default 50002: TCP for links, and UDP for gossip.
-    pub peer: PortChoice,
-    /// The metrics port, default 9090. `None` with `--enable-metrics=false`.
-    pub metrics: Option<PortChoice>,
-    /// `--console-port`, default 9640, which apps rarely use. `None`: the node has no console.
-    pub console: Option<PortChoice>,
-}
-
-impl Default for PortConfig {
-    fn default() -> Self {
-        Self {
-            http: PortChoice::preferred(3500),
-            grpc: PortChoice::preferred(50001),
-            peer: PortChoice::preferred(50002),
-            metrics: Some(PortChoice::preferred(9090)),
-            console: Some(PortChoice::preferred(9640)),
         }
     }
 }

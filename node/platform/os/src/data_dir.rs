@@ -27,9 +27,13 @@
 //! - `claimed-by`: the cluster for which the node has stopped.
 //! - `place`: what the node needs to join again without its store.
 
+mod cluster_file;
+mod error;
+mod holder;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -37,9 +41,14 @@ use callboard_storage::StateDb;
 use callboard_types::GroupId;
 use rustix::fs::Access;
 
+use self::cluster_file::{CLUSTER, ensure_cluster, verify_cluster};
+pub use self::error::Error;
+use self::error::MAX_SAME_NAME;
+use self::holder::{DRAINING, read_holder, write_holder};
+pub use self::holder::{DataDirHolder, find_holder, is_in_use, mark_draining};
 pub use super::dir_lock::{LOCK, lock_if_free};
 use super::env::ProcessEnv;
-use super::{ballast, checksum, port_holder, temporary_data};
+use super::{ballast, temporary_data};
 use crate::discovery;
 
 /// How long to wait for a lock. A killed process keeps its lock for a moment.
@@ -47,12 +56,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long to wait for a lock whose process drains.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Last word in the lock file while its process drains.
-const DRAINING: &str = "draining";
-/// The file with the cluster's name.
-const CLUSTER: &str = "cluster";
-/// The maximum number of nodes with the same name on one machine.
-const MAX_SAME_NAME: u32 = 64;
 /// Directories beside those of nodes. Names of nodes have no `@`.
 const SHARED: &str = "@shared";
 const APPS: &str = "@apps";
@@ -223,81 +226,6 @@ pub fn list_with_data(base: &Path) -> Vec<PathBuf> {
         .collect();
     found.sort();
     found
-}
-
-/// Why a node cannot use a data directory. Each text tells the user what to change.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// Another process has its lock.
-    #[error(
-        "--data-dir {path}: in use by {by}; stop it or give another folder",
-        path = .path.display()
-    )]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-        /// The process, as the lock file names it.
-        by: String,
-        /// Whether that process drains, and will soon release the directory.
-        is_draining: bool,
-    },
-    /// The directory has the data of a cluster with another name.
-    #[error("--data-dir {path}: belongs to cluster {found:?}, not {wanted:?}; give --cluster \
-             {found} or another folder", path = .path.display())]
-    OtherCluster {
-        /// The directory.
-        path: PathBuf,
-        /// The name in its file `cluster`.
-        found: String,
-        /// This node's `--cluster`.
-        wanted: String,
-    },
-    /// The store has a format that this program no longer reads.
-    #[error(
-        "data folder {path}: a build before 0.4.0 has written it, and this version cannot read \
-         it. The folder is unchanged. To keep the data, start that build and run its `callboard \
-         backup FOLDER`. Then move the data folder away, start this version, and run `callboard \
-         restore FOLDER`. See `callboard help upgrades`",
-        path = .path.display()
-    )]
-    Outdated {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// All numbered directories of a name are locked.
-    #[error(
-        "{MAX_SAME_NAME} nodes named {name:?} run on this machine already; give --node-name or \
-         --data-dir"
-    )]
-    TooMany {
-        /// The name without a number.
-        name: String,
-    },
-    /// A file system operation failed.
-    ///
-    /// The message contains `why`, so that field must not be a `source`: it would be printed twice.
-    #[error(
-        "data folder {path}: cannot {tried}: {why}; give another with --data-dir",
-        path = .path.display()
-    )]
-    Unusable {
-        /// The directory.
-        path: PathBuf,
-        /// The step that failed, in words that follow "cannot".
-        tried: String,
-        /// The error of the system.
-        why: io::Error,
-    },
-}
-
-impl Error {
-    fn unusable(path: &Path, tried: impl Into<String>, why: io::Error) -> Self {
-        Self::Unusable {
-            path: path.to_owned(),
-            tried: tried.into(),
-            why,
-        }
-    }
 }
 
 /// Lists the groups of which a state store holds a replica.
@@ -558,130 +486,6 @@ pub fn check_format(path: &Path) -> Result<(), Error> {
         });
     }
     Ok(())
-}
-
-/// The process that has locked a directory, according to the lock file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DataDirHolder {
-    /// The process id, or `None` if the lock file does not have it.
-    pub pid: Option<u32>,
-    /// The content of the lock file, for messages.
-    pub text: String,
-}
-
-/// The process that has locked the directory. `None` if it is not locked.
-pub fn find_holder(path: &Path) -> Option<DataDirHolder> {
-    let mut lock = File::open(path.join(LOCK)).ok()?;
-    let Err(TryLockError::WouldBlock) = lock.try_lock_shared() else {
-        return None;
-    };
-    let text = read_holder(&mut lock);
-    Some(DataDirHolder {
-        pid: parse_pid(&text),
-        text,
-    })
-}
-
-/// Whether the process that has locked the directory last still runs. Unlike [`find_holder`], this
-/// never locks it, so that it cannot lock out a node that starts at this moment.
-pub fn is_in_use(path: &Path) -> bool {
-    let holder_pid = File::open(path.join(LOCK))
-        .ok()
-        .and_then(|mut lock| parse_pid(&read_holder(&mut lock)));
-    holder_pid.is_some_and(|pid| port_holder::start_ticks(pid).is_some())
-}
-
-fn parse_pid(holder: &str) -> Option<u32> {
-    holder
-        .strip_prefix("process ")?
-        .split(' ')
-        .next()?
-        .parse()
-        .ok()
-}
-
-/// Records in the lock file that this process will soon release the directory, so that the next
-/// process waits for it. Errors are ignored.
-pub fn mark_draining(path: &Path) {
-    let lock = OpenOptions::new().append(true).open(path.join(LOCK));
-    let _ = lock.and_then(|mut lock| writeln!(lock, "{DRAINING}"));
-}
-
-/// Reads which process has written the lock file.
-fn read_holder(lock: &mut File) -> String {
-    let mut holder = String::new();
-    let read = lock
-        .seek(SeekFrom::Start(0))
-        .and_then(|_| lock.read_to_string(&mut holder));
-    let holder = holder.trim();
-    if read.is_ok() && !holder.is_empty() {
-        holder.to_owned()
-    } else {
-        "another process".to_owned()
-    }
-}
-
-/// Writes pid and command of this process into the lock file.
-fn write_holder(lock: &mut File) -> io::Result<()> {
-    let pid = std::process::id();
-    let holder = port_holder::PortHolder {
-        pid,
-        command: port_holder::command_line(pid),
-    };
-    lock.set_len(0)?;
-    lock.seek(SeekFrom::Start(0))?;
-    writeln!(lock, "{holder}")
-}
-
-/// Checks that the directory belongs to `cluster`, and records that if it has no cluster yet.
-fn ensure_cluster(path: &Path, cluster: &str) -> Result<(), Error> {
-    if verify_cluster(path, cluster)?.is_some() {
-        return Ok(());
-    }
-    let file = path.join(CLUSTER);
-    write_cluster(&file, cluster)
-        .map_err(|error| Error::unusable(path, format!("write {}", file.display()), error))
-}
-
-/// Checks that the directory belongs to `cluster`. `None` if it has no cluster yet.
-fn verify_cluster(path: &Path, cluster: &str) -> Result<Option<String>, Error> {
-    let file = path.join(CLUSTER);
-    let read = match fs::read_to_string(&file) {
-        // A crash between creating and writing the file leaves it empty. Then the directory has no
-        // data yet.
-        Ok(text) if text.trim().is_empty() => return Ok(None),
-        read => read.and_then(|text| checksum::open(text.trim()).map(str::to_owned)),
-    };
-
-    match read {
-        Ok(found) if found == cluster => Ok(Some(found)),
-        Ok(found) => Err(Error::OtherCluster {
-            path: path.to_owned(),
-            found,
-            wanted: cluster.to_owned(),
-        }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // The store knows its cluster, too. This file is only for a better error message.
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            tracing::warn!(
-                file = %file.display(),
-                %error,
-                "the name of the cluster is written again"
-            );
-            Ok(None)
-        }
-        Err(error) => Err(Error::unusable(
-            path,
-            format!("read {}", file.display()),
-            error,
-        )),
-    }
-}
-
-fn write_cluster(file: &Path, cluster: &str) -> io::Result<()> {
-    let mut file = File::create(file)?;
-    writeln!(file, "{}", checksum::seal(cluster))?;
-    file.sync_all()
 }
 
 /// Checks whether a node of `cluster` could use the directory of `choice`. Creates, locks and

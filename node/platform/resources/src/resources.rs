@@ -1,6 +1,7 @@
 //! The resources of a node, and how they are made from the documents of its files.
 
 pub(crate) mod current;
+mod found;
 mod pipelines;
 pub mod reload;
 mod twin_stores;
@@ -13,9 +14,10 @@ use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
 use callboard_policy::resiliency::{ResiliencyPolicies, spec};
 
+use self::found::{FoundDocuments, ResourceKey};
 use super::binding::{BINDING_TYPES, BindingComponent};
 use super::configuration::Configuration;
-use super::document::{ResourceDocument, ResourceMetadata, ResourceReader, WORKFLOW_POLICY};
+use super::document::{ResourceDocument, ResourceMetadata, ResourceReader};
 use super::endpoint::HttpEndpoint;
 use super::error::{Error, IgnoreReason, IgnoredResource, ResourceFault};
 use super::executor::PolicyExecutors;
@@ -31,13 +33,6 @@ use super::{binding, broker_checks, document, files, pubsub, secrets, store};
 const LOCK_TYPE_PREFIX: &str = "lock.";
 /// The prefix of configuration store types.
 const CONFIGURATION_TYPE_PREFIX: &str = "configuration.";
-
-/// The kinds of resources that have an effect in a resource directory. Only these need unique
-/// names.
-const USED_KINDS: [&str; 4] = ["Component", "HTTPEndpoint", "Resiliency", WORKFLOW_POLICY];
-
-/// The kind and the name of a resource.
-type ResourceKey = (String, String);
 
 /// The resources that are meant for this node.
 #[derive(Debug, Default)]
@@ -701,139 +696,6 @@ impl Resources {
         }
         Ok(())
     }
-}
-
-/// The documents that are meant for this node, with their files.
-#[derive(Default)]
-struct FoundDocuments {
-    documents: Vec<(PathBuf, ResourceDocument)>,
-    texts: BTreeMap<ResourceKey, String>,
-    complaints: Vec<IgnoredResource>,
-    /// Whether any document is a state store, even one for another app.
-    names_stores: bool,
-    /// Whether any document is a pub/sub component, even one for another app.
-    names_pubsubs: bool,
-    /// The names of all secret stores, also of those for other apps.
-    secret_stores: BTreeSet<String>,
-}
-
-impl FoundDocuments {
-    fn add_file(
-        &mut self,
-        text: &str,
-        path: &Path,
-        reader: ResourceReader<'_>,
-    ) -> Result<(), Error> {
-        for text in document::split(text) {
-            match ResourceDocument::parse(text) {
-                Ok(Some(other))
-                    if other.kind != WORKFLOW_POLICY && access::is_mentioned_in(text) =>
-                {
-                    return Err(broken_policy(
-                        path,
-                        &format!("the kind of its document is {}", other.kind),
-                    ));
-                }
-                Err(reason) if access::is_mentioned_in(text) => {
-                    return Err(broken_policy(path, &reason));
-                }
-                Ok(Some(document)) => self.add_document(document, text, path, reader)?,
-                Ok(None) => {}
-                Err(reason) => {
-                    // If a broken document looks like a state store, there must be no default
-                    // store: it would store values without encryption.
-                    self.names_stores |= store::is_mentioned_in(text);
-                    self.names_pubsubs |= pubsub::is_mentioned_in(text);
-                    let reason = IgnoreReason::Broken(format!("it is not valid: {reason}"));
-                    self.complaints.push(IgnoredResource {
-                        path: path.to_owned(),
-                        kind: String::new(),
-                        name: String::new(),
-                        reason,
-                    });
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes the access policies out of the documents. A file that cannot be read may have one, so
-    /// it makes the list deny everything.
-    fn workflow_access(
-        &mut self,
-        app_id: &str,
-        files: &ResourceFiles,
-    ) -> Result<WorkflowAccessList, Error> {
-        let mut list = WorkflowAccessList::for_app(app_id);
-        if !files.unreadable.is_empty() {
-            list.deny_by_default();
-        }
-
-        for (path, document) in self
-            .documents
-            .extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY)
-        {
-            list.add_policy(document)
-                .map_err(|reason| broken_policy(&path, &reason))?;
-        }
-        Ok(list)
-    }
-
-    /// Records a file that cannot be read. It may have a state store, so there must be no default
-    /// store.
-    fn add_unreadable_file(&mut self, path: &Path, reason: &str) {
-        self.names_stores = true;
-        self.names_pubsubs = true;
-        let reason = IgnoreReason::Broken(format!("the file cannot be read: {reason}"));
-        self.complaints.push(IgnoredResource {
-            path: path.to_owned(),
-            kind: String::new(),
-            name: String::new(),
-            reason,
-        });
-    }
-
-    fn add_document(
-        &mut self,
-        document: ResourceDocument,
-        text: &str,
-        path: &Path,
-        reader: ResourceReader<'_>,
-    ) -> Result<(), Error> {
-        let key = document.key();
-        self.names_stores |= store::is_intended_store(&document);
-        self.names_pubsubs |= pubsub::is_intended_component(&document);
-        if secrets::is_store(&document) {
-            self.secret_stores.insert(key.1.clone());
-        }
-
-        if !document.is_for(reader) {
-            tracing::debug!(
-                kind = key.0,
-                name = key.1,
-                "a resource is skipped: it is meant for other apps"
-            );
-            return Ok(());
-        }
-
-        let is_used = USED_KINDS.contains(&&*key.0);
-        if self.texts.insert(key.clone(), text.to_owned()).is_some() && is_used {
-            return Err(Error::Duplicate {
-                kind: key.0,
-                name: key.1,
-                path: path.to_owned(),
-            });
-        }
-        self.documents.push((path.to_owned(), document));
-        Ok(())
-    }
-}
-
-fn broken_policy(path: &Path, reason: &str) -> Error {
-    Error::WithoutEffect(format!(
-        "{}: a {WORKFLOW_POLICY} cannot be used: {reason}",
-        path.display()
-    ))
 }
 
 /// Returns a warning for each Subscription whose component does not exist.

@@ -15,8 +15,10 @@
 //! A secret that is not found is an error, because the resource must not be used without it. The
 //! error names the reference, and never contains a secret.
 
+mod file;
 mod kubernetes;
 pub(crate) mod lookup;
+mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,16 +26,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
-use serde::Deserialize;
-use serde_json::Value;
 
+pub(crate) use self::file::ReadFile;
+use self::file::read_secrets_file;
 use self::kubernetes::KubernetesSecrets;
 use self::lookup::{SecretLookupError, SecretTexts};
+pub use self::rules::SecretRules;
 use super::document::{
     ComponentSpec, EnvVars, ResourceDocument, ResourceReader, SecretKeyRef, is_truthy, may_be_read,
 };
 use super::error::{IgnoreReason, IgnoredResource};
-use super::misspelling::resembles;
 
 const ENV: &str = "secretstores.local.env";
 const FILE: &str = "secretstores.local.file";
@@ -42,9 +44,6 @@ pub(super) const KUBERNETES: &str = "secretstores.kubernetes";
 pub(super) const BUILTIN: &str = "kubernetes";
 const STAND_IN_HINT: &str = "--secrets-from lets a JSON file or the environment stand in";
 const DEFAULT_SEPARATOR: &str = ":";
-
-/// Returns the content of a file.
-pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 
 #[derive(PartialEq)]
 enum SecretStore {
@@ -108,117 +107,6 @@ pub struct SecretStores {
 impl fmt::Debug for SecretStores {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.stores.keys()).finish()
-    }
-}
-
-/// `spec.secrets` of a Configuration: which secrets the app may read.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct SecretRules {
-    scopes: Vec<SecretScope>,
-    #[serde(skip)]
-    denies_all: bool,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
-struct SecretScope {
-    store_name: String,
-    default_access: String,
-    allowed_secrets: Vec<String>,
-    denied_secrets: Vec<String>,
-}
-
-impl SecretRules {
-    /// Rules that deny all secrets of all stores.
-    pub fn deny_all() -> Self {
-        Self {
-            scopes: Vec::new(),
-            denies_all: true,
-        }
-    }
-
-    /// Describes the first error in the rules that could let the app read a secret that should be
-    /// denied.
-    pub(super) fn find_ineffective_rule(&self) -> Option<String> {
-        let mut stores = BTreeSet::new();
-        for scope in &self.scopes {
-            let SecretScope {
-                store_name,
-                default_access,
-                ..
-            } = scope;
-            if store_name.trim().is_empty() {
-                return Some("a scope has no storeName".to_owned());
-            }
-            if !stores.insert(store_name) {
-                return Some(format!("the store {store_name:?} has two scopes"));
-            }
-
-            let is_known = ["", "allow", "deny"]
-                .iter()
-                .any(|known| default_access.eq_ignore_ascii_case(known));
-            if !is_known {
-                return Some(format!(
-                    "defaultAccess {default_access:?} is neither allow nor deny"
-                ));
-            }
-        }
-        None
-    }
-
-    /// Returns warnings about scopes of stores that are not `defined`. Several apps may share one
-    /// Configuration, so this is an error only if one of the `usable` stores has a similar name and
-    /// no scope.
-    pub(super) fn check_names(
-        &self,
-        defined: &BTreeSet<String>,
-        usable: &SecretStores,
-    ) -> Result<Vec<String>, String> {
-        let exists = |store: &str| defined.contains(store) || usable.stores.contains_key(store);
-        let unknown = self
-            .scopes
-            .iter()
-            .map(|scope| &scope.store_name)
-            .filter(|name| !exists(name));
-
-        let check = |name: &String| {
-            let text = format!(
-                "spec.secrets: a scope names the store {name:?}, which no resource defines"
-            );
-            let similar = usable
-                .names()
-                .find(|(store, _)| !self.has_scope(store) && resembles(name, store));
-            match similar {
-                Some((store, _)) => Err(format!("{text}; the store {store:?} would have no scope")),
-                None => Ok(text),
-            }
-        };
-        unknown.map(check).collect()
-    }
-
-    fn has_scope(&self, store: &str) -> bool {
-        self.scopes.iter().any(|scope| scope.store_name == store)
-    }
-
-    /// Whether the app may read the secret `name` of `store`. A list of allowed secrets excludes
-    /// all others. Without such a list, the denied secrets are excluded, and the others have the
-    /// default access, which is `allow` if the file does not set it to `deny`.
-    pub fn allows(&self, store: &str, name: &str) -> bool {
-        if self.denies_all {
-            return false;
-        }
-        let Some(scope) = self.scopes.iter().find(|scope| scope.store_name == store) else {
-            return true;
-        };
-
-        let is_listed_in = |names: &[String]| names.iter().any(|listed| listed == name);
-        if scope.allowed_secrets.is_empty() {
-            !is_listed_in(&scope.denied_secrets)
-                && !scope.default_access.eq_ignore_ascii_case("deny")
-        } else {
-            is_listed_in(&scope.allowed_secrets)
-        }
     }
 }
 
@@ -610,74 +498,5 @@ impl SecretStores {
         text.ok_or_else(|| {
             format!("secret {name:?}: store {store:?} has no text under the key {key:?}")
         })
-    }
-}
-
-/// Reads the secrets in a JSON file, by name.
-fn read_secrets_file(
-    path: &Path,
-    separator: &str,
-    multi_valued: bool,
-    read: ReadFile<'_>,
-) -> Result<BTreeMap<String, SecretTexts>, String> {
-    let text = read(path).map_err(|reason| format!("read {}: {reason}", path.display()))?;
-    // The parser's error about a wrong type would quote the value.
-    let root: Value =
-        serde_json::from_str(&text).map_err(|reason| format!("{}: {reason}", path.display()))?;
-    let Value::Object(root) = root else {
-        return Err(format!("{}: expected a JSON object", path.display()));
-    };
-
-    let mut secrets = BTreeMap::<String, SecretTexts>::new();
-    for (name, value) in &root {
-        let mut texts = SecretTexts::new();
-        // In an entry with several values, the path of each begins below the entry. A single value
-        // has the name of the entry.
-        let is_nested = value.is_object() || value.is_array();
-        flatten(
-            if multi_valued && is_nested { "" } else { name },
-            value,
-            separator,
-            &mut texts,
-        );
-
-        if multi_valued {
-            secrets.insert(name.clone(), texts);
-        } else {
-            secrets.extend(
-                texts
-                    .into_iter()
-                    .map(|(name, text)| (name.clone(), SecretTexts::from([(name, text)]))),
-            );
-        }
-    }
-    Ok(secrets)
-}
-
-/// Collects all values below `value`, by their path.
-fn flatten(path: &str, value: &Value, separator: &str, texts: &mut SecretTexts) {
-    let child_path = |name: &str| {
-        if path.is_empty() {
-            name.to_owned()
-        } else {
-            format!("{path}{separator}{name}")
-        }
-    };
-
-    match value {
-        Value::Null => {}
-        Value::Bool(flag) => drop(texts.insert(path.to_owned(), flag.to_string())),
-        Value::Number(number) => drop(texts.insert(path.to_owned(), number.to_string())),
-        Value::String(text) => drop(texts.insert(path.to_owned(), text.clone())),
-        Value::Array(values) => {
-            for (n, value) in values.iter().enumerate() {
-                flatten(&child_path(&n.to_string()), value, separator, texts);
-            }
-        }
-        Value::Object(values) => {
-            for (name, value) in values {
-                flatten(&child_path(name), value, separator, texts);
-            }
-        }
     }
 }

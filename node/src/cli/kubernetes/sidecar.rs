@@ -15,18 +15,24 @@
 //!
 //! Sources: "Sidecar Containers" in the documentation of Kubernetes, and RFC 6902 (JSON Patch).
 
+mod pod;
+mod probes;
+
 use std::collections::BTreeMap;
 
-use callboard_config::readiness::ReadinessProbe;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
-use serde::{Deserialize, Serialize};
+use pod::{AppContainer, PodMetadata, PodSpec, add_missing, app_user, has_named, patch};
+use probes::{probe, readiness_flag};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::annotations::{FLAG_ANNOTATIONS, PodAnnotations, secret_variable};
 use crate::cli::flags::FlagValues;
 use crate::cli::resolve;
 use crate::cli::usage_errors::UsageErrors;
+
+pub use pod::AdmittedPod;
 
 /// The name of the sidecar container. It is the same as in Dapr, so that `kubectl logs -c daprd`
 /// works, and no pod gets both sidecars.
@@ -75,45 +81,6 @@ pub struct SidecarSettings {
     extra_args: Vec<String>,
 }
 
-/// The parts of a pod that the injector reads or changes.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct AdmittedPod {
-    metadata: PodMetadata,
-    spec: PodSpec,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct PodMetadata {
-    /// The pod's name, which is empty if the API server has yet to generate it.
-    name: String,
-    labels: BTreeMap<String, String>,
-    annotations: BTreeMap<String, String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct PodSpec {
-    containers: Vec<AppContainer>,
-    init_containers: Vec<Value>,
-    volumes: Vec<Value>,
-    image_pull_secrets: Vec<Value>,
-    security_context: Value,
-}
-
-#[derive(Debug, Default, Deserialize, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-struct AppContainer {
-    name: String,
-    env: Vec<Value>,
-    volume_mounts: Vec<Value>,
-    #[serde(skip_serializing_if = "Map::is_empty")]
-    lifecycle: Map<String, Value>,
-    #[serde(flatten)]
-    other: Map<String, Value>,
-}
-
 /// The change of a pod that is admitted.
 #[derive(Debug, Default, PartialEq)]
 pub struct PodChange {
@@ -152,15 +119,7 @@ pub fn inject(
     if flags.contains_key("app-port") {
         flags.extend(readiness_flag(&pod.spec, settings, &mut warnings));
     }
-    // Validate the flags with the same code as the node.
-    let (launch, errors) = resolve::resolve_lenient(
-        to_flag_values(&flags),
-        &ProcessEnv::default(),
-        ProgramName::Callboard,
-        None,
-    );
-    annotations.errors.extend(errors);
-
+    let launch = validate_flags(&flags, &mut annotations);
     let mounts = add_volumes(&mut pod.spec, &mut annotations, &mut flags);
     let env = add_variables(
         &mut pod.spec.containers,
@@ -170,26 +129,16 @@ pub fn inject(
         nonce,
     );
 
-    let port_for = |flag: &str| {
-        flags
-            .get(flag)
-            .and_then(|port| port.parse::<u16>().ok())
-            .unwrap_or_default()
-    };
-    for (flag, _) in PORTS.iter().filter(|(flag, _)| port_for(flag) == 0) {
-        annotations
-            .errors
-            .add(format!("--{flag}"), "a pod needs a fixed port");
-    }
+    check_fixed_ports(&flags, &mut annotations);
 
     let metrics_port = launch
         .config
         .ports
         .metrics
         .is_some()
-        .then(|| port_for("metrics-port"));
-    let ports = container_ports(port_for("dapr-internal-grpc-port"), metrics_port);
-    let health_port = port_for("dapr-public-port");
+        .then(|| port_for(&flags, "metrics-port"));
+    let ports = container_ports(port_for(&flags, "dapr-internal-grpc-port"), metrics_port);
+    let health_port = port_for(&flags, "dapr-public-port");
     let security = security_context(&pod.spec, &mut annotations, &flags, settings);
     let lifecycle = annotations
         .number("callboard/drain-seconds")
@@ -236,6 +185,38 @@ pub fn inject(
     })
 }
 
+/// Validates the flags with the same code as the node, and returns the settings that they give.
+fn validate_flags(
+    flags: &BTreeMap<&'static str, String>,
+    annotations: &mut PodAnnotations,
+) -> resolve::NodeLaunch {
+    let (launch, errors) = resolve::resolve_lenient(
+        to_flag_values(flags),
+        &ProcessEnv::default(),
+        ProgramName::Callboard,
+        None,
+    );
+    annotations.errors.extend(errors);
+    launch
+}
+
+/// Returns the port that a flag names, or 0 if it names none.
+fn port_for(flags: &BTreeMap<&str, String>, flag: &str) -> u16 {
+    flags
+        .get(flag)
+        .and_then(|port| port.parse::<u16>().ok())
+        .unwrap_or_default()
+}
+
+/// Records an error for each of [`PORTS`] that has no fixed number.
+fn check_fixed_ports(flags: &BTreeMap<&'static str, String>, annotations: &mut PodAnnotations) {
+    for (flag, _) in PORTS.iter().filter(|(flag, _)| port_for(flags, flag) == 0) {
+        annotations
+            .errors
+            .add(format!("--{flag}"), "a pod needs a fixed port");
+    }
+}
+
 /// Whether the pod already has a container with the sidecar's name.
 fn has_sidecar(pod: &PodSpec) -> bool {
     pod.containers.iter().any(|app| app.name == CONTAINER)
@@ -271,20 +252,6 @@ fn security_context(
     security
 }
 
-/// Returns the user of the first container, or `None` if only its image defines it. Also returns
-/// `None` for root, which the node must not be.
-fn app_user(pod: &PodSpec) -> Option<u64> {
-    let container_user = pod
-        .containers
-        .first()?
-        .other
-        .get("securityContext")
-        .and_then(|context| context["runAsUser"].as_u64());
-    container_user
-        .or_else(|| pod.security_context["runAsUser"].as_u64())
-        .filter(|user| *user != 0)
-}
-
 /// Returns the flags that annotations stand for, by name.
 fn flags_from_annotations(
     annotations: &mut PodAnnotations,
@@ -311,76 +278,6 @@ fn flags_from_annotations(
         );
     }
     flags
-}
-
-/// Returns the flag by which the node follows the startup and readiness probes of all containers.
-/// `None` if it can follow none.
-fn readiness_flag(
-    pod: &PodSpec,
-    settings: &SidecarSettings,
-    warnings: &mut Vec<String>,
-) -> Option<(&'static str, String)> {
-    let apps = pod.containers.iter().map(|app| &app.other);
-    let containers = apps.chain(pod.init_containers.iter().filter_map(Value::as_object));
-    let (probes, kubelet_only): (Vec<Value>, Vec<Value>) = containers
-        .flat_map(|container| {
-            [
-                startup_probe(container),
-                container_probe(container, "readinessProbe"),
-            ]
-        })
-        .flatten()
-        .partition(|probe| ReadinessProbe::deserialize(probe).is_ok());
-
-    if !kubelet_only.is_empty() {
-        if settings.read_pod_status {
-            return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
-        }
-        warnings.push(
-            "invocations follow only the network probes of this pod: storage.readPodStatus \
-             is false"
-                .to_owned(),
-        );
-    }
-    if probes.is_empty() {
-        return None;
-    }
-
-    // The kubelet expands `$(NAME)` in arguments, but not in probes.
-    Some((
-        "app-readiness-probes",
-        Value::Array(probes).to_string().replace('$', r"\u0024"),
-    ))
-}
-
-/// Returns the `startupProbe` of a container, as a readiness probe that must pass only once.
-fn startup_probe(container: &Map<String, Value>) -> Option<Value> {
-    let mut probe = container_probe(container, "startupProbe")?;
-    probe
-        .as_object_mut()?
-        .insert("failureThreshold".to_owned(), json!(u32::MAX));
-    Some(probe)
-}
-
-/// Returns the probe in `field` of a container, with a number in place of a named port.
-fn container_probe(container: &Map<String, Value>, field: &str) -> Option<Value> {
-    let mut probe = container.get(field)?.clone();
-    let declared = container.get("ports").and_then(Value::as_array);
-
-    for port in probe
-        .as_object_mut()?
-        .values_mut()
-        .filter_map(|action| action.get_mut("port"))
-    {
-        if let Some(named_port) = declared
-            .into_iter()
-            .flatten()
-            .find(|entry| entry["name"] == *port)
-        {
-            *port = named_port["containerPort"].clone();
-        }
-    }
-    Some(probe)
 }
 
 fn to_flag_values(flags: &BTreeMap<&'static str, String>) -> FlagValues {
@@ -585,22 +482,6 @@ fn add_drain_hooks(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Val
     json!({ "preStop": { "exec": { "command": ["callboard", "stop", app_id] } } })
 }
 
-/// Builds a probe of the sidecar. `kind` is `liveness` or `readiness`.
-fn probe(annotations: &mut PodAnnotations, kind: &str, path: &str, port: u16) -> Value {
-    let mut number = |name: &str, default: u32| {
-        annotations
-            .number(&format!("dapr.io/sidecar-{kind}-probe-{name}"))
-            .unwrap_or(default)
-    };
-    json!({
-        "httpGet": { "path": path, "port": port },
-        "initialDelaySeconds": number("delay-seconds", 0),
-        "timeoutSeconds": number("timeout-seconds", 3),
-        "periodSeconds": number("period-seconds", 6),
-        "failureThreshold": number("threshold", 3),
-    })
-}
-
 /// Builds the `resources` of the sidecar.
 ///
 /// If a pod sets any value for a resource, all of the chart's values for it are dropped, because a
@@ -657,35 +538,6 @@ fn add_labels(
             .insert("prometheus.io/scrape".to_owned(), "true".to_owned());
         pod.annotations
             .insert("prometheus.io/port".to_owned(), port.to_string());
-    }
-}
-
-/// Builds the JSON Patch. `add` replaces a member that exists, so the patch is the same for a pod
-/// with and without it.
-fn patch(pod: &AdmittedPod) -> Vec<Value> {
-    let parts = [
-        ("/metadata/labels", json!(pod.metadata.labels)),
-        ("/metadata/annotations", json!(pod.metadata.annotations)),
-        ("/spec/containers", json!(pod.spec.containers)),
-        ("/spec/initContainers", json!(pod.spec.init_containers)),
-        ("/spec/volumes", json!(pod.spec.volumes)),
-        ("/spec/imagePullSecrets", json!(pod.spec.image_pull_secrets)),
-    ];
-    parts
-        .into_iter()
-        .map(|(path, value)| json!({ "op": "add", "path": path, "value": value }))
-        .collect()
-}
-
-fn has_named(list: &[Value], name: &Value) -> bool {
-    list.iter().any(|entry| entry["name"] == *name)
-}
-
-fn add_missing(list: &mut Vec<Value>, entries: impl Iterator<Item = Value>) {
-    for entry in entries {
-        if !has_named(list, &entry["name"]) {
-            list.push(entry);
-        }
     }
 }
 

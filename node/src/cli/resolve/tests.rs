@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use callboard_config::PortChoice;
+use callboard_config::{AppProtocol, PortChoice};
 
 use super::*;
 use crate::cli::port_flags::DAPRD_PEER_PORTS;

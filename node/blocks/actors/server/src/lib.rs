@@ -135,6 +135,7 @@
 //!   (`owner/requests.rs`; `raft/src/state/range_view.rs`; `raft/src/state/shared_rows.rs`).
 //! - With an output gate, a response leaves only when all that it built on is durable; a failed
 //!   turn leaves nothing; an activation ends after its commits (`owner/turn_commits.rs`;
+//!   `owner/turn_commits/gated_turn.rs`;
 //!   `owner/gates.rs`, `retire`).
 //! - A running turn ends at exactly one owner; after a hand-over, its response leaves only with
 //!   that owner's verdict (`owner/handover.rs`; `owner/handed_turns.rs`).

@@ -7,7 +7,7 @@
 //!   compile    makes a proxy from a bundle; compile_endpoint reads its endpoints
 //!   faults     which response the client gets when a step fails
 //!   hooks      shared flows that the environment adds to every proxy
-//!   run        the path of one request
+//!   run        the path of one request; target_call sends it to the target
 //!   trace      what the steps of a request have done
 //! ```
 
@@ -19,6 +19,7 @@ mod hooks;
 pub(crate) mod run;
 mod segment;
 mod steps;
+mod target_call;
 pub mod trace;
 
 pub use compile::{CompiledProxy, ProxySource, compile};

@@ -1,6 +1,6 @@
 //! Accepts the requests of clients, routes them to proxies, and returns the responses.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use callboard_base::clock;
@@ -16,6 +16,7 @@ use callboard_ingress_core::message::{
     HttpMessage, MessageContent, PathSuffix, normalized_path, strip_connection_options,
 };
 use callboard_ingress_core::variable::context::ClientFacts;
+use callboard_telemetry::traces::span::Span;
 use http::header::{COOKIE, HOST, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -134,9 +135,7 @@ impl IngressServer {
             &self.ingress.context.config,
         );
         if routed.entry().needs_tls && !peer.is_confidential {
-            let text = "This path is served only over TLS";
-            let fault = FlowFault::new(StatusCode::FORBIDDEN, "ingress.TlsRequired", text);
-            return fault_response(&routed.entry().refusal(fault));
+            return fault_response(&routed.entry().refusal(tls_required_fault()));
         }
 
         let hops = request
@@ -158,13 +157,7 @@ impl IngressServer {
             return overloaded("too many requests to this proxy are in progress");
         };
 
-        let client = ClientFacts {
-            ip: self.client.ip().to_string(),
-            port: self.client.port(),
-            scheme: self.scheme.to_owned(),
-            host: host.clone(),
-            network: Some(network),
-        };
+        let client = self.client_facts(&host, network);
         let user = ["proxy/", &routed.proxy.name].concat();
         let mut outside = RequestOutside::new(
             self.ingress.clone(),
@@ -177,15 +170,8 @@ impl IngressServer {
             *outside.websocket.lock() = Some(hyper::upgrade::on(&mut request));
         }
 
-        // Strip these headers first. Otherwise the client could name headers that the node or a
-        // policy adds, and the target would not get them.
-        strip_connection_options(request.headers_mut());
         let base_path = &routed.entry().identity.base_path;
-        let mut span = spans::begin_request_span(&mut request, base_path);
-        if span.is_recorded() {
-            outside.trace = TraceHeaders::from_headers(request.headers());
-        }
-        peer.set_forwarded_headers(request.headers_mut(), &host, base_path);
+        let mut span = prepare_headers(&mut request, &mut outside, &peer, &host, base_path);
 
         let (mut head, body) = request.into_parts();
         let body = Body::incoming(body, head.version, u64::MAX);
@@ -216,6 +202,37 @@ impl IngressServer {
             Some(_) | None => WatchedBody::holding(body, slots),
         })
     }
+
+    fn client_facts(&self, host: &str, network: IpAddr) -> ClientFacts {
+        ClientFacts {
+            ip: self.client.ip().to_string(),
+            port: self.client.port(),
+            scheme: self.scheme.to_owned(),
+            host: host.to_owned(),
+            network: Some(network),
+        }
+    }
+}
+
+/// Replaces the connection, trace and forwarding headers of a request, and returns its new span.
+fn prepare_headers(
+    request: &mut Request<Incoming>,
+    outside: &mut RequestOutside,
+    peer: &IngressPeer,
+    host: &str,
+    base_path: &str,
+) -> Span {
+    // Strip these headers first. Otherwise the client could name headers that the node or a
+    // policy adds, and the target would not get them.
+    strip_connection_options(request.headers_mut());
+
+    let span = spans::begin_request_span(request, base_path);
+    if span.is_recorded() {
+        outside.trace = TraceHeaders::from_headers(request.headers());
+    }
+
+    peer.set_forwarded_headers(request.headers_mut(), host, base_path);
+    span
 }
 
 /// Builds the message that a flow sees for the request of a client.
@@ -246,6 +263,11 @@ fn client_message(
 fn invalid_host_fault() -> FlowFault {
     let text = "Servers may read this host in different ways";
     FlowFault::new(StatusCode::BAD_REQUEST, "protocol.http.InvalidHost", text)
+}
+
+fn tls_required_fault() -> FlowFault {
+    let text = "This path is served only over TLS";
+    FlowFault::new(StatusCode::FORBIDDEN, "ingress.TlsRequired", text)
 }
 
 fn no_proxy_fault(host: &str, path: &str) -> FlowFault {

@@ -36,8 +36,8 @@
 //! 2. `broker/handle.rs`: the key chooses a shard. The event takes the path of a state write to its
 //!    partition.
 //! 3. `broker/batcher.rs`: publishes that come while their shard commits share its next command.
-//! 4. `raft/machine/src/partition/topic_draft.rs`: checks the limit, and gives the event the next
-//!    position. The publisher gets its 204.
+//! 4. `raft/machine/src/partition/topic_draft/events.rs`: checks the limit, and gives the event the
+//!    next position. The publisher gets its 204.
 //! 5. `broker/runner.rs`: the shard's task at the owner sends it to one subscriber of each consumer
 //!    group.
 //! 6. `node/blocks/pubsub/core/src/shard/window.rs`: holds it back while an earlier event of its

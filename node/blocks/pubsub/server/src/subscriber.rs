@@ -1,7 +1,10 @@
 //! The subscriber's side of a node: which subscriptions it has, and how an event reaches its app.
 //!
 //! ```text
-//!   mod        the table of subscriptions, which follows the files, the app and its streams
+//!   mod        follows the files, the app and its streams, and takes deliveries
+//!   table      the subscriptions that the node knows and serves
+//!   offer      what the node announces for a subscription
+//!   parts      the state that all handlers share
 //!   listing    fetches the list of subscriptions from each process of the app
 //!   local      `pubsub.in-memory`: a queue for each subscription, instead of the broker
 //!   running    the deliveries in flight, so that a slow handler does not get its event twice
@@ -21,8 +24,11 @@ mod isolation;
 mod listing;
 mod local;
 mod metrics;
+mod offer;
+mod parts;
 mod running;
 mod streams;
+mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -31,12 +37,12 @@ use std::time::Duration;
 use callboard_actors::Actors;
 use callboard_app::AppChannel;
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::ProblemKind;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::Config;
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::envelope::OutgoingEvent;
-use callboard_dapr::pubsub::subscription::{TopicSubscription, effective_subscriptions};
+use callboard_dapr::pubsub::subscription::TopicSubscription;
 use callboard_http::server::OpenCounter;
 use callboard_proto::dapr::runtime::{
     SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest,
@@ -44,7 +50,7 @@ use callboard_proto::dapr::runtime::{
 use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
-use callboard_resources::{LiveResources, Resources};
+use callboard_resources::LiveResources;
 use callboard_types::covers;
 use callboard_util::Instant;
 use futures_util::future::BoxFuture;
@@ -55,16 +61,15 @@ use tokio_util::sync::CancellationToken;
 use crate::alias_resolver::AliasResolver;
 use crate::broker::EventReceiver;
 use calls::PendingEvent;
-use handler::{SubscriberParts, TopicHandler};
+use handler::TopicHandler;
 use listing::{ListRequests, ListedEntries};
 use local::LocalQueue;
 pub use metrics::DeliveryCounts;
+use parts::SubscriberParts;
 use running::{DeliveryClaim, RunningDeliveries};
 use streams::{StreamEnds, TopicStream};
+use table::{MAX_SUBSCRIPTIONS, ServedSubscription, SubscriptionTable, refusal};
 
-/// The maximum number of subscriptions from files and the app's list that a node serves. The same
-/// limit applies to streams.
-const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// Events up to this size are parsed and routed on the task that has brought them, in bytes.
 const MAX_INLINE_BYTES: usize = 16 << 10;
 /// The longest wait for subscriptions that are starting.
@@ -120,66 +125,6 @@ struct SubscriberInner {
     publishers_wait_until: OnceLock<Instant>,
     streams_end: CancellationToken,
     ended_streams: Arc<StreamEnds>,
-}
-
-#[derive(Default)]
-struct SubscriptionTable {
-    /// The resources from which the table was built.
-    resources: Weak<Resources>,
-    programmatic: Vec<Arc<TopicSubscription>>,
-    /// The entries of the app's list that have an error.
-    invalid: Vec<Problem>,
-    streams: Vec<(Arc<TopicSubscription>, Arc<TopicStream>)>,
-    /// The subscriptions that take precedence among the files and the app's list, followed by the
-    /// streams.
-    listed: Vec<Arc<TopicSubscription>>,
-    /// The subscriptions that a scope forbids. They have been logged.
-    forbidden: Vec<Arc<TopicSubscription>>,
-    /// The subscriptions whose component exists and allows them.
-    served: Vec<ServedSubscription>,
-}
-
-impl SubscriptionTable {
-    /// Returns the subscriptions of the app and the files, followed by those of the streams.
-    ///
-    /// If there are too many, this leaves out the rest and adds a problem to `refused`.
-    fn collect_subscriptions(
-        &self,
-        resources: &Resources,
-        refused: &mut Vec<Problem>,
-    ) -> Vec<(Arc<TopicSubscription>, Option<Arc<TopicStream>>)> {
-        let mut from_app = effective_subscriptions(&self.programmatic, &resources.subscriptions);
-        if let Some(first) = from_app.get(MAX_SUBSCRIPTIONS) {
-            tracing::error!(
-                "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
-            );
-            let advice = format!(
-                "give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are \
-                 refused"
-            );
-            refused.push(refusal(&first.pubsub, &first.topic, &advice));
-            from_app.truncate(MAX_SUBSCRIPTIONS);
-        }
-
-        let from_streams = self
-            .streams
-            .iter()
-            .cloned()
-            .map(|(subscription, stream)| (subscription, Some(stream)));
-        from_app
-            .into_iter()
-            .map(|subscription| (subscription, None))
-            .chain(from_streams)
-            .collect()
-    }
-}
-
-#[derive(Clone)]
-struct ServedSubscription {
-    handler: Arc<TopicHandler>,
-    /// Only `pubsub.in-memory` has one.
-    queue: Option<LocalQueue>,
-    is_healthy: bool,
 }
 
 /// A streaming subscription. It ends when this is dropped, and its open events are given back.
@@ -583,17 +528,7 @@ impl Subscriber {
             };
 
             if !component.may_subscribe(&subscription.topic) {
-                if !logged.contains(&subscription) {
-                    let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
-                    tracing::error!(
-                        "the scopes of pubsub {pubsub} do not let this app subscribe to topic \
-                         {topic}"
-                    );
-                }
-                let advice = "allow the topic in the scopes of that Component and its aliases, \
-                              or remove the subscription";
-                refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
-                table.forbidden.push(subscription);
+                table.forbid(subscription, &logged, &mut refused);
                 continue;
             }
 
@@ -881,15 +816,6 @@ impl Drop for StreamingSubscription {
         self.subscriber.refresh();
         self.stream.ended.cancel();
     }
-}
-
-/// The problem of a subscription that gets no events.
-fn refusal(pubsub: &str, topic: &str, advice: &str) -> Problem {
-    let description = format!(
-        "the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events"
-    );
-    Problem::new(ProblemKind::SubscriptionRefused, description, advice)
-        .with_subject(format!("{pubsub}/{topic}"))
 }
 
 fn is_same_group(first: &SubscriberOffer, other: &SubscriberOffer) -> bool {

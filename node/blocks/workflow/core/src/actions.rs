@@ -10,7 +10,6 @@ use callboard_proto::taskhub::{
 };
 use callboard_types::Timestamp;
 use prost::Message;
-use xxhash_rust::xxh3::xxh3_128;
 
 use crate::events::{access_denied, as_start, event, failure, target_app, uuid};
 use crate::history::ExecutionHistory;
@@ -19,79 +18,10 @@ use crate::limits::{
     MAX_APPS, MAX_EVENTS, MAX_INSTANCE_BYTES, MAX_NAME_BYTES, MAX_OPEN_TASKS, OverWorkflowLimit,
     check_limit,
 };
-use crate::notes::{ExecutionNote, ExecutionSpan};
-use crate::outbox::InstanceOutbox;
-use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult};
+use crate::notes::ExecutionSpan;
+use crate::requests::{InstanceOperation, InstanceStart};
 use crate::rows::{InstanceAddress, OutboxRow};
-
-/// The state that all executions of an instance share.
-#[derive(Debug)]
-pub(crate) struct InstanceScope {
-    pub key: InstanceKey,
-    /// The time of the current call.
-    pub now: Timestamp,
-    pub seed: u128,
-    pub outbox: InstanceOutbox,
-    pub notes: Vec<ExecutionNote>,
-}
-
-impl InstanceScope {
-    pub fn random(&mut self) -> u128 {
-        self.seed = self.seed.wrapping_add(1);
-        xxh3_128(&self.seed.to_le_bytes())
-    }
-
-    /// Builds an outbox message. It is forced, because its sender cannot react to a refusal.
-    pub fn message(
-        &mut self,
-        targets: Vec<InstanceAddress>,
-        operation: InstanceOperation,
-    ) -> OutboxRow {
-        let mut change = InstanceChange::new(self.random() as u64, operation);
-        change.set_insistence(Insistence::Forced);
-        OutboxRow {
-            targets,
-            change,
-            created: self.now.0,
-        }
-    }
-
-    /// Sends the result of the execution that began with `start`, if it is a child.
-    pub fn notify_parent(
-        &mut self,
-        start: &wire::ExecutionStartedEvent,
-        output: Option<&str>,
-        failure: Option<TaskFailureDetails>,
-    ) {
-        let Some(parent) = &start.parent_instance else {
-            return;
-        };
-
-        let instance = parent.workflow_instance.clone().unwrap_or_default();
-        let result = TaskResult {
-            execution_id: instance.execution_id.unwrap_or_default(),
-            task_id: parent.task_scheduled_id,
-            app: self.key.app.to_string(),
-            child_id: Some(self.key.id.to_string()),
-            output: output.map(str::to_owned),
-            failure,
-        };
-
-        let target = InstanceAddress {
-            app: parent.app_id().to_owned(),
-            id: instance.instance_id,
-        };
-        let row = self.message(vec![target], InstanceOperation::Finish(result));
-        self.outbox.push(row);
-    }
-
-    pub fn router(&self) -> TaskRouter {
-        TaskRouter {
-            source_app_id: self.key.app.to_string(),
-            ..TaskRouter::default()
-        }
-    }
-}
+use crate::scope::InstanceScope;
 
 /// Why the runtime fails an execution. A replay would give the same response, so another turn would
 /// not help.
@@ -445,61 +375,6 @@ impl<'a> ActionRecorder<'a> {
         };
         start_operation(event, None)
     }
-}
-
-/// Takes the first completion out of the actions, with its id. A continue-as-new also removes the
-/// tasks, because no execution would take their results.
-pub(crate) fn take_completion(
-    actions: &mut Vec<WorkflowAction>,
-) -> Option<(i32, wire::CompleteWorkflowAction)> {
-    let ends = actions.extract_if(.., |action| {
-        matches!(
-            action.workflow_action_type,
-            Some(Action::CompleteWorkflow(_))
-        )
-    });
-    let first = ends.min_by_key(|action| action.id)?;
-    let Some(Action::CompleteWorkflow(completion)) = first.workflow_action_type else {
-        return None;
-    };
-
-    if completion.workflow_status() == wire::OrchestrationStatus::ContinuedAsNew {
-        let is_task = |action: &Action| {
-            matches!(
-                action,
-                Action::ScheduleTask(_) | Action::CreateTimer(_) | Action::CreateChildWorkflow(_)
-            )
-        };
-        actions.retain(|action| !action.workflow_action_type.as_ref().is_some_and(is_task));
-    }
-    Some((first.id, completion))
-}
-
-/// Returns why the worker's code does not fit the history, if it does not.
-pub(crate) fn version_conflict(
-    version: Option<&str>,
-    past_patches: &[String],
-    response: &wire::WorkflowResponse,
-) -> Option<(wire::StalledReason, String)> {
-    let mut actions = response
-        .actions
-        .iter()
-        .filter_map(|action| action.workflow_action_type.as_ref());
-    if actions.any(|action| matches!(action, Action::WorkflowVersionNotAvailable(_))) {
-        let description = format!("Version not available: {}", version.unwrap_or_default());
-        return Some((wire::StalledReason::VersionNotAvailable, description));
-    }
-
-    let patches = response
-        .version
-        .as_ref()
-        .map_or(&[][..], |version| &version.patches);
-    (!patches.starts_with(past_patches)).then(|| {
-        let [past, current] = [past_patches, patches].map(|patches| patches.join(", "));
-        let description =
-            format!("Patch mismatch. History patches: [{past}], current patches: [{current}]. ");
-        (wire::StalledReason::PatchMismatch, description)
-    })
 }
 
 /// Builds the event for the result of an activity or a child.

@@ -12,7 +12,7 @@ use callboard_proto::taskhub::{
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::actions::{ExecutionFault, InstanceScope, result_event, version_conflict};
+use crate::actions::{ExecutionFault, result_event};
 use crate::events::{
     EventRole, NO_ID, as_start, event, failure, from_wire, is_terminal, role, status_name,
     target_app, uuid,
@@ -24,6 +24,8 @@ use crate::notes::{ExecutionNote, ExecutionSpan, NoteSubject};
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::TaskResult;
 use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceMeta, InstanceRows};
+use crate::scope::InstanceScope;
+use crate::worker_response::version_conflict;
 
 /// The times of events rise, unless the clock was set back by more than this.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(60);

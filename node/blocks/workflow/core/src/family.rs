@@ -3,7 +3,6 @@
 
 use callboard_proto::taskhub::{ExecutionTerminatedEvent, OrchestrationStatus as Status};
 
-use crate::actions::InstanceScope;
 use crate::events::is_terminal;
 use crate::execution::Execution;
 use crate::keys::InstanceKey;
@@ -12,6 +11,7 @@ use crate::outbox::InstanceOutbox;
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind};
 use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition};
 use crate::rows::{CorruptInstance, InstanceRows};
+use crate::scope::InstanceScope;
 
 /// Whether the instance with these rows will still send a result to the execution `parent`.
 ///

@@ -13,7 +13,6 @@ use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status};
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::actions::InstanceScope;
 use crate::events::{NEVER, failure, is_terminal};
 use crate::execution::Execution;
 use crate::family::{target_execution, terminate_children};
@@ -26,6 +25,7 @@ use crate::requests::{
     TaskResult, TreeReach,
 };
 use crate::rows::{self, CorruptInstance, InstanceAddress, InstanceRows, RequestReceipts};
+use crate::scope::InstanceScope;
 use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance, Uncommitted};
 use crate::{rerun, turn};
 

@@ -9,8 +9,9 @@
 //!   requests      the requests of clients, workers and other instances; `refusal` has their errors
 //!   instance      one id: takes requests, and decides what to commit and when to wake up
 //!   execution     one run, from its start to its end: inbox, results, stalls
-//!   turn          gives the inbox to a worker, and takes its response
+//!   turn          gives the inbox to a worker, and takes its response (with `worker_response`)
 //!   actions       the event and the message for each action of a worker
+//!   scope         the state that all executions of an instance share
 //!   history       the events of past turns, and the tasks that have no result yet
 //!   outbox        messages to other instances, in order and at least once
 //!   family        distinguishes a child from an unrelated instance, and terminates children
@@ -52,8 +53,10 @@ pub mod refusal;
 pub mod requests;
 pub mod rerun;
 pub mod rows;
+mod scope;
 pub mod stored;
 mod turn;
+mod worker_response;
 pub mod workers;
 
 #[cfg(test)]

@@ -8,12 +8,13 @@ use callboard_proto::taskhub::{
     ExecutionStartedEvent, HistoryEvent, RerunParentInstanceInfo, RerunWorkflowFromEventRequest,
 };
 
-use crate::actions::{ActionRecorder, InstanceScope, child_id};
+use crate::actions::{ActionRecorder, child_id};
 use crate::events::{EventRole, as_start, is_suspended_after, is_terminal, role};
 use crate::execution::Execution;
 use crate::refusal::InstanceRefusal;
 use crate::refusal::InstanceRefusalKind::{Invalid, NoSuchEvent};
 use crate::requests::{InstanceOperation, InstanceRerun};
+use crate::scope::InstanceScope;
 
 /// Builds the request that creates the copy. `request` must name both instances.
 ///

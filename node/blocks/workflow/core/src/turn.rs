@@ -10,9 +10,7 @@ use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status};
 use callboard_types::Timestamp;
 use prost::Message;
 
-use crate::actions::{
-    ActionRecorder, ExecutionFault, InstanceScope, take_completion, version_conflict,
-};
+use crate::actions::{ActionRecorder, ExecutionFault};
 use crate::events::{
     EventRole, event, from_wire, is_suspended_after, is_terminal, role, truncate_causes,
 };
@@ -20,6 +18,8 @@ use crate::execution::Execution;
 use crate::limits::{MAX_EVENTS, MAX_INSTANCE_BYTES, check_limit};
 use crate::notes::{ExecutionSpan, NoteSubject};
 use crate::rows::InstanceMeta;
+use crate::scope::InstanceScope;
+use crate::worker_response::{take_completion, version_conflict};
 
 /// Begins a turn with all events of the inbox, and returns the request for the worker.
 pub(crate) fn begin(execution: &mut Execution, now: Timestamp) -> Arc<wire::WorkflowRequest> {

@@ -13,6 +13,8 @@
 //! keeps dialling the port. When that succeeds, new calls take the direct link, and the tunnel ends
 //! with its last call.
 
+mod lane;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,11 +25,11 @@ use callboard_base::sockets::TcpStream;
 use callboard_base::{clock, tasks};
 use callboard_proto::peer::{Kind, Reason};
 use callboard_types::{Backoff, ErrorClass, NodeId};
-use callboard_util::Instant;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::lane::{LaneKeeperGuard, LaneSlot, LaneState, LinkWaiter};
 use super::calls::{CallResult, CallSubmitError};
 use super::config::PeerLane;
 use super::counters::increment;
@@ -94,31 +96,6 @@ impl LinkEnding {
     }
 }
 
-/// One lane to one node.
-struct LaneSlot {
-    current: watch::Sender<LaneState>,
-    demand: Mutex<LaneDemand>,
-    /// How the lane reaches the node, or `None` until the first attempt after a loss has ended.
-    route: Mutex<Option<LinkRoute>>,
-}
-
-#[derive(Clone)]
-enum LaneState {
-    /// There is no link, for this reason.
-    Down(Arc<str>),
-    Up(Arc<PeerLink>),
-}
-
-/// The demand for a lane's link, which decides how long its keeper runs.
-#[derive(Debug, Default)]
-struct LaneDemand {
-    /// Whether the lane's keeper task is running.
-    has_keeper: bool,
-    wanted_at: Instant,
-    /// The number of calls that wait for a link.
-    waiting: usize,
-}
-
 impl RemoteNode {
     fn new(node: NodeId, removed: CancellationToken) -> Arc<Self> {
         let lanes = std::array::from_fn(|_| LaneSlot {
@@ -154,79 +131,6 @@ impl RemoteNode {
 
     fn slot(&self, lane: PeerLane) -> &LaneSlot {
         &self.lanes[lane as usize]
-    }
-}
-
-impl LaneSlot {
-    fn link(&self) -> Option<Arc<PeerLink>> {
-        match &*self.current.borrow() {
-            LaneState::Up(link) => Some(link.clone()),
-            LaneState::Down(_) => None,
-        }
-    }
-
-    fn mark_down(&self, reason: &str) {
-        self.current
-            .send_replace(LaneState::Down(Arc::from(reason)));
-    }
-
-    /// Records that the link is wanted. Returns `true` if the caller must start the keeper.
-    fn mark_wanted(&self) -> bool {
-        let mut demand = self.demand.lock();
-        demand.wanted_at = clock::monotonic();
-        !std::mem::replace(&mut demand.has_keeper, true)
-    }
-
-    /// Decides whether the keeper continues. If not, the next call starts a new one.
-    fn is_still_wanted(&self, redial_for: Duration) -> bool {
-        let mut demand = self.demand.lock();
-        demand.has_keeper =
-            demand.waiting > 0 || demand.wanted_at.saturating_add(redial_for) > clock::monotonic();
-        demand.has_keeper
-    }
-}
-
-/// Cleans up when the task that keeps a lane's link ends for any reason, so that a later call can
-/// start a new one.
-struct LaneKeeperGuard<'a>(Option<&'a LaneSlot>);
-
-impl LaneKeeperGuard<'_> {
-    /// Skips the cleanup when the link is no longer wanted, because a new keeper may already run.
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for LaneKeeperGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(slot) = self.0 {
-            if let Some(link) = slot.link() {
-                link.retire();
-            }
-            slot.mark_down("the link is no longer kept");
-            *slot.route.lock() = None;
-            slot.demand.lock().has_keeper = false;
-        }
-    }
-}
-
-/// One of the calls that wait for a link. Counted until dropped.
-struct LinkWaiter<'a>(&'a LaneSlot);
-
-impl<'a> LinkWaiter<'a> {
-    fn try_new(slot: &'a LaneSlot, max_waiting: usize) -> Option<Self> {
-        let mut demand = slot.demand.lock();
-        if demand.waiting >= max_waiting {
-            return None;
-        }
-        demand.waiting += 1;
-        Some(Self(slot))
-    }
-}
-
-impl Drop for LinkWaiter<'_> {
-    fn drop(&mut self) {
-        self.0.demand.lock().waiting -= 1;
     }
 }
 

@@ -1,5 +1,8 @@
 //! Where certificates come from, by what a node has and what it was given.
 
+use callboard_types::NodeId;
+
+use super::first_keys::{may_set_first_keys, nodes_without_mtls};
 use super::*;
 
 fn keyring(dir: &Path, mtls: MtlsConfig) -> Keyring {

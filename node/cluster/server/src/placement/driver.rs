@@ -110,19 +110,11 @@ impl GroupDriver {
                         continue;
                     }
                     StepDecision::Prefer(_) if led_for < MIN_LEADERSHIP_DURATION => continue,
-                    // A node that leaves has just handed its groups over: it must not get them
-                    // back.
                     StepDecision::Prefer(node)
-                        if transfers_left == 0 || self.gossip.is_leaving(node, &state) =>
+                        if transfers_left == 0 || self.is_unfit_to_lead(node, &state, &skewed) =>
                     {
                         continue;
                     }
-                    StepDecision::Prefer(node)
-                        if skewed.contains_key(&node) || self.gossip.is_disk_short(node) =>
-                    {
-                        continue;
-                    }
-                    StepDecision::Prefer(node) if self.gossip.is_disk_slow(node) => continue,
                     StepDecision::Prefer(node)
                     | StepDecision::Step(PlacementStep::TransferLeader(node))
                         if !backoff.lock().permits(target(node), now) =>
@@ -152,16 +144,7 @@ impl GroupDriver {
                         return backoff.lock().postpone(target, clock::monotonic());
                     }
 
-                    match step {
-                        Some(step) => driver.take_step(group, &row, &status, step).await,
-                        None => {
-                            let command = MetaCommand::Settled {
-                                group,
-                                version: row.version,
-                            };
-                            drop(driver.joined.meta.propose(command).await);
-                        }
-                    }
+                    driver.advance(group, &row, &status, step).await;
                     if let Some(target) = transfer {
                         backoff.lock().record_attempt(target, clock::monotonic());
                     }
@@ -170,6 +153,40 @@ impl GroupDriver {
 
             if !wait_for_change(&self.joined, &mut changes).await {
                 return;
+            }
+        }
+    }
+
+    /// Whether `node` must not get a leadership that is only a preference.
+    fn is_unfit_to_lead(
+        &self,
+        node: NodeId,
+        state: &MetaState,
+        skewed: &BTreeMap<NodeId, i64>,
+    ) -> bool {
+        // A node that leaves has just handed its groups over: it must not get them back.
+        self.gossip.is_leaving(node, state)
+            || skewed.contains_key(&node)
+            || self.gossip.is_disk_short(node)
+            || self.gossip.is_disk_slow(node)
+    }
+
+    /// Takes `step`, or commits that the group has settled if there is none.
+    async fn advance(
+        &self,
+        group: GroupId,
+        row: &PartitionRecord,
+        status: &GroupStatus,
+        step: Option<PlacementStep>,
+    ) {
+        match step {
+            Some(step) => self.take_step(group, row, status, step).await,
+            None => {
+                let command = MetaCommand::Settled {
+                    group,
+                    version: row.version,
+                };
+                drop(self.joined.meta.propose(command).await);
             }
         }
     }

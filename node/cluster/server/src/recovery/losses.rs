@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_cluster_core::recovery::{GroupFate, RemainingReplica, decide};
-use callboard_machine::meta::{MetaState, StoredRole};
+use callboard_machine::meta::{MetaState, PartitionRecord, StoredRole};
 use callboard_proto::calls as wire;
 use callboard_types::{GroupId, HashRange, NodeId, PartitionId, ReplicaId};
 
@@ -38,21 +38,7 @@ pub(crate) fn losses(
     reports: &BTreeMap<NodeId, StatusReport>,
     generation: u64,
 ) -> Result<RecoveryLosses, Error> {
-    let survivors: BTreeSet<NodeId> = reports.keys().copied().collect();
-    let lost: BTreeSet<NodeId> = state
-        .nodes
-        .keys()
-        .copied()
-        .filter(|node| !survivors.contains(node))
-        .collect();
-    let mut losses = RecoveryLosses {
-        recovery_generation: generation,
-        lost,
-        survivors,
-        alone: BTreeMap::new(),
-        stranded: BTreeMap::new(),
-        gone: BTreeSet::new(),
-    };
+    let mut losses = node_losses(state, reports, generation);
 
     let map = state.partition_map();
     // The child of a split may have no row: it is too new, or the table is too old. Its replicas
@@ -71,22 +57,7 @@ pub(crate) fn losses(
             .iter()
             .max_by_key(|(candidate, report)| (candidate.last, report.modulus));
         let placed = || row.into_iter().flat_map(|row| &row.replicas);
-        let voters = || {
-            vec![
-                placed()
-                    .filter(|placed| !placed.learner)
-                    .map(|placed| placed.node)
-                    .collect(),
-            ]
-        };
-        let electorates = latest.map_or_else(voters, |(_, report)| report.voter_sets());
-        let fate = decide(
-            &electorates,
-            &replicas
-                .iter()
-                .map(|(candidate, _)| *candidate)
-                .collect::<Vec<_>>(),
-        );
+        let fate = group_fate(row, &replicas, latest.map(|(_, report)| *report));
 
         if let GroupId::Partition(partition) = group {
             let parent = map.parent_range(partition).map(|parent| parent.partition);
@@ -141,6 +112,48 @@ pub(crate) fn losses(
         true => Err(Error::Unharmed),
         false => Ok(losses),
     }
+}
+
+/// Divides the nodes into lost ones and survivors. The result lists no groups yet.
+fn node_losses(
+    state: &MetaState,
+    reports: &BTreeMap<NodeId, StatusReport>,
+    generation: u64,
+) -> RecoveryLosses {
+    let survivors: BTreeSet<NodeId> = reports.keys().copied().collect();
+    let lost: BTreeSet<NodeId> = state
+        .nodes
+        .keys()
+        .copied()
+        .filter(|node| !survivors.contains(node))
+        .collect();
+
+    RecoveryLosses {
+        recovery_generation: generation,
+        lost,
+        survivors,
+        alone: BTreeMap::new(),
+        stranded: BTreeMap::new(),
+        gone: BTreeSet::new(),
+    }
+}
+
+/// Decides what happens to a group. Its voters are those that its `latest` replica reports, or else
+/// those of its `row`.
+fn group_fate(
+    row: Option<&PartitionRecord>,
+    replicas: &[(RemainingReplica, &GroupReport)],
+    latest: Option<&GroupReport>,
+) -> GroupFate {
+    let voters = || {
+        let placed = row.into_iter().flat_map(|row| &row.replicas);
+        let voters = placed.filter(|placed| !placed.learner);
+        vec![voters.map(|placed| placed.node).collect()]
+    };
+    let electorates = latest.map_or_else(voters, GroupReport::voter_sets);
+
+    let candidates: Vec<_> = replicas.iter().map(|(candidate, _)| *candidate).collect();
+    decide(&electorates, &candidates)
 }
 
 /// Returns the replicas of `group` on the nodes that have reported, each with its report.

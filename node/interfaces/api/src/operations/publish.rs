@@ -6,11 +6,14 @@
 //!
 //! Source: Dapr's reference "Pub/sub API", which also has the texts and the details of the errors.
 
+mod attempts;
+mod trace;
+
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use attempts::PublishAttempts;
 use bytes::Bytes;
 use callboard_actors::WriteSource;
 use callboard_base::clock;
@@ -19,19 +22,15 @@ use callboard_dapr::pubsub::component::{MAX_NAME, PubsubComponent, is_valid_name
 use callboard_dapr::pubsub::envelope::{self, EventMetadata, EventOrigin, OutgoingEvent};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
-use callboard_http::trace_context::{SpanContext, TRACESTATE, TraceContext};
+use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_policy::fingerprint::fingerprint;
-use callboard_policy::resiliency::breaker::BreakerRefusal;
-use callboard_policy::resiliency::retry::FailureKind;
 use callboard_pubsub_core::shard::publish::publish_op;
 use callboard_resources::Resources;
-use callboard_resources::executor::{AttemptOutcome, PolicyExecutor, RepeatableCall};
-use callboard_telemetry::traces::export;
 use callboard_types::{ActorKey, TopicKey};
-use http::StatusCode;
 use http::request::Parts;
+use trace::event_trace;
 use uuid::Uuid;
 
 use super::actors::errors::common_error;
@@ -52,7 +51,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// One request to a topic that the app may publish to.
 pub struct PublishCall<'a> {
     node: &'a NodeContext,
-    /// The request's head. For a publish request, its extensions hold the [`TraceContext`].
+    /// The request's head. For a publish request, its extensions hold the `TraceContext`.
     head: &'a Parts,
     resources: Arc<Resources>,
     component: Arc<PubsubComponent>,
@@ -584,87 +583,6 @@ impl<'a> PublishCall<'a> {
     }
 }
 
-/// A publish under a policy. An attempt sends only the events that the one before has not stored.
-struct PublishAttempts<'a> {
-    call: &'a PublishCall<'a>,
-    executor: &'a PolicyExecutor,
-    key: Option<&'a IdempotencyKey>,
-    /// The events that are not stored yet, with their positions in the request.
-    pending: Vec<(usize, OutgoingEvent)>,
-}
-
-impl PublishAttempts<'_> {
-    fn fail_pending(&self, message: impl Display) -> Vec<UnstoredEvents> {
-        let indexes = self.pending.iter().map(|(index, _)| *index).collect();
-        vec![UnstoredEvents {
-            indexes,
-            error: self.call.error(message),
-        }]
-    }
-}
-
-impl RepeatableCall for PublishAttempts<'_> {
-    type Response = Vec<UnstoredEvents>;
-
-    fn can_repeat(&self) -> bool {
-        true
-    }
-
-    async fn attempt(&mut self) -> Self::Response {
-        let events: Vec<_> = self
-            .pending
-            .iter()
-            .map(|(_, event)| event.clone())
-            .collect();
-        let mut unstored = match self
-            .executor
-            .with_timeout(self.call.send(events, self.key))
-            .await
-        {
-            Ok(unstored) => unstored,
-            Err(timeout) => return self.fail_pending(timeout),
-        };
-        retain_failed(&mut self.pending, &mut unstored);
-        unstored
-    }
-
-    fn outcome(response: &Self::Response) -> AttemptOutcome {
-        let is_refused = response.iter().any(|failure| {
-            matches!(
-                failure.error.status,
-                StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY
-            )
-        });
-
-        if response.is_empty() {
-            AttemptOutcome::Succeeded
-        } else if is_refused {
-            AttemptOutcome::Refused
-        } else {
-            AttemptOutcome::Failed(FailureKind::NoResponse)
-        }
-    }
-
-    fn refused(&self, refusal: BreakerRefusal) -> Self::Response {
-        self.fail_pending(refusal)
-    }
-}
-
-/// Maps the positions in an attempt to those in the request, and removes the stored events from
-/// `pending`.
-fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvents]) {
-    let mut failed = BTreeSet::new();
-    for failure in unstored {
-        failure.indexes = failure
-            .indexes
-            .iter()
-            .filter_map(|position| Some(pending.get(*position)?.0))
-            .collect();
-        failed.extend(failure.indexes.iter().copied());
-    }
-    pending.retain(|(index, _)| failed.contains(index));
-}
-
 /// Builds the error for a component that does not exist.
 pub fn not_found(pubsub: &str) -> ApiError {
     let details = vec![ErrorDetail::Reason("DAPR_PUBSUB_NOT_FOUND", Vec::new())];
@@ -698,87 +616,7 @@ fn pubsub_error(
     ApiError::new(code, message.to_string()).with_details(details)
 }
 
-/// Returns the `traceparent` and the `tracestate` of a request's events. If the node exports no
-/// spans, its own span would be a gap in the trace. The events then name the caller's span, or
-/// none.
-///
-/// The publisher may be a turn, which does not wait for its events. With the turn's mark in the
-/// span id, a subscriber's call to that actor would look like a deadlock. So the events get another
-/// mark if their trace runs on this node, unless it is sampled: then a span that does not exist
-/// would be a gap.
-fn event_trace(head: &Parts, is_running: impl Fn(u128) -> bool) -> (String, String) {
-    let (context, tracestate) = match head.extensions.get::<TraceContext>() {
-        Some(trace) if export::is_enabled() => (Some(trace.context), trace.tracestate.as_ref()),
-        Some(trace) => (
-            trace.parent.map(|span| SpanContext {
-                span,
-                ..trace.context
-            }),
-            trace.tracestate.as_ref(),
-        ),
-        // A transaction has only its headers, which name the node's own span.
-        None => (
-            SpanContext::from_headers(&head.headers),
-            head.headers.get(TRACESTATE),
-        ),
-    };
-
-    let traceparent = context.map(|context| {
-        let SpanContext {
-            trace,
-            span,
-            is_sampled,
-        } = context;
-        let span = if !is_sampled && is_running(trace) {
-            context.turn(rand::random()).span
-        } else {
-            span
-        };
-        format!("00-{trace:032x}-{span:016x}-{:02x}", u8::from(is_sampled))
-    });
-
-    let tracestate = tracestate.and_then(|state| state.to_str().ok());
-    (
-        traceparent.unwrap_or_default(),
-        tracestate.unwrap_or_default().to_owned(),
-    )
-}
-
 /// Generates a random UUID. `Uuid::new_v4` would ask the operating system for each event.
 fn new_id() -> Uuid {
     uuid::Builder::from_random_bytes(rand::random::<u128>().to_ne_bytes()).into_uuid()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_event_does_not_keep_the_mark_of_a_turn_that_may_still_run() {
-        for (flags, is_running, is_kept) in
-            [("00", true, false), ("00", false, true), ("01", true, true)]
-        {
-            let trace = "00-0af7651916cd43dd8448eb211c80319c-";
-            let request = http::Request::builder()
-                .header("traceparent", format!("{trace}b7ad6b7169203331-{flags}"));
-            let (head, ()) = request.body(()).expect("a request").into_parts();
-            let (traceparent, _) = event_trace(&head, |_trace| is_running);
-            let span = traceparent.strip_prefix(trace).expect("the same trace");
-            assert_eq!(span.starts_with("b7ad6b71"), is_kept, "{traceparent}");
-        }
-    }
-
-    #[test]
-    fn an_attempt_repeats_only_the_failed_events_and_names_them_by_their_place_in_the_request() {
-        let failed = |indexes: &[usize]| UnstoredEvents {
-            indexes: indexes.to_vec(),
-            error: not_found("p"),
-        };
-        let mut open: Vec<_> = "abcde".chars().enumerate().collect();
-        retain_failed(&mut open, &mut [failed(&[4]), failed(&[1, 3])]);
-        assert_eq!(open, [(1, 'b'), (3, 'd'), (4, 'e')]);
-        let mut second = [failed(&[1])];
-        retain_failed(&mut open, &mut second);
-        assert_eq!((open, &second[0].indexes[..]), (vec![(3, 'd')], &[3][..]));
-    }
 }

@@ -1,65 +1,27 @@
 //! The pub/sub pages: topics with the lag of their groups, the events of one topic, and one event.
 
+mod list;
+mod viewed;
+
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked,
     RemoveConsumerGroup, SendBackLetters,
 };
-use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicLine};
+use callboard_admin::topics::{EventContent, EventLine, EventPage, TopicLine};
 use callboard_util::human;
+use list::group_cells;
+use viewed::ViewedTopic;
 
-use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, namespace_label, render_result, row_key};
+use super::parts::{MAX_CELL_CHARS, PAGE_ROWS, render_result};
 use crate::forms::non_empty;
 use crate::view::{
-    ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain,
+    ConsolePage, DataTable, Markup, Tone, code, dash, facts, inline, link, panel, plain,
 };
-use crate::visit::{PageVisit, relative_time, url};
+use crate::visit::{PageVisit, relative_time};
 use crate::words;
 
-/// The identity of the topic that a page or row displays.
-struct ViewedTopic<'a> {
-    namespace: &'a str,
-    pubsub: &'a str,
-    name: &'a str,
-}
-
-impl<'a> ViewedTopic<'a> {
-    fn from_query(visit: &'a PageVisit) -> Self {
-        let query = &visit.query;
-        Self {
-            namespace: query.get("namespace"),
-            pubsub: query.get("pubsub"),
-            name: query.get("topic"),
-        }
-    }
-
-    fn from_line(line: &'a TopicLine) -> Self {
-        Self {
-            namespace: &line.namespace,
-            pubsub: &line.pubsub,
-            name: &line.topic,
-        }
-    }
-
-    /// Returns the URL of a page about this topic. `group` and `event` may be empty.
-    fn url(&self, page: &str, group: &str, event: &str) -> String {
-        let Self {
-            namespace,
-            pubsub,
-            name,
-        } = *self;
-        url(
-            page,
-            &[
-                ("namespace", namespace),
-                ("pubsub", pubsub),
-                ("topic", name),
-                ("group", group),
-                ("event", event),
-            ],
-        )
-    }
-}
+pub use list::list_page;
 
 /// Builds a request from the identity of a [`ViewedTopic`] and the remaining fields.
 macro_rules! about {
@@ -71,123 +33,6 @@ macro_rules! about {
             $($rest)*
         }
     };
-}
-
-pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let list = visit.request(ListTopics::default()).await;
-    let lead = if list.as_ref().is_ok_and(|list| list.is_partial) {
-        "There are too many topics to list all. Some are missing here, and sums may be too low."
-    } else {
-        "How far each consumer group has come. A parked event has failed too often, and waits \
-         for you."
-    };
-    let table = render_result(&list, |list| topic_table(&list.topics));
-
-    ConsolePage::new("topics", "/topics", "Topics")
-        .lead(lead)
-        .with(panel("topics", "").body(table))
-}
-
-fn topic_table(topics: &[TopicLine]) -> Markup {
-    let mut table = DataTable::new(&[
-        "*Topic",
-        ">Waiting",
-        ">Retained",
-        "Group",
-        "Subscribers",
-        ">Lag",
-        "Oldest waiting",
-        ">Retrying",
-        ">Parked",
-    ]);
-    for line in topics {
-        let topic = ViewedTopic::from_line(line);
-        let name = link(
-            "mono",
-            human::ellipsize(&line.topic, MAX_CELL_CHARS),
-            topic.url("/topic", "", ""),
-        );
-        let name = name.note(
-            format!(
-                "{} {}",
-                line.pubsub_names(),
-                namespace_label(&line.namespace)
-            )
-            .trim_end(),
-        );
-
-        let amount = |events: u64, bytes: u64| plain(human::count(events)).note(human::size(bytes));
-        let waiting = amount(
-            line.events.saturating_sub(line.retained),
-            line.bytes.saturating_sub(line.retained_bytes),
-        );
-        let delayed = if line.delayed > 0 {
-            format!("{} delayed", human::count(line.delayed))
-        } else {
-            String::new()
-        };
-        let topic_cells = [
-            name,
-            waiting.note(delayed),
-            amount(line.retained, line.retained_bytes),
-        ];
-
-        let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
-        if line.groups.is_empty() {
-            let placeholders = [
-                inline("dim", "none yet"),
-                dash(),
-                dash(),
-                dash(),
-                dash(),
-                dash(),
-            ];
-            table.row(
-                key(""),
-                Tone::Plain,
-                topic_cells.clone().into_iter().chain(placeholders),
-            );
-        }
-        for group in &line.groups {
-            table.row(
-                key(&group.group),
-                Tone::Plain,
-                topic_cells
-                    .clone()
-                    .into_iter()
-                    .chain(group_cells(&topic, group)),
-            );
-        }
-    }
-
-    table.or_empty(
-        "No topics",
-        "A topic exists from its first event or subscription on.",
-    )
-}
-
-fn group_cells(topic: &ViewedTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
-    let parked_url = topic.url("/topic", &group.group, "");
-    [
-        inline("mono", human::ellipsize(&group.group, MAX_CELL_CHARS)),
-        if group.subscribers == 0 {
-            badge(Tone::Warn, "none")
-        } else {
-            plain(human::count(group.subscribers))
-        },
-        plain(human::count(group.lag)),
-        group.oldest_at.as_deref().map_or_else(dash, relative_time),
-        if group.retrying == 0 {
-            dash()
-        } else {
-            plain(human::count(group.retrying))
-        },
-        if group.parked == 0 {
-            dash()
-        } else {
-            link("bad", human::count(group.parked), parked_url)
-        },
-    ]
 }
 
 /// Builds the page of one topic. It lists the parked events of the group in the `group` parameter,

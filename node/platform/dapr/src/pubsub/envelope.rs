@@ -7,22 +7,20 @@
 //! Sources: CloudEvents 1.0, "JSON Event Format"; Dapr's pages "Publishing & subscribing messages
 //! with Cloudevents", "Message Time-to-Live" and "How-To: Enable the transactional outbox pattern".
 
+mod fields;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use callboard_types::Timestamp;
 use callboard_util::parse::duration::parse_go_duration;
-use callboard_util::parse::json::compact;
 use callboard_util::work::OverBudget;
-use chrono::{DateTime, SecondsFormat};
-use serde::de::{Deserializer, MapAccess, Visitor};
-use serde_json::value::RawValue;
 
+use self::fields::format_time;
+pub(crate) use self::fields::{EnvelopeFields, read_fields};
 use crate::pubsub::broker_rules::{PublishTerms, PubsubRules, ROUTING_KEY, RuleError};
 
 /// The content type of an envelope.
@@ -36,8 +34,6 @@ pub(crate) const DEFAULT_TYPE: &str = "com.dapr.event.sent";
 
 /// The cap on a time to live, so that the year of `expiration` has four digits.
 const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(290 * 365 * 86_400);
-/// How many fields of a new envelope differ from event to event.
-const PER_EVENT_FIELDS: usize = 4;
 /// The maximum number of fields in an app's own envelope.
 pub(crate) const MAX_FIELDS: u64 = 1_000;
 /// The small events of one request share allocations of up to this size.
@@ -400,252 +396,6 @@ fn outgoing_event(
         expires_at,
         due_at: terms.due_at,
     }
-}
-
-/// Formats a time as RFC 3339 in UTC, in whole seconds.
-fn format_time(at: Timestamp) -> String {
-    DateTime::from_timestamp_micros(at.as_micros())
-        .unwrap_or_default()
-        .to_rfc3339_opts(SecondsFormat::Secs, true)
-}
-
-fn parse_time(text: &str) -> Option<Timestamp> {
-    DateTime::parse_from_rfc3339(text)
-        .ok()
-        .map(|time| Timestamp::from_micros(time.timestamp_micros()))
-}
-
-/// Splits an envelope into the JSON text of each field. Fails if it has more than `max_fields`.
-pub(crate) fn read_fields(
-    envelope: &[u8],
-    max_fields: u64,
-) -> Result<BTreeMap<String, &RawValue>, Error> {
-    let mut json = serde_json::Deserializer::from_slice(envelope);
-    let fields = json
-        .deserialize_map(LimitedFields(max_fields))
-        .and_then(|fields| json.end().map(|()| fields));
-    let fields = fields.map_err(|error| Error::NoCloudEvent(error.to_string()))?;
-    OverBudget::check_limit(fields.len() as u64, max_fields, "fields in its CloudEvent")?;
-    Ok(fields)
-}
-
-/// A visitor that keeps at most one field more than its limit, because small fields expand greatly
-/// in memory.
-struct LimitedFields(u64);
-
-impl<'de> Visitor<'de> for LimitedFields {
-    type Value = BTreeMap<String, &'de RawValue>;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a map")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut fields = BTreeMap::new();
-        while let Some((name, json)) = entries.next_entry()? {
-            if fields.len() as u64 <= self.0 {
-                fields.insert(name, json);
-            }
-        }
-        Ok(fields)
-    }
-}
-
-/// The fields of an envelope, each name once. They borrow their texts, which are copied only into
-/// the JSON.
-#[derive(Debug)]
-pub(crate) struct EnvelopeFields<'a>(Vec<(Cow<'a, str>, FieldValue<'a>)>);
-
-impl Default for EnvelopeFields<'_> {
-    fn default() -> Self {
-        Self(Vec::with_capacity(PER_EVENT_FIELDS))
-    }
-}
-
-#[derive(Debug)]
-enum FieldValue<'a> {
-    /// The content of a JSON string.
-    Text(Cow<'a, str>),
-    /// Any JSON value, as the app has written it.
-    Json(Cow<'a, str>),
-}
-
-impl<'a> EnvelopeFields<'a> {
-    /// Wraps `data` in the fields of a new envelope that differ from event to event.
-    fn wrap(id: &'a str, data: &'a [u8], content_type: &'a str) -> Self {
-        let mut fields = Self::default();
-        fields.set("id", id);
-        fields.set(
-            "datacontenttype",
-            if content_type.is_empty() {
-                "text/plain"
-            } else {
-                content_type
-            },
-        );
-
-        let kind = ContentKind::from_content_type(content_type);
-        match std::str::from_utf8(data) {
-            Ok(text)
-                if kind == ContentKind::Json && serde_json::from_str::<&RawValue>(text).is_ok() =>
-            {
-                fields.put("data", FieldValue::Json(compact(text)));
-            }
-            Ok(text) if kind != ContentKind::Binary => fields.set("data", text),
-            // A JSON string cannot hold bytes that are not UTF-8.
-            Ok(_) | Err(_) => fields.set_bytes(data),
-        }
-        fields
-    }
-
-    /// Parses the fields of the app's own envelope.
-    fn parse(data: &'a [u8]) -> Result<Self, Error> {
-        let fields = read_fields(data, MAX_FIELDS)?;
-        Ok(Self(
-            fields
-                .into_iter()
-                .map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get()))))
-                .collect(),
-        ))
-    }
-
-    /// Sets the `expiration` field to `expiry`, and returns when the event expires. Without an
-    /// `expiry`, the field of the app's own envelope decides.
-    fn set_expiration(&mut self, expiry: Option<Timestamp>) -> Option<Timestamp> {
-        let Some(at) = expiry else {
-            return parse_time(&self.text("expiration")?);
-        };
-        self.set("expiration", format_time(at));
-        Some(at)
-    }
-
-    /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether there is
-    /// one.
-    fn set_overrides(&mut self, metadata: &'a EventMetadata) -> bool {
-        let mut has_any = false;
-        // `traceparent` comes after `traceid`, so it wins.
-        for name in [
-            "id",
-            "source",
-            "type",
-            "subject",
-            "traceid",
-            "traceparent",
-            "tracestate",
-        ] {
-            let Some(value) = find_override(metadata, name) else {
-                continue;
-            };
-            has_any = true;
-            if matches!(name, "traceid" | "traceparent") {
-                self.set_trace(value);
-            } else {
-                self.set(name, value);
-            }
-        }
-        has_any
-    }
-
-    pub fn set(&mut self, name: &'static str, text: impl Into<Cow<'a, str>>) {
-        self.put(name, FieldValue::Text(text.into()));
-    }
-
-    /// Sets fields whose names a client has chosen. They may be many, so this does not search for
-    /// each one.
-    pub fn set_all(&mut self, texts: BTreeMap<Cow<'a, str>, &'a str>) {
-        self.0.retain(|(name, _)| !texts.contains_key(name));
-        self.0.extend(
-            texts
-                .into_iter()
-                .map(|(name, text)| (name, FieldValue::Text(text.into()))),
-        );
-    }
-
-    pub fn set_bytes(&mut self, data: &[u8]) {
-        self.set("data_base64", STANDARD.encode(data));
-    }
-
-    pub fn set_trace(&mut self, traceparent: impl Into<Cow<'a, str>>) {
-        let traceparent = traceparent.into();
-        self.set("traceid", traceparent.clone());
-        self.set("traceparent", traceparent);
-    }
-
-    pub fn to_json(&self) -> Bytes {
-        let mut out = Vec::new();
-        self.write_json(b"{}", &mut out);
-        out.into()
-    }
-
-    /// Replaces `out` by one object with these fields, and then the members of the compact object
-    /// `other`.
-    fn write_json(&self, other: &[u8], out: &mut Vec<u8>) {
-        let size = |(name, value): &(Cow<'_, str>, FieldValue<'_>)| match value {
-            FieldValue::Text(text) => name.len() + text.len() + 6,
-            FieldValue::Json(json) => name.len() + json.len() + 4,
-        };
-        out.clear();
-        out.reserve(self.0.iter().map(size).sum::<usize>() + other.len());
-
-        out.push(b'{');
-        for (name, value) in &self.0 {
-            if out.len() > 1 {
-                out.push(b',');
-            }
-            write_string(name, out);
-            out.push(b':');
-            match value {
-                FieldValue::Text(text) => write_string(text, out),
-                FieldValue::Json(json) => out.extend_from_slice(json.as_bytes()),
-            }
-        }
-
-        if out.len() > 1 && other != b"{}" {
-            out.push(b',');
-        }
-        out.extend_from_slice(&other[1..]);
-    }
-
-    fn put(&mut self, name: &'static str, value: FieldValue<'a>) {
-        match self.0.iter_mut().find(|(key, _)| key == name) {
-            Some((_, slot)) => *slot = value,
-            None => self.0.push((name.into(), value)),
-        }
-    }
-
-    fn get(&self, name: &str) -> Option<&FieldValue<'a>> {
-        self.0
-            .iter()
-            .find_map(|(key, value)| (key == name).then_some(value))
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.get(name)
-            .is_some_and(|value| !matches!(value, FieldValue::Json(json) if json == "null"))
-    }
-
-    /// Returns a field, if it is a string and not empty.
-    fn text(&self, name: &str) -> Option<String> {
-        let text = match self.get(name)? {
-            FieldValue::Text(text) => text.to_string(),
-            FieldValue::Json(json) => serde_json::from_str(json).ok()?,
-        };
-        (!text.is_empty()).then_some(text)
-    }
-}
-
-fn write_string(text: &str, out: &mut Vec<u8>) {
-    // Few texts need an escape. Without an early exit, the compiler checks many bytes at once.
-    let needs_escape = text.bytes().fold(false, |found, byte| {
-        found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
-    });
-    if needs_escape {
-        return serde_json::to_writer(out, text).expect("a vector takes every write");
-    }
-
-    out.push(b'"');
-    out.extend_from_slice(text.as_bytes());
-    out.push(b'"');
 }
 
 #[cfg(test)]

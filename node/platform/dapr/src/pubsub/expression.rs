@@ -11,11 +11,14 @@
 //!
 //! Source: the language definition in the repository google/cel-spec.
 
+mod cost;
+mod names;
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
 use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
-use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, operators};
+use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue};
 use cel::common::types::{
     CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelString, CelUInt,
 };
@@ -24,6 +27,8 @@ use cel::parser::Parser;
 use cel::{Context, Env, ExecutionError, IdedExpr};
 use serde_json::{Map, Value};
 
+use self::cost::{CostEstimate, STEP, ValueExtent};
+use self::names::{VARIABLE, check_names};
 use crate::pubsub::pattern::{CelPattern, MAX_PATTERN_BYTES};
 use crate::pubsub::received::ReceivedEvent;
 
@@ -31,15 +36,12 @@ use crate::pubsub::received::ReceivedEvent;
 /// second at most.
 pub const EVENT_STEPS: u64 = 1 << 27;
 
-const VARIABLE: &str = "event";
 /// The longest expression in bytes.
 const MAX_EXPRESSION_BYTES: usize = 4_096;
 /// The maximum nesting of brackets or operators. Parsing and running need stack for each.
 const MAX_DEPTH: u16 = 32;
 /// The steps to parse one byte of an expression.
 const PARSING_STEPS: u64 = 2 << 10;
-/// The work of one step of the interpreter, and the size of a number.
-const STEP: u64 = 32;
 /// The maximum ratio of an interpreter value's memory to its estimated size.
 const MEMORY_OVERHEAD: u64 = 3;
 /// The function that replaces `matches`, for which the library compiles the pattern at each use. No
@@ -47,41 +49,6 @@ const MEMORY_OVERHEAD: u64 = 3;
 const MATCHES: &str = "@matches";
 /// The limit up to which a `double` holds every integer exactly.
 const MAX_EXACT_INTEGER: u64 = 1 << 53;
-
-const TYPES: [&str; 10] = [
-    "bool",
-    "bytes",
-    "double",
-    "int",
-    "list",
-    "map",
-    "null_type",
-    "string",
-    "type",
-    "uint",
-];
-/// The functions whose result is as small as a number.
-const SMALL_FUNCTIONS: [&str; 9] = [
-    "bool",
-    "contains",
-    "double",
-    "endsWith",
-    "int",
-    "size",
-    "startsWith",
-    "type",
-    "uint",
-];
-/// The functions and operators whose result is as large as their arguments.
-const LARGE_FUNCTIONS: [&str; 6] = [
-    "bytes",
-    "dyn",
-    "string",
-    operators::ADD,
-    operators::CONDITIONAL,
-    operators::INDEX,
-];
-
 /// The standard functions. They have no state.
 static FUNCTIONS: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
@@ -405,321 +372,6 @@ fn compile_pattern(
     call.args[1].expr = Expr::Literal(LiteralValue::UInt(CelUInt::from(patterns.len() as u64)));
     patterns.push(pattern);
     Ok(())
-}
-
-/// Refuses unknown names, and collects the `fields` of the envelope that are used. `variables` are
-/// those of the loops around the node.
-fn check_names(
-    node: &IdedExpr,
-    variables: &[&str],
-    fields: &mut Option<BTreeSet<String>>,
-) -> Result<(), String> {
-    match &node.expr {
-        Expr::Select(select) if is_event(&select.operand) => {
-            if let Some(fields) = fields {
-                fields.insert(select.field.clone());
-            }
-            return Ok(());
-        }
-        Expr::Ident(name) if name == VARIABLE => *fields = None,
-        Expr::Ident(name)
-            if variables.contains(&name.as_str()) || TYPES.contains(&name.as_str()) => {}
-        Expr::Ident(name) => {
-            return Err(format!("{name} is not known; the variable is {VARIABLE}"));
-        }
-        Expr::Call(call) => check_call(call)?,
-        Expr::Comprehension(comprehension) => {
-            if comprehension.iter_var == VARIABLE {
-                return Err(format!(
-                    "the variable of a loop cannot have the name {VARIABLE}"
-                ));
-            }
-            check_names(&comprehension.iter_range, variables, fields)?;
-            let inner = [
-                variables,
-                &[
-                    comprehension.iter_var.as_str(),
-                    comprehension.accu_var.as_str(),
-                ][..],
-            ]
-            .concat();
-            return check_names(&comprehension.loop_step, &inner, fields);
-        }
-        Expr::Struct(_) | Expr::Unspecified => return Err("messages are not supported".to_owned()),
-        Expr::Select(_) | Expr::List(_) | Expr::Map(_) | Expr::Literal(_) => {}
-    }
-
-    operands(node)
-        .into_iter()
-        .try_for_each(|operand| check_names(operand, variables, fields))
-}
-
-fn check_call(call: &CallExpr) -> Result<(), String> {
-    let name = call.func_name.as_str();
-    // The library reads `.name` as `name`.
-    let is_operator = !name
-        .chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.'));
-    if !is_operator && !SMALL_FUNCTIONS.contains(&name) && !LARGE_FUNCTIONS.contains(&name) {
-        return Err(format!("the function {name} is not supported"));
-    }
-    Ok(())
-}
-
-fn is_event(node: &IdedExpr) -> bool {
-    matches!(&node.expr, Expr::Ident(name) if name == VARIABLE)
-}
-
-/// Returns the direct children of a node, or none for a loop.
-fn operands(node: &IdedExpr) -> Vec<&IdedExpr> {
-    match &node.expr {
-        Expr::Call(call) => call
-            .target
-            .as_deref()
-            .into_iter()
-            .chain(&call.args)
-            .collect(),
-        Expr::Select(select) => vec![&*select.operand],
-        Expr::List(list) => list.elements.iter().collect(),
-        Expr::Map(map) => {
-            let pairs = map.entries.iter().filter_map(|entry| match &entry.expr {
-                EntryExpr::MapEntry(pair) => Some([&pair.key, &pair.value]),
-                EntryExpr::StructField(_) => None,
-            });
-            pairs.flatten().collect()
-        }
-        Expr::Comprehension(_)
-        | Expr::Ident(_)
-        | Expr::Literal(_)
-        | Expr::Struct(_)
-        | Expr::Unspecified => Vec::new(),
-    }
-}
-
-/// Upper bounds on the size of a value.
-#[derive(Debug, Clone, Copy, Default)]
-struct ValueExtent {
-    /// The size in bytes.
-    size: u64,
-    /// The length of the longest list or map in it.
-    items: u64,
-}
-
-impl ValueExtent {
-    const SMALL: Self = Self {
-        size: STEP,
-        items: 0,
-    };
-
-    fn from_json(value: &Value) -> Self {
-        match value {
-            Value::Null | Value::Bool(_) | Value::Number(_) => Self::SMALL,
-            Value::String(text) => Self::text(text.len()),
-            Value::Array(items) => Self::collection(items.iter().map(Self::from_json)),
-            Value::Object(members) => Self::collection(
-                members
-                    .iter()
-                    .map(|(name, value)| Self::from_json(value).combine(Self::text(name.len()))),
-            ),
-        }
-    }
-
-    fn text(bytes: usize) -> Self {
-        Self {
-            size: STEP + bytes as u64,
-            items: 0,
-        }
-    }
-
-    fn collection(parts: impl ExactSizeIterator<Item = Self>) -> Self {
-        let empty = Self {
-            size: STEP,
-            items: parts.len() as u64,
-        };
-        parts.fold(empty, |all, part| Self {
-            items: all.items.max(part.items),
-            ..all.combine(part)
-        })
-    }
-
-    /// Returns the extent of two values together, or of their concatenation.
-    fn combine(self, other: Self) -> Self {
-        Self {
-            size: self.size.saturating_add(other.size),
-            items: self.items.saturating_add(other.items),
-        }
-    }
-}
-
-/// Adds up the work of an expression for one event. A part of a value counts as much as the whole
-/// value, unless a fixed path leads to it.
-struct CostEstimate<'a> {
-    event: &'a Value,
-    /// Pays for the estimate itself.
-    budget: &'a WorkBudget,
-    /// The variables of the loops around the current node, the innermost last.
-    variables: Vec<(&'a str, ValueExtent)>,
-    work: u64,
-    /// The size of all values that the interpreter creates.
-    allocated: u64,
-}
-
-impl<'a> CostEstimate<'a> {
-    /// Adds the cost of a node, and returns the bounds of its result.
-    fn visit(&mut self, node: &'a IdedExpr) -> ValueExtent {
-        self.spend(STEP);
-        if let Some(value) = self.resolve_path(node) {
-            return self.measure(value);
-        }
-
-        match &node.expr {
-            Expr::Select(select) if select.test && self.resolve_path(&select.operand).is_some() => {
-                ValueExtent::SMALL
-            }
-            Expr::Select(select) => self.visit(&select.operand),
-            // The result that a loop has gathered so far is not copied, so it counts as nothing.
-            Expr::Ident(name) => {
-                let found = self
-                    .variables
-                    .iter()
-                    .rfind(|(variable, _)| *variable == name.as_str());
-                found.map(|(_, extent)| *extent).unwrap_or_default()
-            }
-            Expr::Literal(LiteralValue::String(text)) => ValueExtent::text(text.inner().len()),
-            Expr::Literal(LiteralValue::Bytes(bytes)) => ValueExtent::text(bytes.inner().len()),
-            Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => ValueExtent::SMALL,
-            Expr::List(_) | Expr::Map(_) => {
-                let parts = self.read_operands(node);
-                self.allocate(ValueExtent::collection(parts.into_iter()))
-            }
-            Expr::Call(call) => {
-                let combined = self
-                    .read_operands(node)
-                    .into_iter()
-                    .fold(ValueExtent::SMALL, ValueExtent::combine);
-                if LARGE_FUNCTIONS.contains(&call.func_name.as_str()) {
-                    self.allocate(combined)
-                } else {
-                    ValueExtent::SMALL
-                }
-            }
-            Expr::Comprehension(comprehension) => self.visit_loop(comprehension),
-        }
-    }
-
-    /// Resolves a path such as `event.data.items[0]` in the event, to `null` if it is missing. Also
-    /// adds the work for the names along the path, which the interpreter copies.
-    fn resolve_path(&mut self, node: &IdedExpr) -> Option<&'a Value> {
-        match &node.expr {
-            Expr::Ident(name) => {
-                self.spend(name.len() as u64);
-                is_event(node).then_some(self.event)
-            }
-            Expr::Select(select) => {
-                self.spend(STEP * (1 + self.variables.len() as u64) + select.field.len() as u64);
-                self.resolve_path(&select.operand)
-                    .filter(|_| !select.test)
-                    .map(|object| &object[&select.field])
-            }
-            Expr::Call(call) if call.func_name == operators::INDEX => {
-                let [
-                    parent,
-                    IdedExpr {
-                        expr: Expr::Literal(index),
-                        ..
-                    },
-                ] = &call.args[..]
-                else {
-                    return None;
-                };
-
-                let parent = self.resolve_path(parent)?;
-                self.spend(STEP);
-                if let LiteralValue::String(name) = index {
-                    self.spend(name.inner().len() as u64);
-                    return Some(&parent[name.inner()]);
-                }
-                let LiteralValue::Int(position) = index else {
-                    return None;
-                };
-                Some(&parent[usize::try_from(*position.inner()).ok()?])
-            }
-            Expr::Call(_)
-            | Expr::Comprehension(_)
-            | Expr::List(_)
-            | Expr::Literal(_)
-            | Expr::Map(_)
-            | Expr::Struct(_)
-            | Expr::Unspecified => None,
-        }
-    }
-
-    /// Measures a value at the budget's expense. The result is meaningless once the budget is
-    /// exhausted, and the budget keeps that error.
-    fn measure(&self, value: &Value) -> ValueExtent {
-        let extent = if self.budget.check().is_ok() {
-            ValueExtent::from_json(value)
-        } else {
-            ValueExtent::SMALL
-        };
-        let _ = self.budget.spend(extent.size / 8);
-        extent
-    }
-
-    /// Adds the cost of a loop. The work of a round grows in proportion to the size of its item. So
-    /// all rounds together cost no more than as many rounds with an item of the mean size.
-    fn visit_loop(&mut self, comprehension: &'a ComprehensionExpr) -> ValueExtent {
-        let range = self.visit(&comprehension.iter_range);
-        let rounds = range.items.max(1);
-
-        let work_before = std::mem::take(&mut self.work);
-        let allocated_before = std::mem::take(&mut self.allocated);
-        self.variables.push((
-            comprehension.iter_var.as_str(),
-            ValueExtent {
-                size: range.size.div_ceil(rounds),
-                ..range
-            },
-        ));
-        let step = self.visit(&comprehension.loop_step);
-        self.variables.pop();
-
-        self.work = self
-            .work
-            .saturating_mul(rounds)
-            .saturating_add(work_before)
-            .saturating_add(range.size);
-        self.allocated = self
-            .allocated
-            .saturating_mul(rounds)
-            .saturating_add(allocated_before)
-            .saturating_add(range.size);
-
-        ValueExtent {
-            size: step.size.saturating_mul(rounds),
-            items: step.items.max(rounds),
-        }
-    }
-
-    fn read_operands(&mut self, node: &'a IdedExpr) -> Vec<ValueExtent> {
-        let extents: Vec<_> = operands(node)
-            .into_iter()
-            .map(|operand| self.visit(operand))
-            .collect();
-        for extent in &extents {
-            self.spend(extent.size);
-        }
-        extents
-    }
-
-    fn allocate(&mut self, value: ValueExtent) -> ValueExtent {
-        self.allocated = self.allocated.saturating_add(value.size);
-        value
-    }
-
-    fn spend(&mut self, work: u64) {
-        self.work = self.work.saturating_add(work);
-    }
 }
 
 #[cfg(test)]

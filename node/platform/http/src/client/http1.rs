@@ -18,6 +18,8 @@
 //! Sources: RFC 9112, section 9.3, on persistent connections and on requests that may be sent
 //! again. RFC 1122, section 4.2.2.13, on closing a connection with unread data.
 
+mod connection;
+
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -25,7 +27,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use callboard_base::clock;
-use callboard_base::shares::{FairPermit, FairShares};
+use callboard_base::shares::FairShares;
 use callboard_util::Instant;
 use http::header::{HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response};
@@ -36,10 +38,14 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::connection::{
+    ConnectionDriver, ExchangeFailure, ExchangeStart, Http1Connection, KEEP_ALIVE_THRESHOLD,
+    exchange,
+};
+pub use self::connection::{OPEN, SendError, WriteGate};
 use super::egress;
 use super::forward_proxy::ServerRoute;
-use super::net::{ByteMeter, ClientStream, DialError, ServerAddress, describe};
-use crate::body;
+use super::net::{DialError, ServerAddress, describe};
 use crate::body::Body;
 use crate::limits::MAX_HEADERS;
 use crate::open_count::OpenCounter;
@@ -61,49 +67,6 @@ pub struct PoolLimits {
     pub head: usize,
 }
 
-/// Called right before the first byte of a request is written. Returns whether the request is still
-/// allowed, which may have changed while it waited for a connection.
-pub type WriteGate<'a> = &'a (dyn Fn() -> bool + Send + Sync);
-
-/// A gate that is always open.
-pub const OPEN: WriteGate<'static> = &|| true;
-
-/// Why an exchange failed.
-#[derive(Debug, thiserror::Error)]
-pub enum SendError {
-    /// No connection could be opened.
-    #[error(transparent)]
-    Dial(#[from] DialError),
-    /// The connection ended before a byte of the request was written.
-    #[error("{0}")]
-    NotSent(String),
-    /// All connections to the server are in use. This says nothing about the server.
-    #[error("{0}")]
-    Busy(String),
-    /// The gate was closed. Nothing was written.
-    #[error("the request is not allowed any more")]
-    Forbidden,
-    /// At least one byte was written, and no complete head came back.
-    #[error("{0}")]
-    Lost(String),
-    /// What came back is not HTTP.
-    #[error("{0}")]
-    Malformed(String),
-    /// The body of the request failed.
-    #[error("{0}")]
-    Body(String),
-}
-
-impl SendError {
-    /// Whether the server has certainly not seen the request.
-    pub const fn is_unsent(&self) -> bool {
-        match self {
-            Self::Dial(_) | Self::NotSent(_) | Self::Busy(_) | Self::Forbidden => true,
-            Self::Lost(_) | Self::Malformed(_) | Self::Body(_) => false,
-        }
-    }
-}
-
 /// The connections to one server. Its owner calls [`Http1Pool::sweep`] from time to time.
 pub struct Http1Pool {
     route: ServerRoute,
@@ -121,39 +84,6 @@ struct IdleConnection {
     /// Boxed, because it is large and is moved with every request.
     connection: Box<Http1Connection>,
     since: Instant,
-}
-
-struct Http1Connection {
-    sender: http1::SendRequest<Body>,
-    driver: ConnectionDriver,
-    meter: Arc<ByteMeter>,
-    /// How many responses it has carried, up to [`KEEP_ALIVE_THRESHOLD`].
-    responses: u8,
-    /// Whether the server keeps the connection alive and has just responded on it. If so, the
-    /// kernel is not asked whether it is still open.
-    is_warm: bool,
-    _shared_permit: Option<FairPermit>,
-}
-
-/// The connection's future. It must not be polled after its end.
-struct ConnectionDriver {
-    future: Option<http1::Connection<TokioIo<ClientStream>, Body>>,
-}
-
-impl ConnectionDriver {
-    /// Polls the connection. Returns whether it has ended.
-    fn drive(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(future) = &mut self.future else {
-            return true;
-        };
-        match Pin::new(future).poll(cx) {
-            Poll::Ready(_) => {
-                self.future = None;
-                true
-            }
-            Poll::Pending => false,
-        }
-    }
 }
 
 impl Http1Pool {
@@ -430,163 +360,12 @@ impl Http1Pool {
     }
 }
 
-/// After this many responses on one connection, the server is known to keep connections alive.
-const KEEP_ALIVE_THRESHOLD: u8 = 8;
 /// How long a kept-alive connection counts as warm after a response. Within this time a server
 /// closes it only if it shuts down, which may also happen just after any check.
 const WARM_WINDOW: Duration = Duration::from_millis(1);
 
 /// How many bytes a connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
-
-/// A server takes a request of this many bytes in one read. It is the smallest read buffer of the
-/// SDKs' servers (Go, Kestrel).
-const SINGLE_READ_BYTES: u64 = 4_096;
-/// A server that shuts down resets an unread request within this time. It aborts running ones only
-/// later.
-const RESET_WINDOW: Duration = Duration::from_secs(2);
-
-/// The state of a connection before a request.
-struct ExchangeStart {
-    at: Instant,
-    written: u64,
-    read: u64,
-    /// Head and body go out together.
-    is_one_write: bool,
-}
-
-impl ExchangeStart {
-    fn new(request: &Request<Body>, meter: &ByteMeter) -> Self {
-        let is_one_write = request.body().as_full().is_some();
-        Self {
-            at: clock::monotonic(),
-            written: meter.written(),
-            read: meter.read(),
-            is_one_write,
-        }
-    }
-
-    /// Whether the connection has ended like one whose request the server has not read.
-    ///
-    /// The kernel resets a connection that is closed with unread data, and ends any other one in
-    /// order, also after a crash. A server has read all of a small request or nothing, so it has
-    /// not begun with this one. The exception is a server that aborts a request on purpose. So the
-    /// caller also checks that the server has closed its port.
-    fn looks_unread(&self, meter: &ByteMeter) -> bool {
-        let is_one_read = self.is_one_write && meter.written() - self.written <= SINGLE_READ_BYTES;
-        let is_prompt = clock::monotonic().saturating_since(self.at) <= RESET_WINDOW;
-        meter.is_reset() && meter.read() == self.read && is_one_read && is_prompt
-    }
-}
-
-struct ExchangeFailure {
-    error: SendError,
-    /// The request, if certainly nothing of it was sent and it is still complete.
-    unsent: Option<Box<Request<Body>>>,
-}
-
-/// Sends one request on a connection, and waits for the head of the response.
-fn exchange(
-    connection: &mut Http1Connection,
-    request: Request<Body>,
-    gate: WriteGate<'_>,
-) -> impl Future<Output = Result<Response<Incoming>, ExchangeFailure>> {
-    let Http1Connection {
-        sender,
-        driver,
-        meter,
-        responses,
-        is_warm,
-        ..
-    } = connection;
-    // If the server has closed the idle connection, this poll notices it before anything is
-    // written. With the waker of the task, the request would wake that task, which runs already.
-    meter.set_eof_check(!*is_warm);
-    let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
-    meter.set_eof_check(false);
-
-    let written_before = meter.written();
-    let response = if closed || !sender.is_ready() {
-        let error = SendError::NotSent("the connection was closed".to_owned());
-        Err(ExchangeFailure {
-            error,
-            unsent: Some(Box::new(request)),
-        })
-    } else if gate() {
-        Ok(sender.try_send_request(request))
-    } else {
-        Err(ExchangeFailure {
-            error: SendError::Forbidden,
-            unsent: None,
-        })
-    };
-
-    async move {
-        // Without a waker, it must not wait because the task has used up its budget.
-        let mut response = std::pin::pin!(tokio::task::unconstrained(response?));
-        let sent = std::future::poll_fn(|cx| {
-            let ended = driver.drive(cx);
-            // The response can only arrive through `drive`, so it needs no waker of its own.
-            match response
-                .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
-            {
-                Poll::Pending if ended => Poll::Ready(None),
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(result) => Poll::Ready(Some(result)),
-            }
-        });
-        let sent = sent.await;
-        let written = meter.written() > written_before;
-
-        match sent {
-            Some(Ok(response)) => {
-                *responses = KEEP_ALIVE_THRESHOLD.min(*responses + 1);
-                Ok(response)
-            }
-            Some(Err(mut failed)) => {
-                let unsent = failed.take_message().filter(|_| !written).map(Box::new);
-                Err(ExchangeFailure {
-                    error: classify(&failed.into_error(), written),
-                    unsent,
-                })
-            }
-            None => {
-                let text = "the connection ended without an answer".to_owned();
-                let error = if written {
-                    SendError::Lost(text)
-                } else {
-                    SendError::NotSent(text)
-                };
-                Err(ExchangeFailure {
-                    error,
-                    unsent: None,
-                })
-            }
-        }
-    }
-}
-
-fn classify(error: &hyper::Error, written: bool) -> SendError {
-    let mut source = std::error::Error::source(error);
-    while let Some(inner) = source {
-        if let Some(body) = inner.downcast_ref::<body::Error>() {
-            return SendError::Body(body.to_string());
-        }
-        source = inner.source();
-    }
-
-    let text = describe(error);
-    if written && error.is_parse() {
-        return SendError::Malformed(text);
-    }
-    if written {
-        SendError::Lost(text)
-    } else {
-        SendError::NotSent(text)
-    }
-}
-
 /// The body of a response, and the connection it arrives on.
 pub struct HttpExchange {
     incoming: Incoming,

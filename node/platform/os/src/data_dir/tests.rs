@@ -4,6 +4,7 @@
 use callboard_raft::held_groups;
 
 use super::*;
+use crate::checksum;
 
 fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error> {
     super::hold(choice, cluster, held_groups)

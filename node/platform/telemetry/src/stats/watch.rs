@@ -2,7 +2,8 @@
 //!
 //! A step ends when its guard is dropped, so cancelling the call ends it, too.
 
-use std::borrow::Cow;
+mod names;
+
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,6 +14,10 @@ use callboard_types::ActorKey;
 use callboard_util::Instant;
 use http::{HeaderMap, Response, StatusCode};
 
+pub use self::names::method_from_path;
+use self::names::{
+    MAX_PART_BYTES, actor_step_name, app_step_name, decoded_method, strip_callback_name,
+};
 use super::counts::{CalleeKind, DeliveryKind, OTHER, SeriesName, hash_key};
 use super::deliveries::UnansweredDelivery;
 use super::memory::CallStats;
@@ -22,43 +27,6 @@ use super::turns::RememberedTurn;
 
 /// The text of an error is truncated to this many bytes.
 const MAX_ERROR_BYTES: usize = 400;
-/// The maximum length of an actor's type or id in a step name, so that the method fits, too.
-const MAX_PART_BYTES: usize = 38;
-
-/// Returns what follows `/actors/{type}/{id}/method/` in the path of a turn.
-fn raw_method(path: &str) -> &str {
-    let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
-    slashes.nth(4).map_or("", |(index, _)| &path[index + 1..])
-}
-
-/// Returns the percent-decoded method in the path of a turn, as the caller wrote it.
-fn decoded_method(path: &str) -> Cow<'_, str> {
-    let method = raw_method(path);
-    if method.contains('%') {
-        percent_encoding::percent_decode_str(method).decode_utf8_lossy()
-    } else {
-        method.into()
-    }
-}
-
-/// Returns the method in the path of a turn, without the name of a reminder or timer.
-pub fn method_from_path(path: &str) -> &str {
-    strip_callback_name(raw_method(path))
-}
-
-/// Reduces `remind/{name}` to `remind`, and `timer/{name}` to `timer`.
-fn strip_callback_name(method: &str) -> &str {
-    let is_prefix = |callback: &&str| {
-        method
-            .strip_prefix(*callback)
-            .is_some_and(|name| name.starts_with('/'))
-    };
-    ["remind", "timer"]
-        .into_iter()
-        .find(is_prefix)
-        .unwrap_or(method)
-}
-
 /// Converts the result of a request to the outcome that the watches take.
 ///
 /// # Errors
@@ -593,22 +561,6 @@ fn fresh_context() -> StepContext {
         trace: rand::random::<u128>().max(1),
         span: rand::random::<u64>().max(1),
     }
-}
-
-fn actor_step_name(actor: &ActorKey, method: &str) -> ShortText<104> {
-    let dot = if method.is_empty() { "" } else { "." };
-    let method = strip_callback_name(method);
-    ShortText::from_parts(&[
-        truncate(&actor.actor_type, MAX_PART_BYTES),
-        "/",
-        truncate(&actor.actor_id, MAX_PART_BYTES),
-        dot,
-        method,
-    ])
-}
-
-fn app_step_name(app: &str, path: &str) -> ShortText<104> {
-    ShortText::from_parts(&[app, "/", path.trim_start_matches('/')])
 }
 
 #[cfg(test)]

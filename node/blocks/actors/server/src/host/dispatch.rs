@@ -68,16 +68,7 @@ impl ActorHost {
         mut turn: TurnDispatch,
         permitted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Response<Bytes>, Error> {
-        if !turn.is_gated
-            && self
-                .type_config(&actor.actor_type)
-                .is_some_and(|config| config.commit_at_turn_end)
-        {
-            return Err(AppError::NotSent(
-                "the actor's owner has not heard of --commit-at-turn-end yet".into(),
-            )
-            .into());
-        }
+        self.check_gated(actor, &turn)?;
 
         let has_closed_header = turn
             .call
@@ -152,6 +143,21 @@ impl ActorHost {
             response.extensions_mut().insert(CrowdedHost);
         }
         Ok(response)
+    }
+
+    /// Refuses a turn without a gate if its type commits at the end of a turn.
+    fn check_gated(&self, actor: &ActorKey, turn: &TurnDispatch) -> Result<(), Error> {
+        if !turn.is_gated
+            && self
+                .type_config(&actor.actor_type)
+                .is_some_and(|config| config.commit_at_turn_end)
+        {
+            return Err(AppError::NotSent(
+                "the actor's owner has not heard of --commit-at-turn-end yet".into(),
+            )
+            .into());
+        }
+        Ok(())
     }
 
     /// Gets a pass from the fence, after the actor's previous instance is removed if there is one.

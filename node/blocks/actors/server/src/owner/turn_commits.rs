@@ -13,17 +13,16 @@
 //! effect exactly once, however often it is delivered. The idempotency key of a call joins them in
 //! the same way, with the response.
 
+mod commit_order;
+mod gated_turn;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors_core::activation::EndReason;
 use callboard_actors_core::handlers::WriteOrigin;
-use callboard_actors_core::mailbox::{RequestKind, TurnEnd, TurnRefusal, TurnStart};
-use callboard_actors_core::output_gate::{
-    CommitFate, CommitNumber, GateBatch, GateRefusal, HeldWrite,
-};
-use callboard_app::Error as AppError;
+use callboard_actors_core::mailbox::{RequestKind, TurnRefusal, TurnStart};
+use callboard_actors_core::output_gate::{GateBatch, GateRefusal, HeldWrite};
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::tasks::{TaskKind, Tasks};
@@ -31,12 +30,13 @@ use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::OwnerLease;
-use callboard_resources::executor::CallTimeout;
-use callboard_types::{ActorKey, FencingToken, HashRange, NodeId, WriteNumber};
+use callboard_types::{ActorKey, FencingToken, HashRange, NodeId};
 use callboard_util::Instant;
-use futures_util::FutureExt;
 use http::{HeaderName, Response};
 
+use self::commit_order::{next_commit, supersede_held, wait_until_durable, with_commit_timeout};
+pub(super) use self::gated_turn::GatedTurn;
+use self::gated_turn::HandledEvent;
 use super::context::OwnerContext;
 use super::gates::{ActivationGate, GateScope, HeldOp, HeldOps, HeldRow};
 use super::held_intent::HeldIntent;
@@ -44,13 +44,13 @@ use super::held_reads::{HeldReads, held_reminders, value_after};
 use super::host_catalog::HostCatalog;
 use super::intents::ReminderIntents;
 use super::reads::OwnerReads;
-use super::scheduler::{StartedTurn, TurnScheduler};
+use super::scheduler::TurnScheduler;
 use super::turn_events;
-use super::turn_keys::{self, KeyedCall};
-use super::writes::{COMMIT_TIMEOUT, LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
-use crate::protocol::handover::{HandedGate, HandedWrite, HeldWrites, TurnOutcome};
+use super::turn_keys;
+use super::writes::{LEASE_CONFIRM_TIMEOUT, OwnerWrites, StateWrite};
+use crate::protocol::ActorTurn;
+use crate::protocol::handover::{HandedGate, HandedWrite};
 use crate::protocol::owner_error::Error;
-use crate::protocol::{ActorTurn, EventMark, WriteAuthor};
 
 /// The header with which Dapr's SDK for .NET marks an exception, in a response with status 200.
 const ACTOR_ERROR: HeaderName = HeaderName::from_static("x-daprerrorresponseheader");
@@ -533,187 +533,6 @@ impl TurnCommits {
     }
 }
 
-/// Whether a turn handles an event.
-enum HandledEvent {
-    None,
-    /// No turn of the actor has handled it with success.
-    First(Box<EventMark>),
-    /// An earlier turn has handled it, so the app is not called.
-    Repeat,
-}
-
-/// A running turn whose writes are held. If it is dropped, they are discarded.
-pub(super) struct GatedTurn {
-    commits: Arc<TurnCommits>,
-    gate: Arc<ActivationGate>,
-    /// Whether the turn opens its activation. See [`TurnStart::opens`].
-    opens: bool,
-    /// When the caller's timeout ends, and how long it is.
-    response_deadline: Option<(Instant, Duration)>,
-    event: HandledEvent,
-    keyed: Option<KeyedCall>,
-    is_running: bool,
-}
-
-impl GatedTurn {
-    /// Whether an earlier turn has handled the event of this one, or its key decides its response.
-    /// The app is not called then, and [`Self::finish`] waits for the commit of the earlier turn.
-    pub fn is_repeat(&self) -> bool {
-        matches!(self.event, HandledEvent::Repeat)
-            || matches!(self.keyed, Some(KeyedCall::Resolved(_)))
-    }
-
-    /// Decides what the caller gets, and what becomes of the turn's writes. It changes nothing: the
-    /// owner that has the turn's lock by now does that, in [`Self::finish`].
-    pub fn conclude(
-        &mut self,
-        end: TurnEnd,
-        result: Result<Response<Bytes>, Error>,
-    ) -> (Result<Response<Bytes>, Error>, TurnOutcome) {
-        let result = result.and_then(|response| self.check_response_deadline(response));
-        let mut dedup_ops = Vec::new();
-        if let HandledEvent::First(mark) = &self.event {
-            dedup_ops.push(turn_events::seen_op(mark));
-        }
-
-        // After a failed event or call with a key, an SDK may keep changes in memory that it has
-        // not saved. The next attempt would save them together with its own.
-        let is_first = !dedup_ops.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
-        let held_writes = match (&result, end) {
-            (Ok(response), _) if is_success(response) => {
-                if let Some(KeyedCall::First(key)) = &self.keyed {
-                    dedup_ops.push(turn_keys::store_response_op(key, response));
-                }
-                HeldWrites::Commit(dedup_ops)
-            }
-            // The handler may still run, and write.
-            (_, TurnEnd::Lost | TurnEnd::Cut) => HeldWrites::Discard,
-            (_, TurnEnd::Done) if is_first => HeldWrites::Discard,
-            (_, TurnEnd::Done | TurnEnd::NotDispatched) => HeldWrites::DiscardIfAny,
-        };
-        let outcome = TurnOutcome {
-            end,
-            has_response: result.is_ok(),
-            held_writes: Some(held_writes),
-            after_turn: None,
-        };
-
-        // A refusal waits like a response: it may say that the first attempt has taken effect.
-        match self.keyed.take() {
-            Some(KeyedCall::Resolved(stored)) if result.is_ok() => (*stored, outcome),
-            Some(KeyedCall::Resolved(_) | KeyedCall::First(_)) | None => (result, outcome),
-        }
-    }
-
-    /// Ends the turn, so that the next one starts. If it has a response, this then waits until all
-    /// that the turn built on is durable, and for the owner lease. The caller holds a
-    /// [`PendingCommit`](super::scheduler::PendingCommit).
-    pub async fn finish(
-        mut self: Box<Self>,
-        started: StartedTurn,
-        outcome: TurnOutcome,
-    ) -> Result<(), Error> {
-        let commits = self.commits.clone();
-        let gate = self.gate.clone();
-
-        let kept_commit = match outcome.held_writes {
-            Some(HeldWrites::Commit(ops)) => self.hold(ops).map(|()| Some(gate.held().keep_turn())),
-            Some(HeldWrites::DiscardIfAny) => {
-                let mut held = gate.held();
-                Ok((!held.turn_has_writes()).then(|| held.keep_turn()))
-            }
-            Some(HeldWrites::Discard) | None => Ok(None),
-        };
-        let commit = match &kept_commit {
-            Ok(Some(commit)) => *commit,
-            Ok(None) | Err(_) => self.discard(),
-        };
-        self.is_running = false;
-
-        commits.commit_waiting(&gate);
-        if self.opens && outcome.end == TurnEnd::NotDispatched {
-            // The activation ends without a deactivation.
-            commits.scheduler.gates.retire(&gate.actor).await;
-        }
-        started.finish(outcome.end);
-        kept_commit?;
-        if !outcome.has_response {
-            return Ok(());
-        }
-
-        wait_until_durable(&gate, commit).await?;
-        let lease_check = commits.lease.wait_until_valid(LEASE_CONFIRM_TIMEOUT).await;
-        lease_check
-            .map_err(|_over| Error::Unknown("another node may own the partition by now".into()))
-    }
-
-    /// Ends a turn whose call runs again under another activation. Returns when the earlier commits
-    /// have ended.
-    pub async fn abandon(mut self: Box<Self>) {
-        self.discard();
-        self.commits.scheduler.gates.retire(&self.gate.actor).await;
-    }
-
-    /// Returns the response, or a timeout error if the caller's timeout has already expired.
-    fn check_response_deadline(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-        match self
-            .response_deadline
-            .filter(|(deadline, _)| *deadline <= clock::monotonic())
-        {
-            Some((_, limit)) => Err(Error::App(AppError::TimedOut(
-                CallTimeout(limit).to_string(),
-            ))),
-            None => Ok(response),
-        }
-    }
-
-    /// Adds operations of the owner to the writes of the turn.
-    fn hold(&self, ops: Vec<ActorOp>) -> Result<(), Error> {
-        if ops.is_empty() {
-            return Ok(());
-        }
-
-        let mut batch = GateBatch::default();
-        for op in ops {
-            let row = self
-                .gate
-                .row_for(&op)
-                .ok_or_else(|| Error::Storage("no gate holds such an operation".into()))?;
-            let bytes = partition::check_op(&op)?;
-            batch.put(row, owner_op(op, bytes, None), bytes);
-        }
-
-        let hold_result = self.gate.held().hold(None, batch);
-        match hold_result {
-            Ok(_in_turn) => Ok(()),
-            Err(GateRefusal::TooLarge) => Err(too_large()),
-            Err(
-                GateRefusal::Closed
-                | GateRefusal::Retired
-                | GateRefusal::Full
-                | GateRefusal::Stale(_),
-            ) => Err(Error::Unknown(
-                "the commit of the actor's last turns has failed".into(),
-            )),
-        }
-    }
-
-    /// Discards the turn's writes and ends its activation.
-    fn discard(&mut self) -> CommitNumber {
-        self.is_running = false;
-        self.commits.end_activation(&self.gate);
-        self.gate.discard_turn()
-    }
-}
-
-impl Drop for GatedTurn {
-    fn drop(&mut self) {
-        if self.is_running {
-            self.discard();
-        }
-    }
-}
-
 /// Wraps an operation that the owner adds to a turn.
 fn owner_op(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
     let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
@@ -731,57 +550,6 @@ fn not_from_app() -> Error {
     Error::Storage("an app's write has an operation of the owner".into())
 }
 
-/// Prepares a change of a reminder that commits by itself. A held change of the same reminder was
-/// acknowledged earlier, so it must not commit later: those of ended turns commit first, and the
-/// running turn gives its change up. The caller proposes `ops` at once, because nothing puts that
-/// change back.
-async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<(), Error> {
-    partition::check_ops(ops)?;
-    let [op] = ops else { return Ok(()) };
-    let Some(name) = op.changed_reminder() else {
-        return Ok(());
-    };
-    let row = HeldRow::Reminder(name.to_owned());
-    if gate.held().get(&row).is_none() {
-        return Ok(());
-    }
-
-    wait_for_ended_turns(gate).await?;
-    {
-        let mut held = gate.held();
-        if held.is_settled() {
-            if let (
-                Some(earlier),
-                ActorOp::PutReminder {
-                    name, overwrite, ..
-                },
-            ) = (held.get(&row), op)
-            {
-                if !*overwrite && matches!(earlier.op, ActorOp::PutReminder { .. }) {
-                    return Err(CommandRejection::ReminderExists { name: name.clone() }.into());
-                }
-                // The log never sees a held deletion.
-                *overwrite = true;
-            }
-            held.withdraw(&row);
-            return Ok(());
-        }
-    }
-    // The running turn has ended meanwhile. Later turns overlap this request, so their order does
-    // not matter.
-    wait_for_ended_turns(gate).await
-}
-
-/// Waits until the commits of all turns that have ended by now are durable or have failed.
-async fn wait_for_ended_turns(gate: &ActivationGate) -> Result<(), Error> {
-    let latest = gate.held().latest();
-    with_commit_timeout(
-        gate.wait_until(move |held| held.outcome(latest))
-            .map(|_fate| Ok(())),
-    )
-    .await
-}
-
 fn too_large() -> Error {
     Error::TooLarge(format!(
         "the writes of one turn are too large: the limit is {MAX_OPS} keys and \
@@ -792,53 +560,4 @@ fn too_large() -> Error {
 /// Whether the app's response says that its turn has succeeded.
 pub fn is_success(response: &Response<Bytes>) -> bool {
     response.status().is_success() && !response.headers().contains_key(ACTOR_ERROR)
-}
-
-/// Begins the commit of the gate's next batch, and returns the batch as one write.
-///
-/// It carries the number of its last write, so that the log also recognises a late repetition.
-fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
-    let mut held = gate.held();
-    let batch = held.begin_commit()?;
-    let number: Option<WriteNumber> = batch.values().filter_map(|held_op| held_op.number).max();
-    // The schedule of a reminder counts from the time of its command.
-    let reminders = batch
-        .values()
-        .filter(|held_op| matches!(held_op.op, ActorOp::PutReminder { .. }));
-    let now = reminders
-        .map(|held_op| held_op.now)
-        .max()
-        .unwrap_or_else(clock::wall);
-    let ops = batch.values().map(|held_op| held_op.op.clone()).collect();
-
-    Some(StateWrite {
-        author: Some(WriteAuthor {
-            token: gate.token,
-            number,
-            origin: WriteOrigin::Turn,
-        }),
-        ops,
-        now,
-    })
-}
-
-/// Waits until a commit of the gate is durable.
-async fn wait_until_durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Error> {
-    let outcome = async {
-        match gate.wait_until(move |held| held.outcome(commit)).await {
-            CommitFate::Durable => Ok(()),
-            CommitFate::Failed => Err(Error::Unknown(
-                "the commit of the actor's last turns has failed".into(),
-            )),
-        }
-    };
-    with_commit_timeout(outcome).await
-}
-
-/// Limits the wait for a commit. After a timeout, its outcome is unknown.
-async fn with_commit_timeout<T>(
-    committed: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let result = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
-    result.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))
 }

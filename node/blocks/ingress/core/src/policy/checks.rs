@@ -6,6 +6,7 @@
 
 mod addresses;
 mod claims;
+mod decode_jwt;
 mod elements;
 mod generate_jwt;
 mod json_limits;
@@ -20,12 +21,13 @@ mod verify_jwt;
 mod xml_limits;
 
 use addresses::AddressRules;
+use decode_jwt::DecodeJwt;
 use generate_jwt::GenerateJwt;
 use json_limits::JsonLimits;
 use keyed_hash::HmacPolicy;
 use open_api::OpenApiCheck;
 use threat_patterns::ThreatPatterns;
-use verify_jwt::{DecodeJwt, VerifyJwt};
+use verify_jwt::VerifyJwt;
 use xml_limits::XmlLimits;
 
 use crate::bundle::XmlElement;

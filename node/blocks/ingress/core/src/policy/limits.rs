@@ -1,12 +1,12 @@
 //! The rate-limiting policies `Quota` and `SpikeArrest`.
 
+mod identifier;
+mod spike_arrest;
+
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use chrono::{DateTime, Datelike, Months, NaiveDateTime, Utc};
 use http::StatusCode;
-use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
 use super::caches::TextOrRef;
 use crate::bundle::XmlElement;
@@ -14,14 +14,10 @@ use crate::compile::BundleCompiler;
 use crate::entity::time_unit_seconds;
 use crate::fault::FlowFault;
 use crate::outside::{Outside, QuotaKind, QuotaRequest, ScopedKey};
-use crate::quota::QuotaBook;
 use crate::variable::{FlowState, VariableId};
+use identifier::bounded_identifier;
+pub use spike_arrest::SpikeArrest;
 
-/// The maximum number of clients that a `SpikeArrest` tracks at a time.
-const MAX_IDENTIFIERS: usize = 10_000;
-/// The length above which an identifier is replaced by its hash. Clients choose identifiers, so
-/// long ones could exhaust the node's memory.
-const MAX_IDENTIFIER_BYTES: usize = 100;
 /// The vendor's default of `count`.
 const DEFAULT_COUNT: u64 = 2_000;
 /// The default `StartTime` of calendar windows. A year and a week begin on this day.
@@ -404,14 +400,6 @@ fn parse_quota_kind(element: &XmlElement) -> QuotaKind {
     }
 }
 
-/// Returns the identifier for use as a counter key, hashed if it is too long.
-fn bounded_identifier(identifier: &str) -> String {
-    match identifier.len() > MAX_IDENTIFIER_BYTES {
-        true => format!("{:x}", Sha256::digest(identifier)),
-        false => identifier.to_owned(),
-    }
-}
-
 /// Returns the kind of the current window and its length in milliseconds.
 ///
 /// Calendar months differ in length, so their kind carries the start of the current window.
@@ -457,171 +445,6 @@ fn month_window(start: i64, interval: u64, now: i64) -> Option<(i64, i64)> {
         time_after(start_month)?,
         time_after(start_month + interval)?,
     ))
-}
-
-/// A compiled `SpikeArrest` policy, which smooths traffic: `100ps` admits one request every 10 ms
-/// on each node.
-#[derive(Debug, Clone)]
-pub struct SpikeArrest {
-    rate: TextOrRef,
-    identifier: Option<TextOrRef>,
-    weight: Option<TextOrRef>,
-    /// The counters for `UseEffectiveCount`, which counts requests over a whole second or minute
-    /// instead of spacing them.
-    counters: Option<Arc<Mutex<QuotaBook>>>,
-    /// When the next request of each client may pass, in microseconds.
-    next_allowed_at: Arc<Mutex<HashMap<String, i64>>>,
-}
-
-impl SpikeArrest {
-    pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Self {
-        let empty = XmlElement::default();
-        let rate = element.child("Rate").unwrap_or(&empty);
-        if rate.attribute("ref").is_none() && parse_spacing_micros(rate.trimmed_text()).is_none() {
-            compiler.problems.error_with_code(
-                "InvalidAllowedRate",
-                format!("line {}: write for example 100ps or 30pm", rate.line),
-            );
-        }
-
-        Self {
-            rate: TextOrRef::parse(rate, compiler),
-            identifier: TextOrRef::from_child(element, "Identifier", compiler),
-            weight: TextOrRef::from_child(element, "MessageWeight", compiler),
-            counters: element
-                .child_flag("UseEffectiveCount", false)
-                .then(Arc::default),
-            next_allowed_at: Arc::default(),
-        }
-    }
-
-    /// Admits the request, or fails with 429 if the client exceeds the rate.
-    pub fn run(&self, state: &FlowState) -> Result<(), FlowFault> {
-        let rate = self.rate.read(state);
-        let fault = |status, code: &str, text| {
-            Err(FlowFault::new(
-                status,
-                format!("policies.ratelimit.{code}"),
-                text,
-            ))
-        };
-
-        let Some(spacing_micros) = parse_spacing_micros(&rate) else {
-            let text = format!("Invalid spike arrest rate : {rate}");
-            return fault(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "InvalidAllowedRate",
-                text,
-            );
-        };
-
-        let weight = self
-            .weight
-            .as_ref()
-            .and_then(|weight| weight.read(state).trim().parse::<i64>().ok())
-            .filter(|weight| *weight >= 0)
-            .unwrap_or(1);
-        let identifier = self
-            .identifier
-            .as_ref()
-            .map(|text| bounded_identifier(&text.read(state)))
-            .unwrap_or_default();
-
-        let is_admitted = match &self.counters {
-            Some(counters) => try_admit_counted(
-                &mut counters.lock(),
-                identifier,
-                &rate,
-                (spacing_micros, weight),
-                state.clock.steady(),
-            ),
-            None => self.try_admit_spaced(
-                identifier,
-                spacing_micros.saturating_mul(weight),
-                state.clock.steady(),
-            ),
-        };
-        match is_admitted {
-            true => Ok(()),
-            false => {
-                let text = format!("Spike arrest violation. Allowed rate : {rate}");
-                fault(StatusCode::TOO_MANY_REQUESTS, "SpikeArrestViolation", text)
-            }
-        }
-    }
-
-    /// Admits a request if the client's next one is due, and then blocks the client for
-    /// `spacing_micros`.
-    fn try_admit_spaced(&self, identifier: String, spacing_micros: i64, now: i64) -> bool {
-        let now = now.saturating_mul(1_000);
-        // The clock has only milliseconds. Requests that are due within the current one may pass.
-        let next_tick = now.saturating_add(1_000);
-
-        let mut next_allowed_at = self.next_allowed_at.lock();
-        let is_new = !next_allowed_at.contains_key(&identifier);
-        if is_new && next_allowed_at.len() >= MAX_IDENTIFIERS {
-            next_allowed_at.retain(|_, time| *time > now);
-        }
-        let is_full = is_new && next_allowed_at.len() >= MAX_IDENTIFIERS;
-
-        let allowed_at = next_allowed_at
-            .get(&identifier)
-            .copied()
-            .unwrap_or(now)
-            .max(now);
-        if is_full || allowed_at >= next_tick {
-            return false;
-        }
-        next_allowed_at.insert(identifier, allowed_at.saturating_add(spacing_micros));
-        true
-    }
-}
-
-/// Counts a request in the client's rolling second or minute, and returns whether it is allowed.
-///
-/// `spacing_micros` is the time that a request of weight 1 uses up.
-fn try_admit_counted(
-    book: &mut QuotaBook,
-    key: String,
-    rate: &str,
-    (spacing_micros, weight): (i64, i64),
-    now: i64,
-) -> bool {
-    let window: u64 = if rate.trim().to_ascii_lowercase().ends_with("pm") {
-        60_000
-    } else {
-        1_000
-    };
-    let request = QuotaRequest {
-        key: ScopedKey {
-            store: String::new(),
-            scope: String::new(),
-            key,
-        },
-        allowed: window * 1_000 / u64::try_from(spacing_micros).unwrap_or(1).max(1),
-        window,
-        kind: QuotaKind::Rolling,
-        weight: u64::try_from(weight).unwrap_or(1),
-        is_distributed: false,
-    };
-    book.count(&request, now).is_allowed
-}
-
-/// Parses a rate such as `100ps` into the microseconds between two requests.
-fn parse_spacing_micros(rate: &str) -> Option<i64> {
-    let rate = rate.trim().to_ascii_lowercase();
-    let (number, unit) = match (rate.strip_suffix("ps"), rate.strip_suffix("pm")) {
-        (Some(number), _) => (number, 1_000_000),
-        (None, Some(number)) => (number, 60_000_000),
-        (None, None) => return None,
-    };
-
-    number
-        .trim()
-        .parse::<i64>()
-        .ok()
-        .filter(|number| *number > 0)
-        .map(|number| unit / number)
 }
 
 #[cfg(test)]
@@ -687,32 +510,6 @@ mod tests {
     }
 
     #[test]
-    fn requests_pass_a_spike_arrest_although_the_clock_was_set_back() {
-        for effective in [false, true] {
-            let arrest = format!(
-                "<SpikeArrest name='S'><Rate>1ps</Rate><UseEffectiveCount>{effective}</UseEffectiveCount></SpikeArrest>"
-            );
-            let (proxy, ingress) = (
-                TestBundle::new(&[&arrest]).compile(),
-                TestIngress::default(),
-            );
-            let passes = || ingress.get(&proxy, "/p", &[]).status == StatusCode::OK;
-            assert_eq!([passes(), passes()], [true, false]);
-            ingress.clock.shift_wall_clock(-3_600_000);
-            ingress.clock.advance(1_000);
-            assert!(passes(), "{effective}");
-        }
-    }
-
-    #[test]
-    fn long_identifiers_need_little_memory_and_stay_different() {
-        let [one, other] =
-            [1 << 20, (1 << 20) + 1].map(|length| bounded_identifier(&"a".repeat(length)));
-        assert!(one != other && one.len() <= MAX_IDENTIFIER_BYTES);
-        assert_eq!(bounded_identifier("me"), "me");
-    }
-
-    #[test]
     fn windows_of_months_begin_on_the_same_day() {
         let time = |text: &str| text.parse::<DateTime<Utc>>().unwrap().timestamp_millis();
         for (start, interval, now, begun, ends) in [
@@ -752,16 +549,5 @@ mod tests {
             );
         }
         assert_eq!(month_window(0, u64::MAX, 0), None);
-    }
-
-    #[test]
-    fn a_negative_weight_does_not_bypass_a_spike_arrest() {
-        let arrest = "<SpikeArrest name='S'><Rate>1ps</Rate>\
-            <MessageWeight ref='request.queryparam.weight'/></SpikeArrest>";
-        let proxy = TestBundle::new(&[arrest]).compile();
-        let ingress = TestIngress::default();
-
-        let passes = || ingress.get(&proxy, "/p?weight=-1", &[]).status == StatusCode::OK;
-        assert_eq!([passes(), passes()], [true, false]);
     }
 }

@@ -1,5 +1,8 @@
 //! Parses the `HTTPTargetConnection` of a ServiceCallout or a TargetEndpoint.
 
+mod health_monitor;
+mod properties;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,89 +10,19 @@ use std::time::Duration;
 use super::TargetUrl;
 use super::authentication::CallAuthentication;
 use super::balancer::{BalancedServer, BalancerAlgorithm, LoadBalancer};
-use super::open_callbacks::OpenCallbacks;
-use super::retained::RetainedNames;
 use super::tls::TlsSettings;
 use super::url_template::UrlTemplate;
 use crate::bundle::XmlElement;
 use crate::bundle::unread::check_elements;
-use crate::bundle::xml::parse_bool;
 use crate::cipher_suites::SUPPORTED;
 use crate::compile::BundleCompiler;
 use crate::outside::{CallDestination, TlsChoice};
 use crate::template::{MessageTemplate, TemplateSyntax, UnresolvedVariable};
 use crate::variable::FlowState;
-
-/// The header that marks a request as a probe.
-const HEALTH_CHECK_ID: &str = "X-Apigee-Healthcheck-Id";
-/// The default size limit of a response body that a flow reads.
-const DEFAULT_MAX_RESPONSE_BYTES: u64 = 10 << 20;
-/// The highest limit that a bundle can set for bodies.
-const MAX_PARSE_LIMIT_BYTES: u64 = 30 << 20;
-
-/// The response statuses that count as success.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SuccessCodes(Vec<std::ops::RangeInclusive<u16>>);
-
-impl Default for SuccessCodes {
-    fn default() -> Self {
-        Self(vec![100..=399])
-    }
-}
-
-impl SuccessCodes {
-    /// Parses a list such as `2xx, 404`. Returns `None` if a part is not a status.
-    fn parse(text: &str) -> Option<Self> {
-        let parts = text
-            .split(',')
-            .map(str::trim)
-            .filter(|part| !part.is_empty());
-        let range = |part: &str| match part.to_ascii_lowercase().strip_suffix("xx") {
-            Some(hundred) => hundred
-                .parse::<u16>()
-                .ok()
-                .filter(|class| *class < 10)
-                .map(|class| class * 100..=class * 100 + 99),
-            None => part.parse().ok().map(|code| code..=code),
-        };
-        parts.map(range).collect::<Option<_>>().map(Self)
-    }
-
-    pub fn contains(&self, status: u16) -> bool {
-        self.0.iter().any(|range| range.contains(&status))
-    }
-}
-
-/// The `<Properties>` of a connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConnectionProperties {
-    pub success: SuccessCodes,
-    pub connect_timeout: Duration,
-    pub idle_timeout: Duration,
-    pub response_bytes: u64,
-    /// Whether the client's path after the base path is appended to the target's URL.
-    pub copies_path: bool,
-    pub request_headers: RetainedNames,
-    pub query: RetainedNames,
-    pub response_headers: RetainedNames,
-    pub open_callbacks: OpenCallbacks,
-}
-
-impl Default for ConnectionProperties {
-    fn default() -> Self {
-        Self {
-            success: SuccessCodes::default(),
-            connect_timeout: Duration::from_secs(3),
-            idle_timeout: Duration::from_secs(55),
-            response_bytes: DEFAULT_MAX_RESPONSE_BYTES,
-            copies_path: true,
-            request_headers: RetainedNames::default(),
-            query: RetainedNames::default(),
-            response_headers: RetainedNames::default(),
-            open_callbacks: OpenCallbacks::default(),
-        }
-    }
-}
+use health_monitor::parse_health_monitor;
+pub use health_monitor::{HealthMonitor, ProbeRequest};
+use properties::parse_properties;
+pub use properties::{ConnectionProperties, SuccessCodes, parse_limit};
 
 /// Where a connection leads: a URL, or the servers of a load balancer.
 #[derive(Debug, Clone)]
@@ -99,38 +32,6 @@ pub enum ConnectionAddress {
         balancer: Arc<LoadBalancer>,
         path: MessageTemplate,
     },
-}
-
-/// How the servers of a load balancer are probed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HealthMonitor {
-    /// The delay between the end of a probe and the next one.
-    pub interval: Duration,
-    /// The time after which a probe counts as failed.
-    pub timeout: Duration,
-    /// The port to probe, or `None` for the server's normal port.
-    pub port: Option<u16>,
-    /// The request to send, or `None` to only open a connection.
-    pub request: Option<ProbeRequest>,
-}
-
-/// The request of an `<HTTPMonitor>`, and the response that it expects.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProbeRequest {
-    /// The HTTP method.
-    pub verb: String,
-    /// The path, including any query.
-    pub path: String,
-    /// The request headers, which may replace `Host`.
-    pub headers: Vec<(String, String)>,
-    /// The body; may be empty.
-    pub payload: String,
-    /// Whether to use TLS, or `None` to do as calls to the server do.
-    pub is_tls: Option<bool>,
-    /// The statuses of a healthy server.
-    pub success: Vec<u16>,
-    /// Headers that the response must have.
-    pub success_headers: Vec<(String, String)>,
 }
 
 /// A load balancer, and how its servers are probed.
@@ -254,32 +155,6 @@ impl HttpConnection {
     }
 }
 
-/// Reads a property `*.payload.parse.limit` such as `15M` or `512K`: the largest body that policies
-/// read, in bytes. A number alone means MiB.
-pub fn parse_limit(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(
-        text.find(|letter: char| !letter.is_ascii_digit())
-            .unwrap_or(text.len()),
-    );
-    let unit: u64 = match &*unit.trim().to_ascii_lowercase() {
-        "" | "m" | "mb" => 1 << 20,
-        "k" | "kb" => 1 << 10,
-        _ => return None,
-    };
-
-    let size = number.parse::<u64>().ok().filter(|size| *size > 0)?;
-    Some(size.saturating_mul(unit).min(MAX_PARSE_LIMIT_BYTES))
-}
-
-/// Parses a boolean property, where an empty value means `true`.
-fn parse_switch(value: &str) -> Option<bool> {
-    if value.is_empty() {
-        Some(true)
-    } else {
-        parse_bool(value)
-    }
-}
-
 /// Compiles a `<URL>`. A fixed URL is validated, with a warning if it is public and unencrypted.
 fn parse_url_address(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress {
     let url = compiler.template_with(url, &TemplateSyntax::url());
@@ -323,98 +198,6 @@ fn is_public(host: &str) -> bool {
     host.rsplit_once('.')
         .is_some_and(|(_, suffix)| !is_private_suffix(suffix))
         && host.parse::<IpAddr>().is_err()
-}
-
-fn parse_properties(
-    element: &XmlElement,
-    compiler: &mut BundleCompiler<'_>,
-) -> ConnectionProperties {
-    let mut properties = ConnectionProperties::default();
-    let list = element
-        .child("Properties")
-        .map(|list| list.children.as_slice())
-        .unwrap_or_default();
-    for property in list {
-        apply_property(&mut properties, property, compiler);
-    }
-
-    for (name, retained) in [
-        ("request.retain.headers", &properties.request_headers),
-        ("response.retain.headers", &properties.response_headers),
-        ("retain.queryparams", &properties.query),
-    ] {
-        if retained.overrides_switch() {
-            let text = format!(
-                "only the names of {name} are passed on, although {name}.enabled is not false"
-            );
-            compiler
-                .problems
-                .warn(format!("line {}: {text}", element.line));
-        }
-    }
-    properties
-}
-
-/// Applies one `<Property>`. Warns about an unknown name, and reports an invalid value.
-fn apply_property(
-    properties: &mut ConnectionProperties,
-    property: &XmlElement,
-    compiler: &mut BundleCompiler<'_>,
-) {
-    let name = property.attribute("name").unwrap_or_default();
-    let value = property.trimmed_text();
-    let milliseconds = || {
-        value
-            .parse()
-            .ok()
-            .filter(|time| *time > 0)
-            .map(Duration::from_millis)
-    };
-    let retain = |retained: &mut RetainedNames| {
-        if name.ends_with(".enabled") {
-            retained.set_enabled(parse_switch(value)?);
-        } else {
-            retained.add(value);
-        }
-        Some(())
-    };
-
-    let applied = match name {
-        "success.codes" => SuccessCodes::parse(value).map(|codes| properties.success = codes),
-        "connect.timeout.millis" => milliseconds().map(|time| properties.connect_timeout = time),
-        "io.timeout.millis" => milliseconds().map(|time| properties.idle_timeout = time),
-        "response.payload.parse.limit" => {
-            parse_limit(value).map(|limit| properties.response_bytes = limit)
-        }
-        "target.copy.pathsuffix" => {
-            parse_switch(value).map(|copies| properties.copies_path = copies)
-        }
-        "request.retain.headers" | "request.retain.headers.enabled" => {
-            retain(&mut properties.request_headers)
-        }
-        "response.retain.headers" | "response.retain.headers.enabled" => {
-            retain(&mut properties.response_headers)
-        }
-        "retain.queryparams" | "retain.queryparams.enabled" => retain(&mut properties.query),
-        "open.callbacks" => {
-            OpenCallbacks::parse(value.split(',')).map(|open| properties.open_callbacks = open)
-        }
-        "" => None,
-        _ => {
-            compiler.problems.warn(format!(
-                "line {}: the property {name} has no effect",
-                property.line
-            ));
-            Some(())
-        }
-    };
-
-    if applied.is_none() {
-        compiler.problems.error(format!(
-            "line {}: the property {name} cannot be {value:?}",
-            property.line
-        ));
-    }
 }
 
 fn parse_load_balancer(
@@ -543,75 +326,4 @@ fn parse_servers(
         }
     }
     servers
-}
-
-/// Parses `<HealthMonitor>`. Returns `None` if it is disabled or defines no probe.
-fn parse_health_monitor(element: &XmlElement) -> Option<HealthMonitor> {
-    let seconds = |element: &XmlElement, name: &str, default: u64| {
-        let configured = element
-            .child_text(name)
-            .and_then(|text| text.parse().ok())
-            .filter(|time| *time > 0);
-        Duration::from_secs(configured.unwrap_or(default))
-    };
-    if !element.child_flag("IsEnabled", false) {
-        return None;
-    }
-
-    let interval = seconds(element, "IntervalInSec", 5);
-    let port = |element: &XmlElement| {
-        element
-            .child_text("Port")
-            .and_then(|port| port.parse().ok())
-            .filter(|port| *port > 0)
-    };
-    if let Some(tcp) = element.child("TCPMonitor") {
-        let timeout = seconds(tcp, "ConnectTimeoutInSec", 10);
-        return Some(HealthMonitor {
-            interval,
-            timeout,
-            port: port(tcp),
-            request: None,
-        });
-    }
-
-    let http = element.child("HTTPMonitor")?;
-    let empty = XmlElement::default();
-    let request = http.child("Request").unwrap_or(&empty);
-    let success = http.child("SuccessResponse").unwrap_or(&empty);
-
-    let parse_headers = |element: &XmlElement| -> Vec<(String, String)> {
-        let pair = |header: &XmlElement| {
-            (
-                header.attribute("name").unwrap_or_default().to_owned(),
-                header.trimmed_text().to_owned(),
-            )
-        };
-        element.children_named("Header").map(pair).collect()
-    };
-    let has_id = request.child_flag("IncludeHealthCheckIdHeader", false);
-    let headers = parse_headers(request)
-        .into_iter()
-        .chain(has_id.then(|| (HEALTH_CHECK_ID.to_owned(), "callboard".to_owned())));
-    let codes: Vec<u16> = success
-        .children_named("ResponseCode")
-        .filter_map(|code| code.trimmed_text().parse().ok())
-        .collect();
-
-    Some(HealthMonitor {
-        interval,
-        timeout: seconds(request, "SocketReadTimeoutInSec", 30),
-        port: port(request),
-        request: Some(ProbeRequest {
-            verb: request.child_text("Verb").unwrap_or("GET").to_owned(),
-            path: request.child_text("Path").unwrap_or("/").to_owned(),
-            headers: headers.collect(),
-            payload: request.child_text("Payload").unwrap_or_default().to_owned(),
-            is_tls: request
-                .child("IsSSL")
-                .map(|_| request.child_flag("IsSSL", false)),
-            success: if codes.is_empty() { vec![200] } else { codes },
-            success_headers: parse_headers(success),
-        }),
-    })
 }

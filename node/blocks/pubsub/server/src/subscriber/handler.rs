@@ -4,31 +4,22 @@
 //! stores that. So the user's retry policy and the broker's redelivery are one mechanism.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use callboard_actors::Actors;
-use callboard_app::AppChannel;
 use callboard_base::clock;
-use callboard_base::problems::NodeProblems;
-use callboard_base::tasks::Tasks;
-use callboard_dapr::pubsub::broker_kind::BrokerKind;
 use callboard_dapr::pubsub::broker_rules::SubscriptionTerms;
 use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_dapr::pubsub::expression::EVENT_STEPS;
-use callboard_dapr::pubsub::group_start::{GroupStart, UUID_PLACEHOLDER};
 use callboard_dapr::pubsub::received::ReceivedEvent;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
-use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_http::server::OpenCount;
 use callboard_policy::resiliency::retry::RetryPolicy;
 use callboard_pubsub_core::delivery::{AppVerdict, DropReason};
-use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, default_retry_delay, retry_delay};
-use callboard_resources::LiveResources;
 use callboard_resources::executor::RepeatableCall;
 use callboard_telemetry::traces::repeated::RepeatedLine;
-use callboard_types::TopicKey;
 use callboard_util::Instant;
 use callboard_util::work::{INLINE_STEPS, OverBudget, WorkBudget};
 use parking_lot::Mutex;
@@ -37,52 +28,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::{EventCall, PendingEvent, RoutedEvent};
 use super::isolation::{CrashRole, IsolationGate};
-use super::listing::{ListRequests, MIN_REFRESH_DELAY};
-use super::metrics::DeliveryCounts;
+use super::listing::MIN_REFRESH_DELAY;
+use super::offer::build_offer;
+use super::parts::SubscriberParts;
 use super::streams::TopicStream;
 use crate::dropped;
 use crate::dropped::DropCause;
 
-/// How many calls of one subscription are in flight by default, as with Dapr's component for Redis.
-const DEFAULT_CONCURRENCY: u32 = 10;
-/// The default for events that go to actors. Those may be spread over many apps.
-const DEFAULT_ACTOR_CONCURRENCY: u32 = 64;
-const MAX_CONCURRENCY: u32 = 10_000;
 /// A process that crashes closes all its connections within this time. Until then it may still
 /// accept a request.
 const CRASH_SETTLE_TIME: Duration = Duration::from_millis(250);
-
-/// The state that all handlers of a node share.
-pub struct SubscriberParts {
-    pub tasks: Tasks,
-    pub app_id: String,
-    pub namespace: String,
-    pub problems: NodeProblems,
-    pub app: AppChannel,
-    pub actors: Actors,
-    pub resources: Arc<LiveResources>,
-    pub counts: DeliveryCounts,
-    /// The deliveries whose responses a node waits for when it stops.
-    pub in_flight: Arc<OpenCounter>,
-    pub draining: CancellationToken,
-    pub isolation: Arc<IsolationGate>,
-    /// Requests to refresh the app's list, or `None` if the node does not fetch it.
-    pub list_requests: Option<ListRequests>,
-    /// The events of `pubsub.in-memory` that are gone although their subscription has not handled
-    /// them.
-    pub dropped_in_memory: AtomicU64,
-}
-
-impl SubscriberParts {
-    /// The key of a topic that the app names.
-    pub fn topic(&self, component: &PubsubComponent, topic: &str) -> TopicKey {
-        TopicKey::new(
-            self.namespace.as_str(),
-            component.stored_name(),
-            component.stored_topic(topic),
-        )
-    }
-}
 
 /// Delivers the events of one subscription.
 pub struct TopicHandler {
@@ -551,78 +506,6 @@ impl TopicHandler {
             .filter(|topic| self.component.may_publish(topic))?;
         Some(self.component.stored_topic(topic))
             .filter(|stored| **stored != *pending.shard.topic.name)
-    }
-}
-
-/// Builds the offer that the node announces for a subscription.
-fn build_offer(
-    parts: &SubscriberParts,
-    subscription: &TopicSubscription,
-    component: &PubsubComponent,
-    terms: SubscriptionTerms,
-) -> SubscriberOffer {
-    let settings = &component.settings;
-    let default_concurrency = if subscription.actor.is_some() {
-        DEFAULT_ACTOR_CONCURRENCY
-    } else {
-        DEFAULT_CONCURRENCY
-    };
-    let window = settings
-        .concurrency
-        .unwrap_or(default_concurrency)
-        .min(terms.max_calls)
-        .clamp(1, MAX_CONCURRENCY);
-    // Other instances work at the same time, and a failed event holds no others back.
-    let is_serial =
-        component.rules.is_serial && settings.concurrency.is_none() && subscription.actor.is_none();
-    let is_ordered = window == 1 || terms.is_ordered;
-    let window = if is_serial { 1 } else { window };
-
-    let subscription_group = terms.group.as_ref();
-    let is_ephemeral = subscription_group.map_or(component.is_group_ephemeral, |group| {
-        group.contains(UUID_PLACEHOLDER)
-    });
-    let start = settings.start.unwrap_or(GroupStart::default_for(
-        BrokerKind::from_component_type(&component.kind),
-        is_ephemeral,
-    ));
-    let actor_target = subscription
-        .actor
-        .as_ref()
-        .map(|target| target.fingerprint());
-
-    SubscriberOffer {
-        namespace: parts.namespace.clone(),
-        app_id: parts.app_id.clone(),
-        pubsub: component.stored_name().to_owned(),
-        topic: component.stored_topic(&terms.pattern),
-        group: subscription_group
-            .unwrap_or(&component.group)
-            .replace(UUID_PLACEHOLDER, &parts.resources.current().uuid),
-        window,
-        batch: subscription
-            .bulk
-            .map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
-        linger: subscription
-            .bulk
-            .map_or(Duration::ZERO, |bulk| bulk.max_wait),
-        is_ordered,
-        is_single_active: terms.is_single_active,
-        bindings: terms.bindings,
-        actor_id: subscription
-            .actor
-            .as_ref()
-            .map(|target| target.id.as_str().to_owned()),
-        is_raw: subscription.is_raw,
-        group_settings: GroupSettings {
-            start,
-            retention: settings.retention,
-            is_ephemeral,
-            actor_target,
-        },
-        max_events: settings.max_events,
-        max_bytes: settings.max_bytes,
-        drops_oldest: settings.drops_oldest,
     }
 }
 

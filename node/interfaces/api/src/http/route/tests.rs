@@ -1,5 +1,9 @@
 //! Tests of the routes.
 
+use std::borrow::Cow;
+
+use callboard_http::escaping::clean;
+
 use super::*;
 
 fn actor(actor_type: &str, actor_id: &str) -> ActorPath {

@@ -15,6 +15,9 @@
 //! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt
 //! application state", and "How-to: Enable partitioning of actor reminders".
 
+mod kind;
+mod options;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -27,9 +30,8 @@ use callboard_machine::partition::{ActorOp, StateValue, check_actor, check_op};
 use callboard_types::bucket::{self, BY_KEY_MARK, PartitionBy, RESERVED_STORE_PREFIX, StateBucket};
 use callboard_types::{ActorKey, RESERVED_TYPE_PREFIX, Timestamp};
 use callboard_util::parse::names;
-use clap::{Args, ValueEnum};
+use kind::{DaprKeyKind, SEPARATOR, classify, is_workflow_reminder, placement};
 use ring::digest::{SHA256, digest};
-use serde_json::Value;
 
 use super::history::{ImportScope, RowPlacement};
 use super::line::{DaprRow, ImportLine};
@@ -37,66 +39,13 @@ use super::reminders::{self, DaprProgress};
 use super::workflows::DaprWorkflowRow;
 use crate::store_layout::SourceLayout;
 
-const SEPARATOR: &str = "||";
-const JOBS_PREFIX: &str = "dapr/jobs/";
-const COUNTERS_PREFIX: &str = "dapr/counters/";
+pub use options::{ActorKeyPart, DaprKeyOptions};
+
 /// The maximum number of entries in each in-memory index, such as that of the reminders that have
 /// fired before. Each of those needs about 100 bytes.
 const MAX_INDEX_ENTRIES: usize = 10_000_000;
 /// The bytes of nonce and tag in an encrypted value.
 const ENCRYPTION_OVERHEAD_BYTES: usize = 12 + 16;
-
-/// What Dapr's keys do not say, and which rows to leave out.
-#[derive(Debug, Default, PartialEq, Args)]
-pub struct DaprKeyOptions {
-    /// Name of the Component that has Dapr's keys; without it statestore
-    #[arg(long, value_name = "NAME")]
-    pub store: Option<String>,
-    /// Namespace of the apps that have Dapr's keys; without it default
-    #[arg(long, value_name = "NAME")]
-    pub namespace: Option<String>,
-    /// Leave out Dapr's keys that begin with this app id; may be repeated
-    #[arg(long, value_name = "ID")]
-    pub skip_app: Vec<String>,
-    /// Leave out reminders and jobs
-    #[arg(long)]
-    pub without_reminders: bool,
-    /// Which part of app||type||id||key has the further || of a longer key
-    #[arg(long, value_name = "PART")]
-    pub separator_in: Option<ActorKeyPart>,
-    /// Whether the Component has a primaryEncryptionKey; needed only if values look encrypted
-    #[arg(long, value_name = "BOOL")]
-    pub encrypted: Option<bool>,
-    /// The Component of --store has partitionBy: key, so place each of its keys by itself
-    #[arg(long)]
-    pub partition_by_key: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum ActorKeyPart {
-    Id,
-    Key,
-}
-
-impl DaprKeyOptions {
-    pub fn store(&self) -> &str {
-        self.store.as_deref().unwrap_or("statestore")
-    }
-
-    pub fn namespace(&self) -> &str {
-        self.namespace.as_deref().unwrap_or("default")
-    }
-
-    /// Returns the flags that the mark of an import records.
-    pub fn scope(&self) -> ImportScope {
-        ImportScope {
-            namespace: self.namespace().to_owned(),
-            store: self.store().to_owned(),
-            skipped_apps: self.skip_app.clone(),
-            without_reminders: self.without_reminders,
-        }
-    }
-}
 
 /// Why a row is not imported.
 #[derive(Debug)]
@@ -122,25 +71,6 @@ const HIDDEN: &str = "secrets that were exported without the operator's token";
 pub const WORKFLOWS: &str = "rows of workflows";
 pub const IMPORTED_BEFORE: &str = "rows that an earlier import of this source has covered";
 const FINISHED: &str = "reminders that will not fire again";
-
-/// The meaning of one of Dapr's rows.
-enum DaprKeyKind<'a> {
-    State,
-    /// A list of reminders. If the type has several lists, `set` is their common id.
-    Reminders {
-        actor_type: &'a str,
-        set: Option<&'a str>,
-    },
-    /// The metadata that names a type's current set of lists. `set` is `None` if the type has one
-    /// list.
-    ListMetadata {
-        actor_type: &'a str,
-        set: Option<String>,
-    },
-    Job(&'a str),
-    Progress(&'a str, DaprProgress),
-    BrokenCounter,
-}
 
 /// Converts input lines into records, using what it has indexed about the source's other rows.
 pub struct DaprKeys {
@@ -509,76 +439,6 @@ impl DaprKeys {
             (Some(false), _) | (None, None) => Ok(value.clone()),
         }
     }
-}
-
-fn placement(row: &DaprRow) -> RowPlacement<'_> {
-    match classify(row) {
-        DaprKeyKind::State => RowPlacement::ByFlags {
-            app: row.key.split_once(SEPARATOR).map(|(app, _)| app),
-        },
-        DaprKeyKind::Reminders { .. } | DaprKeyKind::ListMetadata { .. } => {
-            RowPlacement::ByFlags { app: None }
-        }
-        DaprKeyKind::Job(_) | DaprKeyKind::Progress(..) | DaprKeyKind::BrokenCounter => {
-            RowPlacement::Fixed
-        }
-    }
-}
-
-fn classify(row: &DaprRow) -> DaprKeyKind<'_> {
-    let scheduler_name = |directory: &str| {
-        row.key
-            .strip_prefix(directory)
-            .filter(|name| name.starts_with("actorreminder||") || name.starts_with("app||"))
-    };
-    if let Some(name) = scheduler_name(JOBS_PREFIX) {
-        return DaprKeyKind::Job(name);
-    }
-    if let Some(name) = scheduler_name(COUNTERS_PREFIX) {
-        let counter = DaprProgress::parse_counter(&row.value);
-        return counter.map_or(DaprKeyKind::BrokenCounter, |progress| {
-            DaprKeyKind::Progress(name, progress)
-        });
-    }
-
-    let parts: Vec<&str> = row.key.split(SEPARATOR).collect();
-    match parts[..] {
-        // An app may have the id `actors`, so the value decides.
-        ["actors", actor_type] if reminders::is_list(&row.value) => DaprKeyKind::Reminders {
-            actor_type,
-            set: None,
-        },
-        ["actors", actor_type, set, "reminders", _] => DaprKeyKind::Reminders {
-            actor_type,
-            set: Some(set),
-        },
-        ["actors", actor_type, "metadata"] => {
-            let metadata: Value = serde_json::from_slice(&row.value).unwrap_or_default();
-            let lists = metadata["actorRemindersMetadata"]["partitionCount"]
-                .as_u64()
-                .unwrap_or(0);
-            DaprKeyKind::ListMetadata {
-                actor_type,
-                set: metadata["id"]
-                    .as_str()
-                    .filter(|_| lists > 0)
-                    .map(str::to_owned),
-            }
-        }
-        [_, _, _, ..] => match DaprProgress::parse_track(&row.value) {
-            Some(progress) => DaprKeyKind::Progress(&row.key, progress),
-            None => DaprKeyKind::State,
-        },
-        _ => DaprKeyKind::State,
-    }
-}
-
-/// Returns whether a scheduler entry belongs to a workflow. `name` is
-/// `actorreminder||namespace||type||id||name`, or that of a job.
-fn is_workflow_reminder(name: &str) -> bool {
-    name.split(SEPARATOR)
-        .nth(2)
-        .is_some_and(|actor_type| actor_type.starts_with(RESERVED_TYPE_PREFIX))
 }
 
 fn skip_if_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow {

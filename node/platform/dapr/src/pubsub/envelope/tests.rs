@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
+use super::fields::parse_time;
 use super::*;
 use crate::pubsub::received::{self, ReceivedEvent};
 

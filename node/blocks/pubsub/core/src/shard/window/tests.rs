@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_dapr::pubsub::expression::EventExpression;
 use callboard_machine::partition::topic::{
-    EventRecord, FailedAttempts, GroupProgress, StoredEvent,
+    EventRecord, FailedAttempts, GroupProgress, StoredEvent, TopicOp,
 };
 use callboard_types::TopicKey;
 use callboard_util::work::{OverBudget, WorkBudget, WorkHost};

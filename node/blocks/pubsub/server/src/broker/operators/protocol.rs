@@ -1,0 +1,232 @@
+//! The requests of an operator's node to the owners, and the parts that they respond with.
+
+use bytes::Bytes;
+use callboard_admin::topics::{EventLine, EventPage, TopicLine};
+use callboard_types::covers;
+use serde::{Deserialize, Serialize};
+
+use crate::broker::delayed::DelayedAddress;
+use crate::broker::seek::GroupSeek;
+
+/// The maximum number of events in a page, and of rows in one read.
+pub(super) const MAX_PAGE: usize = 1_000;
+
+/// Which topics are listed. `None` stands for all.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct TopicFilter {
+    /// The namespace of their apps.
+    pub namespace: Option<String>,
+    /// The name of their component.
+    pub pubsub: Option<String>,
+    /// The stored name of the topic.
+    pub topic: Option<String>,
+    /// Only the topics that a subscription with this stored name [`covers`].
+    pub pattern: Option<String>,
+}
+
+/// Names an event within its topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EventAddress {
+    pub(super) shard: u32,
+    pub(super) position: u64,
+}
+
+/// A change that an operator makes to a topic.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum TopicEdit {
+    /// Gives parked events to their group again, at the end of their shard.
+    Redeliver {
+        /// The name of the consumer group.
+        group: String,
+        /// The event, or `None` for all that are parked.
+        event: Option<EventAddress>,
+    },
+    /// Gives the dead letters of this topic back to the groups that have given them up.
+    SendBack {
+        /// Only those of this consumer group.
+        group: Option<String>,
+        /// The event, or `None` for all dead letters in the topic.
+        event: Option<EventAddress>,
+    },
+    /// Deletes parked events.
+    Discard {
+        /// The name of the consumer group.
+        group: String,
+        /// The event, or `None` for all that are parked.
+        event: Option<EventAddress>,
+    },
+    /// Deletes all kept and delayed events. Parked ones stay.
+    Purge,
+    /// Forgets a group that has no subscriber, with its parked events.
+    RemoveGroup {
+        /// The name of the consumer group.
+        group: String,
+    },
+}
+
+/// An operator's request to the owner of a partition. A topic is its namespace, component and name.
+#[derive(Serialize, Deserialize)]
+pub(super) enum TopicOwnerRequest {
+    /// The response is a [`ListPart`].
+    List(TopicFilter),
+    /// The response is a [`PagePart`].
+    DelayedPage {
+        topic: [String; 3],
+        after: Option<DelayedAddress>,
+        limit: usize,
+    },
+    /// The response is an `EventContent` or `null`.
+    DelayedEvent {
+        topic: [String; 3],
+        event: DelayedAddress,
+    },
+    /// The response is a [`PagePart`].
+    Page {
+        topic: [String; 3],
+        parked_of: Option<String>,
+        after: Option<EventAddress>,
+        limit: usize,
+    },
+    /// The response is an `EventContent` or `null`.
+    Event {
+        topic: [String; 3],
+        parked_of: Option<String>,
+        event: EventAddress,
+    },
+    /// The response is a list of `SeekCounts`: one for each shard.
+    Seek { topic: [String; 3], seek: GroupSeek },
+    /// The response is the number of events.
+    Change { topic: [String; 3], edit: TopicEdit },
+}
+
+/// One partition's part of the list of topics.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListPart {
+    /// One line for each shard, and one for each registered group.
+    pub(super) lines: Vec<TopicLine>,
+    /// Whether the partition may have more.
+    pub(super) is_cut: bool,
+}
+
+/// One partition's part of a page.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PagePart<A = EventAddress> {
+    pub(super) events: Vec<(A, EventLine)>,
+    /// Whether the partition may have more events after the last one.
+    pub(super) is_cut: bool,
+}
+
+impl EventAddress {
+    /// Parses [`EventLine::event`]: the shard, `-`, and the position.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (shard, position) = text.split_once('-')?;
+        Some(Self {
+            shard: shard.parse().ok()?,
+            position: position.parse().ok()?,
+        })
+    }
+
+    pub(super) fn format(self) -> String {
+        format!("{}-{}", self.shard, self.position)
+    }
+}
+
+impl TopicFilter {
+    pub(in crate::broker) fn matches(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
+        let parts = [
+            (&self.namespace, namespace),
+            (&self.pubsub, pubsub),
+            (&self.topic, topic),
+        ];
+        parts.into_iter().all(|(expected, actual)| {
+            expected
+                .as_deref()
+                .is_none_or(|expected| expected == actual)
+        }) && self
+            .pattern
+            .as_deref()
+            .is_none_or(|pattern| covers(pattern, topic))
+    }
+}
+
+/// Merges parts in the order of their addresses. The page ends where the first part was cut: later
+/// events of other parts would leave a gap.
+pub(super) fn merge_parts<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
+    let cuts = parts
+        .iter()
+        .filter(|part| part.is_cut)
+        .filter_map(|part| part.events.last());
+    let cut = cuts.map(|(address, _)| *address).min();
+
+    let mut events: Vec<_> = parts.into_iter().flat_map(|part| part.events).collect();
+    events.retain(|(address, _)| cut.is_none_or(|cut| *address <= cut));
+    events.sort_by_key(|(address, _)| *address);
+
+    let has_more = cut.is_some() || events.len() > limit;
+    events.truncate(limit);
+    PagePart {
+        events,
+        is_cut: has_more,
+    }
+}
+
+pub(super) fn merge_into_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPage {
+    let PagePart { events, is_cut } = merge_parts(parts, limit);
+    let next = events
+        .last()
+        .filter(|_| is_cut)
+        .map(|(_, line)| line.event.clone());
+    EventPage {
+        events: events.into_iter().map(|(_, line)| line).collect(),
+        next,
+    }
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).unwrap_or_default().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(events: &[&str], is_cut: bool) -> PagePart {
+        let line = |text: &str| EventLine {
+            event: text.to_owned(),
+            ..EventLine::default()
+        };
+        let events = events
+            .iter()
+            .map(|text| (EventAddress::parse(text).unwrap(), line(text)))
+            .collect();
+        PagePart { events, is_cut }
+    }
+
+    fn shown(parts: Vec<PagePart>, limit: usize) -> String {
+        let page = merge_into_page(parts, limit);
+        let events: Vec<_> = page.events.into_iter().map(|line| line.event).collect();
+        format!("{} > {}", events.join(" "), page.next.unwrap_or_default())
+    }
+
+    #[test]
+    fn topics_outside_a_pattern_take_no_room_in_its_list() {
+        let filter = TopicFilter {
+            pattern: Some("orders.*".to_owned()),
+            ..TopicFilter::default()
+        };
+        assert_eq!(
+            ["audit", "orders.new"].map(|topic| filter.matches("default", "pubsub", topic)),
+            [false, true]
+        );
+    }
+
+    #[test]
+    fn a_page_is_in_order_and_leaves_no_gap_behind_a_part_that_was_cut() {
+        let parts =
+            |is_cut: bool| vec![part(&["1-9", "1-10"], is_cut), part(&["0-5", "2-0"], false)];
+        assert_eq!(shown(parts(false), 4), "0-5 1-9 1-10 2-0 > ");
+        assert_eq!(shown(parts(false), 2), "0-5 1-9 > 1-9");
+        assert_eq!(shown(parts(true), 4), "0-5 1-9 1-10 > 1-10");
+        assert_eq!(["3", "-1", "3-", "a-1"].map(EventAddress::parse), [None; 4]);
+    }
+}

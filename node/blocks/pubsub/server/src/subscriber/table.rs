@@ -1,0 +1,105 @@
+//! The table of the subscriptions that a node knows, and of those that it serves.
+
+use std::sync::{Arc, Weak};
+
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_dapr::pubsub::subscription::{TopicSubscription, effective_subscriptions};
+use callboard_resources::Resources;
+
+use super::handler::TopicHandler;
+use super::local::LocalQueue;
+use super::streams::TopicStream;
+
+/// The maximum number of subscriptions from files and the app's list that a node serves. The same
+/// limit applies to streams.
+pub(super) const MAX_SUBSCRIPTIONS: usize = 1_000;
+
+#[derive(Default)]
+pub(super) struct SubscriptionTable {
+    /// The resources from which the table was built.
+    pub(super) resources: Weak<Resources>,
+    pub(super) programmatic: Vec<Arc<TopicSubscription>>,
+    /// The entries of the app's list that have an error.
+    pub(super) invalid: Vec<Problem>,
+    pub(super) streams: Vec<(Arc<TopicSubscription>, Arc<TopicStream>)>,
+    /// The subscriptions that take precedence among the files and the app's list, followed by the
+    /// streams.
+    pub(super) listed: Vec<Arc<TopicSubscription>>,
+    /// The subscriptions that a scope forbids. They have been logged.
+    pub(super) forbidden: Vec<Arc<TopicSubscription>>,
+    /// The subscriptions whose component exists and allows them.
+    pub(super) served: Vec<ServedSubscription>,
+}
+
+impl SubscriptionTable {
+    /// Returns the subscriptions of the app and the files, followed by those of the streams.
+    ///
+    /// If there are too many, this leaves out the rest and adds a problem to `refused`.
+    pub(super) fn collect_subscriptions(
+        &self,
+        resources: &Resources,
+        refused: &mut Vec<Problem>,
+    ) -> Vec<(Arc<TopicSubscription>, Option<Arc<TopicStream>>)> {
+        let mut from_app = effective_subscriptions(&self.programmatic, &resources.subscriptions);
+        if let Some(first) = from_app.get(MAX_SUBSCRIPTIONS) {
+            tracing::error!(
+                "the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out"
+            );
+            let advice = format!(
+                "give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are \
+                 refused"
+            );
+            refused.push(refusal(&first.pubsub, &first.topic, &advice));
+            from_app.truncate(MAX_SUBSCRIPTIONS);
+        }
+
+        let from_streams = self
+            .streams
+            .iter()
+            .cloned()
+            .map(|(subscription, stream)| (subscription, Some(stream)));
+        from_app
+            .into_iter()
+            .map(|subscription| (subscription, None))
+            .chain(from_streams)
+            .collect()
+    }
+
+    /// Refuses a subscription that a scope forbids, and logs that unless it is in `logged`.
+    pub(super) fn forbid(
+        &mut self,
+        subscription: Arc<TopicSubscription>,
+        logged: &[Arc<TopicSubscription>],
+        refused: &mut Vec<Problem>,
+    ) {
+        if !logged.contains(&subscription) {
+            let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
+            tracing::error!(
+                "the scopes of pubsub {pubsub} do not let this app subscribe to topic \
+                 {topic}"
+            );
+        }
+
+        let advice = "allow the topic in the scopes of that Component and its aliases, \
+                      or remove the subscription";
+        refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
+        self.forbidden.push(subscription);
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct ServedSubscription {
+    pub(super) handler: Arc<TopicHandler>,
+    /// Only `pubsub.in-memory` has one.
+    pub(super) queue: Option<LocalQueue>,
+    pub(super) is_healthy: bool,
+}
+
+/// The problem of a subscription that gets no events.
+pub(super) fn refusal(pubsub: &str, topic: &str, advice: &str) -> Problem {
+    let description = format!(
+        "the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events"
+    );
+    Problem::new(ProblemKind::SubscriptionRefused, description, advice)
+        .with_subject(format!("{pubsub}/{topic}"))
+}

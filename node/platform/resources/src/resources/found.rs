@@ -1,0 +1,150 @@
+//! Collects the documents in resource files that are meant for this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use crate::document::{ResourceDocument, ResourceReader, WORKFLOW_POLICY};
+use crate::error::{Error, IgnoreReason, IgnoredResource};
+use crate::files::ResourceFiles;
+use crate::workflow::access::{self, WorkflowAccessList};
+use crate::{document, pubsub, secrets, store};
+
+/// The kinds of resources that have an effect in a resource directory. Only these need unique
+/// names.
+const USED_KINDS: [&str; 4] = ["Component", "HTTPEndpoint", "Resiliency", WORKFLOW_POLICY];
+
+/// The kind and the name of a resource.
+pub(super) type ResourceKey = (String, String);
+
+/// The documents that are meant for this node, with their files.
+#[derive(Default)]
+pub(super) struct FoundDocuments {
+    pub documents: Vec<(PathBuf, ResourceDocument)>,
+    pub texts: BTreeMap<ResourceKey, String>,
+    pub complaints: Vec<IgnoredResource>,
+    /// Whether any document is a state store, even one for another app.
+    pub names_stores: bool,
+    /// Whether any document is a pub/sub component, even one for another app.
+    pub names_pubsubs: bool,
+    /// The names of all secret stores, also of those for other apps.
+    pub secret_stores: BTreeSet<String>,
+}
+
+impl FoundDocuments {
+    pub(super) fn add_file(
+        &mut self,
+        text: &str,
+        path: &Path,
+        reader: ResourceReader<'_>,
+    ) -> Result<(), Error> {
+        for text in document::split(text) {
+            match ResourceDocument::parse(text) {
+                Ok(Some(other))
+                    if other.kind != WORKFLOW_POLICY && access::is_mentioned_in(text) =>
+                {
+                    return Err(broken_policy(
+                        path,
+                        &format!("the kind of its document is {}", other.kind),
+                    ));
+                }
+                Err(reason) if access::is_mentioned_in(text) => {
+                    return Err(broken_policy(path, &reason));
+                }
+                Ok(Some(document)) => self.add_document(document, text, path, reader)?,
+                Ok(None) => {}
+                Err(reason) => {
+                    // If a broken document looks like a state store, there must be no default
+                    // store: it would store values without encryption.
+                    self.names_stores |= store::is_mentioned_in(text);
+                    self.names_pubsubs |= pubsub::is_mentioned_in(text);
+                    let reason = IgnoreReason::Broken(format!("it is not valid: {reason}"));
+                    self.complaints.push(IgnoredResource {
+                        path: path.to_owned(),
+                        kind: String::new(),
+                        name: String::new(),
+                        reason,
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the access policies out of the documents. A file that cannot be read may have one, so
+    /// it makes the list deny everything.
+    pub(super) fn workflow_access(
+        &mut self,
+        app_id: &str,
+        files: &ResourceFiles,
+    ) -> Result<WorkflowAccessList, Error> {
+        let mut list = WorkflowAccessList::for_app(app_id);
+        if !files.unreadable.is_empty() {
+            list.deny_by_default();
+        }
+
+        for (path, document) in self
+            .documents
+            .extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY)
+        {
+            list.add_policy(document)
+                .map_err(|reason| broken_policy(&path, &reason))?;
+        }
+        Ok(list)
+    }
+
+    /// Records a file that cannot be read. It may have a state store, so there must be no default
+    /// store.
+    pub(super) fn add_unreadable_file(&mut self, path: &Path, reason: &str) {
+        self.names_stores = true;
+        self.names_pubsubs = true;
+        let reason = IgnoreReason::Broken(format!("the file cannot be read: {reason}"));
+        self.complaints.push(IgnoredResource {
+            path: path.to_owned(),
+            kind: String::new(),
+            name: String::new(),
+            reason,
+        });
+    }
+
+    pub(super) fn add_document(
+        &mut self,
+        document: ResourceDocument,
+        text: &str,
+        path: &Path,
+        reader: ResourceReader<'_>,
+    ) -> Result<(), Error> {
+        let key = document.key();
+        self.names_stores |= store::is_intended_store(&document);
+        self.names_pubsubs |= pubsub::is_intended_component(&document);
+        if secrets::is_store(&document) {
+            self.secret_stores.insert(key.1.clone());
+        }
+
+        if !document.is_for(reader) {
+            tracing::debug!(
+                kind = key.0,
+                name = key.1,
+                "a resource is skipped: it is meant for other apps"
+            );
+            return Ok(());
+        }
+
+        let is_used = USED_KINDS.contains(&&*key.0);
+        if self.texts.insert(key.clone(), text.to_owned()).is_some() && is_used {
+            return Err(Error::Duplicate {
+                kind: key.0,
+                name: key.1,
+                path: path.to_owned(),
+            });
+        }
+        self.documents.push((path.to_owned(), document));
+        Ok(())
+    }
+}
+
+fn broken_policy(path: &Path, reason: &str) -> Error {
+    Error::WithoutEffect(format!(
+        "{}: a {WORKFLOW_POLICY} cannot be used: {reason}",
+        path.display()
+    ))
+}
