@@ -310,6 +310,8 @@ impl RunFileApp {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
+
     use super::parse::{MAX_FILE_BYTES, read_limited, resolve_path};
     use super::*;
 

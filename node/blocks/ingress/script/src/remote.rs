@@ -79,7 +79,10 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
         loop {
             match report {
                 Ok(RealmReport::Written { name, value }) => {
-                    write_result = write_result.and_then(|()| host.set_variable(&name, value));
+                    write_result = write_result.and_then(|()| {
+                        host.set_variable(&name, value)
+                            .map_err(|error| error.to_string())
+                    });
                     report = RealmReport::receive(&mut self.stream);
                 }
                 Ok(RealmReport::Call {

@@ -1,6 +1,7 @@
 //! Translates the probes of the app's containers for the node, and builds the sidecar's own.
 
 use callboard_config::readiness::ReadinessProbe;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::SidecarSettings;
