@@ -69,7 +69,7 @@ const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usiz
 /// the node's files. Otherwise these checks would keep all idle threads alive.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(400);
 
-/// Runs what the command line asks for, and returns the exit code of the process. If that is a
+/// Runs what the command line requests, and returns the exit code of the process. If that is a
 /// node, it ends the process itself.
 pub fn main() -> ExitCode {
     let mut argv: Vec<OsString> = std::env::args_os().collect();

@@ -1,4 +1,4 @@
-//! The launcher with real processes: what the app gets, how its end is told, and that neither
+//! The launcher with real processes: what the app gets, how its end is reported, and that neither
 //! outlives the other.
 
 use std::ffi::OsString;
@@ -202,7 +202,7 @@ async fn the_end_of_the_app_makes_the_node_drain_and_a_drained_node_ends_the_app
     );
 }
 
-/// The supervisor is told the pid of its node; here a shell plays the node and is killed.
+/// The supervisor receives the pid of its node; here a shell plays the node and is killed.
 #[tokio::test]
 async fn the_app_ends_when_its_node_gets_sigkill() {
     let script = format!(

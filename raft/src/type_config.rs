@@ -137,7 +137,7 @@ impl<T> ProposalReply<T> {
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalReply<T> {
     fn on_complete(self, result: T) {
         // Releases the permit first: a caller that has its response may propose again at once. It
-        // is no error if the caller has stopped waiting.
+        // is not an error if the caller has stopped waiting.
         drop(self.permit);
         let _ = self.response.send(result);
     }

@@ -5,7 +5,7 @@
 //! after each commit, [`StateDb`] after each flush. The engines do not interpret keys and values;
 //! `keyspace` and `codec` define them. There are no transactions across the two stores, because the
 //! log is replayed instead. There are no iterators that outlive a call: each scan has a limit, and
-//! the caller asks for the next page.
+//! the caller requests the next page.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

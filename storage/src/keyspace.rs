@@ -606,7 +606,7 @@ pub fn fork(group: GroupId, row_prefix: u64) -> Bytes {
 ///
 /// # Errors
 ///
-/// [`Error::Corrupt`]: the key is too short, or of another kind.
+/// [`Error::Corrupt`]: the key is too short, or of a different kind.
 pub fn parse_fork(key: &[u8]) -> Result<GroupId, Error> {
     let mut key = KeyParser::new("fork key", key);
     key.u64()?;
@@ -633,7 +633,7 @@ pub fn sweep(row_prefix: u64, system_prefix: u64) -> Bytes {
 ///
 /// # Errors
 ///
-/// [`Error::Corrupt`]: the key is too short, or of another kind.
+/// [`Error::Corrupt`]: the key is too short, or of a different kind.
 pub fn parse_sweep(key: &[u8]) -> Result<u64, Error> {
     let mut key = KeyParser::new("sweep key", key);
     key.u64()?;

@@ -110,7 +110,7 @@ impl fmt::Debug for OpenOptions {
 ///
 /// [`Error::Locked`]: another process uses the directory. [`Error::Corrupt`]: a file is corrupt.
 /// [`Error::Newer`]: a newer program has written it. [`Error::Io`]: any other failure of the disk.
-/// Stores that do not belong together are no error: see [`StorePair::paired`].
+/// Stores that do not belong together are not errors: see [`StorePair::paired`].
 pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     let directory = Arc::new(LockedDirectory::claim(dir)?);
     if let Some(engine) = crate::simulated::engine() {

@@ -2,8 +2,8 @@
 //! `readinessProbe`.
 //!
 //! Readiness only ranks the instances of an app. Unlike a failed health check, it closes nothing
-//! and is no problem of the cluster: the app keeps its actors and events, and its own calls work,
-//! because its probe may depend on them.
+//! and is not a problem of the cluster: the app keeps its actors and events, and its own calls
+//! work, because its probe may depend on them.
 //!
 //! The node repeats network probes itself (`probes`), which needs no rights and no API server. Only
 //! the kubelet can run an `exec` probe, so its result comes from the status of the pod

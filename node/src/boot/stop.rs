@@ -232,8 +232,8 @@ pub async fn drain(
     for server in &servers.servers {
         in_order &= server.close(at_least(remaining())).await == 0;
     }
-    // A server no longer counts a connection that has become a websocket. It is no error if one is
-    // still open at the end, because many never end.
+    // A server no longer counts a connection that has become a websocket. It is not an error if one
+    // is still open at the end, because many never end.
     let _ = tokio::time::timeout(remaining(), tunnel::all_ended()).await;
 
     flush_backup(node, BACKUP_FLUSH_TIMEOUT).await;

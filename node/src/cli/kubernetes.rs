@@ -1,7 +1,7 @@
 //! Kubernetes support: the parts of the binary that the Helm chart in `deploy/helm` uses.
 //!
 //! [`injector`] is the webhook that adds a node to the pods of apps; `sidecar` decides what it
-//! adds, and `annotations` reads what the pod asks for. [`zone`] finds the zone of a storage node.
+//! adds, and `annotations` reads what the pod requests. [`zone`] finds the zone of a storage node.
 //! [`provisioner`] generates the Secrets. There is no custom resource: Kubernetes itself brings
 //! Secrets and ConfigMaps into the pods.
 //!

@@ -40,7 +40,7 @@ pub fn entry_id(record: &[u8]) -> Result<LogId, Error> {
 
     match head.and_then(|head| head.id) {
         Some(id) => Ok(log_id(id.term, id.index)),
-        // The record has another version or is invalid. The full decoder handles both cases.
+        // The record has a different version or is invalid. The full decoder handles both cases.
         None => <RaftEntry as Storable>::decode(record).map(|entry| entry.log_id),
     }
 }

@@ -244,7 +244,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `Mismatch`: the directory has a cluster of another name. `Storage` or `Raft`: a step has
+    /// `Mismatch`: the directory has a cluster of a different name. `Storage` or `Raft`: a step has
     /// failed.
     pub async fn bootstrap(
         &self,
@@ -723,7 +723,7 @@ impl Groups {
     ///
     /// `NotLeader`: this node holds no replica of the group. `Busy`: the replica has just started
     /// or has lost entries, and may not campaign yet. `Stopped`: the group has ended. A lost
-    /// election is no error.
+    /// election is not an error.
     pub async fn campaign(&self, group: GroupId) -> Result<(), ChangeError> {
         self.require_replica(group)?.campaign().await
     }

@@ -184,7 +184,7 @@ fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> R
 }
 
 /// Makes a fork a replica of this node, on disk, or discards it. It is discarded if the parent's
-/// replica was no member at the time of the split, or if the node has had a replica of the child
+/// replica was not a member at the time of the split, or if the node has had a replica of the child
 /// since. Returns whether the caller must open it.
 pub async fn adopt_fork(
     inner: &GroupsInner,

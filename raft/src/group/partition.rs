@@ -123,7 +123,7 @@ impl PartitionReplica {
     ///
     /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the
     /// group has ended. `Corrupt`: this replica could not apply it. A command that the machine
-    /// refuses is no error here, but a response.
+    /// refuses is not an error here, but a response.
     pub async fn propose(
         &self,
         command: impl Into<Arc<PartitionCommand>>,

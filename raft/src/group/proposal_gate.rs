@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The longest hold, whatever a coordinator asks for.
+/// The longest hold, whatever a coordinator requests.
 const MAX_HOLD: Duration = Duration::from_secs(1);
 
 /// Delays the proposals of a node while a cut holds them back.

@@ -1,7 +1,7 @@
 //! Handles the Raft messages of other nodes.
 //!
-//! A message is for one replica of one group. A replica with another id does not respond to it: a
-//! node whose disk was wiped does not know how its former replica voted.
+//! A message is for one replica of one group. A replica with a different id does not respond to it:
+//! a node whose disk was wiped does not know how its former replica voted.
 //!
 //! For the length of a lease, a replica that has just started votes only for its former leader
 //! ([`GroupReplica::refuses_vote`]): before it stopped it may have acknowledged a lease of that

@@ -10,7 +10,7 @@
 //! at the end. After a crash the stored id may be old; the log has the entries after it.
 //!
 //! Invariants: a vote is on disk before [`RaftLogStorage::save_vote`] returns; the log is never
-//! purged beyond what the flushed state contains, even if openraft asks for it.
+//! purged beyond what the flushed state contains, even if openraft requests it.
 //!
 //! What must be on disk before a replica responds is in Ongaro's thesis, section 3.8.
 

@@ -171,7 +171,7 @@ impl LogMark {
         ])
     }
 
-    /// Decodes a mark. A mark of another version counts as no mark.
+    /// Decodes a mark. A mark of a different version counts as no mark.
     pub fn from_words(words: MarkWords) -> Self {
         let [
             head,

@@ -144,7 +144,7 @@ mod tests {
     const CHUNK: usize = 128 << 10;
 
     /// Keeps the window full for a minute. Returns the bytes that have arrived in a second, and the
-    /// slowest answer.
+    /// slowest response.
     fn over_link(bytes_per_second: u32, round_trip: Duration) -> (usize, Duration) {
         let start = Instant::now();
         let mut window = SendWindow::new(start);

@@ -6,7 +6,7 @@
 //! be several readers.
 //!
 //! Invariant: for each log, the ring has all changes of one unbroken range of entries. So a reader
-//! gets all changes that it asks for, or none.
+//! gets all changes that it requests, or none.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -39,7 +39,7 @@ mod topics;
 
 use seek::ActorSeek;
 
-/// The maximum number of rows that a scan returns, even if its caller asks for more.
+/// The maximum number of rows that a scan returns, even if its caller requests more.
 pub const MAX_SCAN: usize = 10_000;
 /// The byte limit of a scan. The row that reaches it is the last one returned.
 pub(crate) const SCAN_BYTES: usize = 1 << 20;

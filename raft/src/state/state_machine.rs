@@ -226,8 +226,8 @@ impl StateMachine {
     ///
     /// # Errors
     ///
-    /// The store cannot be read, or the entry is for another kind of group. Invalid content yields
-    /// a response, not an error.
+    /// The store cannot be read, or the entry is for a different kind of group. Invalid content
+    /// yields a response, not an error.
     pub fn apply(
         &mut self,
         rows: &mut WriteBatch,

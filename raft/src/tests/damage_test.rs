@@ -1,4 +1,4 @@
-//! What the only copy of a partition does when a committed write needs damaged rows.
+//! What the only replica of a partition does when a committed write needs corrupt rows.
 
 use std::fs;
 
@@ -138,7 +138,7 @@ async fn an_actor_with_damaged_rows_can_be_deleted() {
     let open_stores = || callboard_storage::open(dir.path(), &OpenOptions::default()).unwrap();
     {
         let stores = open_stores();
-        // Otherwise a compaction may be the first to meet the damage.
+        // Otherwise a compaction may be the first to meet the corruption.
         stores.state.mark_corrupt(true);
         let groups = start(stores, 1).await;
         let partition = first_partition(&groups);

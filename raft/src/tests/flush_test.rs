@@ -18,7 +18,7 @@ use crate::type_config::{LogId, TypeConfig};
 /// Long enough for what must happen.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A state store whose flush returns late when a test asks for that: the earlier writes are on
+/// A state store whose flush returns late when a test requests that: the earlier writes are on
 /// disk, but the caller does not know yet.
 struct Late {
     db: Arc<dyn StateDb>,
@@ -265,7 +265,7 @@ async fn a_leader_goes_on_while_its_state_store_stalls_and_counts_what_it_has_no
             .await
             .expect("Raft goes on");
     }
-    // The entries will need their room once more. The flush of the smallest disk has 8 MiB.
+    // The entries will need their space once more. The flush of the smallest disk has 8 MiB.
     let debt = || groups.compaction_debt(callboard_storage::DiskPlan::new(0));
     assert!((1 << 20..2 << 20).contains(&debt()), "{}", debt());
     drop(stalled);

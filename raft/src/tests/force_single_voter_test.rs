@@ -71,7 +71,7 @@ async fn former_members_cannot_elect_a_leader_against_the_only_voter() {
     (1..=3).for_each(|number| cluster.kill(number));
     cluster.restart_alone(1, &[P0]).await;
     assert_eq!(cluster.leader_among(P0, &[1]).await, 1);
-    // One of them starts again with its old log and asks for votes.
+    // One of them starts again with its old log and requests votes.
     cluster.restart(2).await;
     cluster.write(10..20).await;
     for key in 20..30 {

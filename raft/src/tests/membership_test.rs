@@ -170,7 +170,7 @@ async fn an_interrupted_snapshot_leaves_no_rows_and_is_sent_again() {
         })
     };
     sent(5).await;
-    // A lost answer ends the transfer; the next one starts again and deletes the rows of the
+    // A lost response ends the transfer; the next one starts again and deletes the rows of the
     // former.
     cluster.mesh.fail_responses(
         node(1),
@@ -435,7 +435,7 @@ async fn the_log_after_a_snapshot_is_kept_until_the_receiver_has_caught_up() {
     let at = eventually("the snapshot is being sent", pinned).await;
     cluster.write(50..80).await;
     cluster.groups(1).flush().await.unwrap();
-    // When openraft has answered two more requests, it has done what the flush asked for.
+    // When openraft has responded to two more requests, it has done what the flush asked for.
     let replica = cluster.partition(1).replica().clone();
     for _ in 0..2 {
         replica.raft.with_raft_state(|_| ()).await.unwrap();

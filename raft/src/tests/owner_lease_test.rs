@@ -179,7 +179,7 @@ async fn a_lease_that_no_quorum_extends_lapses_but_does_not_end() {
     let partition = first_partition(&groups);
     let lease = claim(&partition).await;
     let raft = partition.replica().raft.clone();
-    // A second voter that never answers.
+    // A second voter that never responds.
     raft.add_learner(2, ReplicaMember::default(), false)
         .await
         .unwrap();

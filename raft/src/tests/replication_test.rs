@@ -320,7 +320,7 @@ async fn a_wiped_disk_neither_votes_nor_answers_under_its_old_id() {
     );
     assert_eq!(cluster.status(wiped, P0), None);
     cluster.mesh.heal();
-    // It joins again under another id, and takes the place of the lost replica.
+    // It joins again under a different id, and takes the place of the lost replica.
     let fresh = cluster.add_learner(P0, wiped).await;
     assert_ne!(fresh, old);
     let voters = [leader, third]
@@ -491,7 +491,7 @@ async fn a_replica_takes_no_message_that_is_meant_for_another() {
         "{refused:?}"
     );
     assert!(cluster.status(follower, P0).unwrap().term < 99);
-    // The right replica answers, although its leader's lease does not let it grant a vote.
+    // The right replica responds, although its leader's lease does not let it grant a vote.
     let Ok(ReplicaResponse::Voted(response)) =
         ReplicaResponse::decode(&groups.receive(ask(own)).await.unwrap())
     else {

@@ -330,7 +330,7 @@ async fn a_snapshot_has_only_the_rows_of_its_half() {
         stored_values(cluster.groups(4), row_prefix),
         cats(1, 2).len()
     );
-    // This one gets the parent's whole log, or a snapshot. It was no member at the split, so it
+    // This one gets the parent's whole log, or a snapshot. It was not a member at the split, so it
     // keeps no child.
     cluster.join(5).await;
     cluster.add_learner(P0, 5).await;
@@ -458,7 +458,7 @@ async fn a_replica_that_has_stored_the_split_makes_the_child_before_it_takes_a_s
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_makes_a_lost_child_again_from_a_parent_that_has_not_split() {
     let (mut cluster, [_, follower, _]) = fed_cluster().await;
-    // The first node has the only copy of the meta group. Its table gets the child, and no
+    // The first node has the only replica of the meta group. Its table gets the child, and no
     // partition splits.
     let meta = cluster.groups(1).meta();
     let version = meta.state().partitions[&PartitionId(0)].version;

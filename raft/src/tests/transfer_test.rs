@@ -215,7 +215,7 @@ async fn the_log_is_kept_for_a_transfer_until_it_outgrows_the_disk() {
         round_lock: tokio::sync::Mutex::default(),
     };
     let purged = async || {
-        // When openraft has answered two more requests, it has done what the flush asked for.
+        // When openraft has responded to two more requests, it has done what the flush asked for.
         for _ in 0..2 {
             replica.raft.with_raft_state(|_| ()).await.unwrap();
         }

@@ -3,8 +3,8 @@
 //! No file name can escape the directory. A name may not have `..`, and each of its parts is opened
 //! relative to the open directory before it, without following a symbolic link (`openat` with
 //! `O_NOFOLLOW`). This holds even if a directory is replaced by a link during a call. A file is
-//! written under another name, synced, and then renamed: a reader sees the old content or the new
-//! one.
+//! written under a different name, synced, and then renamed: a reader sees the old content or the
+//! new one.
 //!
 //! The directory may be a parent of files that belong to a node, as `/tmp` is. Such files are
 //! inaccessible and are never listed.

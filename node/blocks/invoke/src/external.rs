@@ -317,8 +317,8 @@ impl ExternalClient {
 ///
 /// # Errors
 ///
-/// The result is no URL with a scheme and a host, or a server could read the path as one outside of
-/// `base`.
+/// The result is not a URL with a scheme and a host, or a server could read the path as one outside
+/// of `base`.
 pub fn join_url(base: &str, uri: &Uri) -> Result<Uri, Error> {
     if path_readings::has_traversal(uri.path()) {
         return Err(Error::Url(uri.path().to_owned()));

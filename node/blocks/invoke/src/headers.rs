@@ -109,7 +109,7 @@ pub(crate) fn filter_response_for(method: &Method, headers: &mut HeaderMap) {
     }
 }
 
-/// Whether the caller asks for a stream of events.
+/// Whether the caller requests a stream of events.
 pub fn wants_events(headers: &HeaderMap) -> bool {
     headers.get(ACCEPT).is_some_and(|accept| {
         accept

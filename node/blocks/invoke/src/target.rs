@@ -149,7 +149,7 @@ fn after_segment<'a>(path: &'a str, name: &str) -> Option<&'a str> {
 ///
 /// # Errors
 ///
-/// The target is no URL, and has an empty part or more than one dot.
+/// The target is not a URL, and has an empty part or more than one dot.
 pub fn parse(target: &str) -> Result<InvokeTarget<'_>, InvalidAppId> {
     if is_url(target) {
         return Ok(InvokeTarget::Url(target));

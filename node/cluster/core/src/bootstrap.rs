@@ -248,7 +248,7 @@ impl BootstrapDecision {
                     return BootstrapStep::Join(members);
                 }
 
-                // Nodes that expect another number do not count.
+                // Nodes that expect a different number do not count.
                 let peers: Vec<_> = self
                     .responses
                     .values()

@@ -132,7 +132,7 @@ mod tests {
                 Other(three)
             ]
         );
-        // The row may be old: a node that seems to be the only member asks other nodes, too.
+        // The row may be old: a node that seems to be the only member queries other nodes, too.
         assert_eq!(
             asked(&[1]),
             [

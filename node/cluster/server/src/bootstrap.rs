@@ -379,7 +379,7 @@ impl BootstrapProgress {
             node: NodeId(message.node),
             name: message.name.clone(),
         };
-        // The node may have moved to another address.
+        // The node may have moved to a different address.
         self.peers
             .retain(|_, known| known.as_ref().is_none_or(|known| known.node != peer.node));
         if self.peers.len() < MAX_PEERS || self.peers.contains_key(&message.address) {

@@ -2,7 +2,7 @@
 //!
 //! Such a node has a new id and no keys, but the old cluster still dials its address and gossips to
 //! it. So a node that other machines can reach listens before it bootstraps a cluster, and keeps
-//! listening while it is the only member. A contact is no proof: the node connects to the sender,
+//! listening while it is the only member. A contact is not proof: the node connects to the sender,
 //! and reads the members of that cluster itself. `rules` decides what follows.
 
 mod rules;

@@ -1,4 +1,4 @@
-//! Changes the keys of a running cluster, when an operator asks for it.
+//! Changes the keys of a running cluster, when an operator requests it.
 //!
 //! A node accepts the current keys and the previous ones. So a change is safe only if every node
 //! that is up has the current keys: a node that is two versions behind could not connect any more.

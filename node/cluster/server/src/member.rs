@@ -113,7 +113,7 @@ impl StartingMember {
 
     fn new(mut joined: JoinedNode) -> Self {
         let listeners = std::mem::take(&mut joined.local.listeners);
-        // A name may stand for another address by now: the node may have waited long for its
+        // A name may stand for a different address by now: the node may have waited long for its
         // cluster.
         joined.address = AdvertisedAddress::new(&joined.local.config, &listeners);
         let bootstrap_handlers = joined.bootstrap_handlers.take();

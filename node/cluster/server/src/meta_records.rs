@@ -149,8 +149,8 @@ pub fn cluster_settings(config: &Config) -> ClusterSettings {
 /// come back, and no group waits for it. Gossip may not have noticed yet that its process has
 /// ended.
 ///
-/// If both have replicas of one group, both have their data. Then they were restarted in another
-/// order, and one of them got the port or address that the other one had before.
+/// If both have replicas of one group, both have their data. Then they were restarted in a
+/// different order, and one of them got the port or address that the other one had before.
 pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> bool) -> bool {
     let Some(record) = state
         .nodes

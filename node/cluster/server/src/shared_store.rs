@@ -4,7 +4,7 @@
 //! A developer starts different services each day. If each node kept its own data, some would be
 //! missing on most days. So one process *holds* the store, which means that it has the lock, and
 //! the others send their requests to it. When the holder ends, another process takes over. The
-//! store has no replicas, because copies on one disk would protect nothing.
+//! store has no replicas, because replicas on one disk would protect nothing.
 //!
 //! The store has a node of its own (`store_node`). Its id is in the store's directory, so it is the
 //! same in whichever process it runs. The node beside an app keeps its own id, its app's instances
@@ -18,11 +18,11 @@
 //!     @apps/<node>/   what belongs to one app
 //! ```
 //!
-//! A holder that is told to stop first hands the store over, if another process can take it. All
-//! partitions move at the same moment, so the holder waits until no turn runs in any of them, and
-//! serves calls meanwhile. If all processes are told to stop at once, the holder keeps the store
-//! until the last app has ended. A process that still needs the store takes it when it is free,
-//! even if that process is stopping.
+//! A holder that is signalled to stop first hands the store over, if another process can take it.
+//! All partitions move at the same moment, so the holder waits until no turn runs in any of them,
+//! and serves calls meanwhile. If all processes are signalled to stop at once, the holder keeps the
+//! store until the last app has ended. A process that still needs the store takes it when it is
+//! free, even if that process is stopping.
 //!
 //! Other machines reach the store only in a process that listens for them (`--advertise`). So such
 //! a process comes first when the store is free. If nodes of other machines are in the cluster, it

@@ -1,8 +1,8 @@
-//! Refuses requests that a page of another origin may have sent.
+//! Refuses requests that a page of a different origin may have sent.
 //!
 //! On a laptop the console requires no login, so these rules are all that keeps other pages out.
 //! They are stricter than those of the API port: `--allowed-origins` is ignored, a reverse proxy
-//! must be listed in `--allowed-hosts`, and a page on another port of this machine cannot make
+//! must be listed in `--allowed-hosts`, and a page on a different port of this machine cannot make
 //! changes.
 
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use subtle::ConstantTimeEq;
 /// Protects the console against cross-site request forgery (CSRF) and DNS rebinding.
 pub struct OriginGuard {
     sites: SiteRules,
-    /// The CSRF token embedded in every form. A page of another origin cannot read it.
+    /// The CSRF token embedded in every form. A page of a different origin cannot read it.
     page_token: String,
 }
 
@@ -58,7 +58,7 @@ impl OriginGuard {
     }
 }
 
-/// Returns `false` if `Sec-Fetch-Site` or, failing that, `Origin` indicates another origin.
+/// Returns `false` if `Sec-Fetch-Site` or, failing that, `Origin` indicates a different origin.
 ///
 /// Browsers send `Sec-Fetch-Site` only over TLS and to this machine. Other programs send neither
 /// header.

@@ -5,7 +5,7 @@
 //! server    the port: headers of every response, files, login, the frame around a page
 //! guard     which requests are refused because another site may have sent them
 //! visit     one request of a user, and its requests to the cluster API
-//! pages     one function for each page: it asks the cluster API, and arranges the responses
+//! pages     one function for each page: it queries the cluster API, and arranges the responses
 //! forms     the fields of a form, and the request that it stands for
 //! actions   the POSTs below /do/
 //! view      the parts of a page. Only the templates write HTML, and they escape every text

@@ -251,7 +251,7 @@ impl AppChannel {
     /// # Errors
     ///
     /// The app gave no complete response. [`Error::class`] says whether it may have run the
-    /// request. A response with any status is no error.
+    /// request. A response with any status is not an error.
     pub async fn call_if(
         &self,
         mut request: Request<Bytes>,

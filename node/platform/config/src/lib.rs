@@ -517,6 +517,6 @@ impl Default for NodeLimits {
 pub enum ReadMode {
     /// Relies on the leader lease, without a round trip.
     Lease,
-    /// Asks a majority for each read.
+    /// Queries a majority for each read.
     Index,
 }

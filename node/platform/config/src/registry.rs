@@ -41,7 +41,7 @@ pub struct RegistryConfig {
     pub scope: RegistryScope,
     /// `--registry-editable-schemas`: contracts of services in production may be changed.
     pub schemas_editable: bool,
-    /// `--registry-call-instances`: the node asks registered instances for their contracts, and
+    /// `--registry-call-instances`: the node queries registered instances for their contracts, and
     /// checks their health.
     pub calls_instances: bool,
     /// `--registry-open-configuration`: clients read the values of the domain `default` without an

@@ -2,7 +2,7 @@
 //!
 //! Each actor call looks up more than a dozen of them. A [`HeaderMap`] hashes the name each time,
 //! byte by byte. It is cheaper to compare the name with the few names of the request, because most
-//! of them have another length.
+//! of them have a different length.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 

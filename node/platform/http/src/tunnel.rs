@@ -79,7 +79,7 @@ pub async fn all_ended() {
 #[error("too many websockets are open on this node")]
 pub struct TooManyWebsockets;
 
-/// Whether the client asks for a websocket.
+/// Whether the client requests a websocket.
 pub fn is_requested<B>(request: &Request<B>) -> bool {
     let protocol = request.headers().get(UPGRADE);
     request.method() == Method::GET

@@ -7,7 +7,7 @@
 //!   cache  when a published key set is fetched, and how long it is valid
 //! ```
 //!
-//! The callers check the claims, because each follows the rules of another product. They also
+//! The callers check the claims, because each follows the rules of a different product. They also
 //! provide the clock and the network.
 
 mod cache;

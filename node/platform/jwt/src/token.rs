@@ -194,8 +194,8 @@ impl<'a> SignedToken<'a> {
     ///
     /// # Errors
     ///
-    /// The token names another algorithm, the key does not fit the algorithm, or the signature is
-    /// wrong.
+    /// The token names a different algorithm, the key does not fit the algorithm, or the signature
+    /// is wrong.
     pub fn verify(&self, algorithm: &str, key: &[u8]) -> Result<(), TokenError> {
         check_algorithm(algorithm, self.algorithm()?)?;
 

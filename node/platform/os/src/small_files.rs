@@ -1,5 +1,5 @@
-//! Small files of the data directory. Each is written atomically, and some are for the
-//! node's user only. Lines have a checksum, because one changed bit would give the node another id.
+//! Small files of the data directory. Each is written atomically, and some are for the node's user
+//! only. Lines have a checksum, because one changed bit would give the node a different id.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;

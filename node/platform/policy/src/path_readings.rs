@@ -94,7 +94,7 @@ pub fn has_traversal(path: &str) -> bool {
 ///
 /// # Errors
 ///
-/// The rule has another result for one of the readings.
+/// The rule has a different result for one of the readings.
 pub fn evaluate_unambiguous(
     path: &str,
     rule: impl Fn(&str) -> bool,
@@ -106,7 +106,7 @@ pub fn evaluate_unambiguous(
 
     let holds =
         |reading: &str| rule(reading) || rule(&utf8_percent_encode(reading, ESCAPED).to_string());
-    // A reading that has the segments of the sent path is only another spelling of it.
+    // A reading that has the segments of the sent path is only a different spelling of it.
     let same_segments = decode_segments(path);
     let agrees = |reading: &Cow<'_, str>| {
         (as_sent && *reading == same_segments) || holds(reading) == as_sent

@@ -134,7 +134,7 @@ fn health(reader: &mut FlagReader<'_>) -> Option<HealthCheck> {
     Some(health)
 }
 
-/// Whether the node asks the app for its configuration, and for its subscriptions.
+/// Whether the node queries the app for its configuration, and for its subscriptions.
 fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
     let mut config = true;
     let mut subscriptions = true;

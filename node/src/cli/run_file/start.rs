@@ -88,7 +88,7 @@ impl<'a> AppStart<'a> {
             if let Some(entry) = running.into_iter().find(is_new_node)
                 && let Ok(endpoint) = ApiEndpoint::parse(&entry.http_address)
                 && let Ok(response) = endpoint.fetch(ApiRequest::get(path)).await
-                // With a pipeline that asks for a token, only the node's start can be seen.
+                // With a pipeline that requires a token, only the node's start can be seen.
                 && (response.status.is_success() || response.status == http::StatusCode::UNAUTHORIZED)
             {
                 return entry;

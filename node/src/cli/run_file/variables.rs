@@ -28,7 +28,7 @@ struct SectionVariables {
 struct LiteralTexts(Value);
 
 /// Replaces the variables in `file` by their texts in `yaml`, from which it was read. If they have
-/// another form, nothing changes, and the caller reports that.
+/// a different form, nothing changes, and the caller reports that.
 pub fn restore_literals(file: &mut Map<String, Value>, yaml: &str) {
     let Ok(literals) = serde_yaml_ng::from_str::<FileVariables>(yaml) else {
         return;

@@ -35,7 +35,7 @@ pub enum MetaCommand {
         record: NodeRecord,
     },
     /// Removes a node. Rejected while the node holds a replica. Removing a node that does not exist
-    /// is no error.
+    /// is not an error.
     RemoveNode {
         /// The node to forget.
         node: NodeId,
@@ -55,7 +55,7 @@ pub enum MetaCommand {
         replicas: Vec<ReplicaPlacement>,
     },
     /// Registers actor types. The first registration of a type sets the app id that state keys
-    /// show. Repeats are no error.
+    /// show. Repeats are not errors.
     RegisterTypes {
         /// The namespace of the app and of its types.
         namespace: String,
@@ -66,7 +66,7 @@ pub enum MetaCommand {
     },
     /// Records that the partition's group has been initialised. No node initialises it again after
     /// that, since a second initialisation could elect a leader that lacks the log of the first.
-    /// Repeats are no error.
+    /// Repeats are not errors.
     GroupInitialized {
         /// The partition whose group has its first membership.
         partition: PartitionId,
@@ -80,7 +80,7 @@ pub enum MetaCommand {
         replicas: Vec<ReplicaPlacement>,
     },
     /// Records that the group has the members that `version` of its row names. Repeats and older
-    /// versions are no error.
+    /// versions are not errors.
     Settled {
         /// The group whose leader reports this.
         group: GroupId,
@@ -88,7 +88,7 @@ pub enum MetaCommand {
         version: u64,
     },
     /// Changes how many replicas each partition should have. The planner then changes the rows. A
-    /// repeat is no error.
+    /// repeat is not an error.
     SetReplicas {
         /// The number of replicas: odd, and at most [`MAX_REPLICAS`](crate::limits::MAX_REPLICAS).
         replicas: u32,
@@ -109,18 +109,18 @@ pub enum MetaCommand {
         version: u64,
     },
     /// Completes a split. The child of the running split has an owner, and gets a row like its
-    /// parent's. Repeats are no error.
+    /// parent's. Repeats are not errors.
     FinishSplit {
         /// The new partition.
         child: PartitionId,
     },
-    /// Raises the recovery generation. Repeats are no error; a lower one is rejected.
+    /// Raises the recovery generation. Repeats are not errors; a lower one is rejected.
     RaiseGeneration {
         /// The generation that the cluster continues with.
         generation: u64,
     },
     /// Replaces the current keys, which become the previous ones; `version` must be the stored one
-    /// plus one (0 = none stored). A repeat is no error.
+    /// plus one (0 = none stored). A repeat is not an error.
     SetKeys {
         /// The version that the keys get.
         version: u64,
@@ -130,7 +130,7 @@ pub enum MetaCommand {
         token: Option<ClusterSecret>,
     },
     /// Switches the cluster to this protocol. Rejected while a registered node lacks it.
-    /// Repeats and older protocols are no error.
+    /// Repeats and older protocols are not errors.
     FinishUpgrade {
         /// The new protocol, for example [`LATEST_PROTOCOL`](super::LATEST_PROTOCOL).
         protocol: u32,

@@ -131,8 +131,8 @@ pub enum ActorOp {
         /// The name of the reminder within the actor.
         name: String,
     },
-    /// Records that the app has handled an occurrence. Has no effect if the reminder has another
-    /// version or another occurrence is due.
+    /// Records that the app has handled an occurrence. Has no effect if the reminder has a
+    /// different version or another occurrence is due.
     ReminderFired {
         /// The name of the reminder within the actor.
         name: String,

@@ -1,4 +1,4 @@
-//! When an owner may act: only while its lease is not over and a quorum has answered within the
+//! When an owner may act: only while its lease is not over and a quorum has responded within the
 //! lease time.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use super::*;
 use crate::tests::{claim, first_partition, start_in};
 use crate::type_config::StoredMembership;
 
-/// The lease as it would be if a second voter counted, and the quorum had last answered `ago`
+/// The lease as it would be if a second voter counted, and the quorum had last responded `ago`
 /// before now.
 fn acked(lease: &OwnerLease, ago: Duration) -> OwnerLease {
     let mut metrics = lease.metrics.borrow_watched().clone();

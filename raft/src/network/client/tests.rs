@@ -1,4 +1,4 @@
-//! A replica that does not answer has granted nothing, and no request waits for it for ever.
+//! A replica that does not respond has granted nothing, and no request waits for it for ever.
 
 use std::sync::Arc;
 use std::time::Duration;

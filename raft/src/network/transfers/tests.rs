@@ -1,4 +1,4 @@
-//! The log is kept while a transfer makes progress and the disk has room. Each restart is counted.
+//! The log is kept while a transfer makes progress and the disk has space. Each restart is counted.
 
 use super::*;
 

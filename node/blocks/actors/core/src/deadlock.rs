@@ -7,7 +7,7 @@
 //!
 //! **Certain causes.** Only a context that the node has made for one turn, and has given only to
 //! that turn's app, is a proof: the mark in the turn's span, or a reentrancy id that began with the
-//! turn. An id that came with a call is no proof, and neither is a common trace: a client may send
+//! turn. An id that came with a call is not proof, and neither is a common trace: a client may send
 //! them with many calls, and a turn may send two calls at once.
 //!
 //! **Suspected causes.** Most SDKs pass no context on. Then the node guesses that a call comes from

@@ -12,7 +12,7 @@
 //! effects may arrive before the rows. So the table records every reminder that changes while a
 //! scan runs, and ignores its row unless the row is newer. The *version* (reminder version,
 //! occurrence) says which of two forms of a reminder is newer. If there are too many changes, or
-//! the table has to remove its latest reminders, it ignores all rows and asks for another scan.
+//! the table has to remove its latest reminders, it ignores all rows and requests another scan.
 //!
 //! *One occurrence at a time.* A firing that was taken is *pending* until its outcome is known,
 //! also while it waits for another attempt. Until [`DueTable::resolve`] the next occurrence of the
@@ -37,7 +37,7 @@
 //!
 //! Effects arrive late, so the table may hand out a firing whose reminder was deleted or changed a
 //! moment ago. The shell reads the row right before it dispatches. If the row is absent or has
-//! another version, the shell calls [`DueTable::resolve`] and forgets the firing.
+//! a different version, the shell calls [`DueTable::resolve`] and forgets the firing.
 //!
 //! *Invariants.* No firing is handed out before it is due. No reminder of the index is forgotten.
 //! At most one firing per reminder is pending. Memory: at most 2 x `window` reminders queued or set

@@ -35,7 +35,7 @@
 //!   recovery generation.
 //! - While the fence remembers an actor, it accepts no token below the highest that it has seen for
 //!   it.
-//! - The fence asks for a `DELETE` only for an instance that this app was given, because some apps
+//! - The fence requests a `DELETE` only for an instance that this app was given, because some apps
 //!   crash on any other. It does not ask while a turn is in the app: the handler could create the
 //!   instance after the `DELETE`.
 //! - Write numbers rise and are never used twice.
@@ -517,7 +517,7 @@ impl ActivationFence {
     /// dispatch came in it.
     ///
     /// While a turn of an ended epoch runs, the host needs all leases. After a planned move, the
-    /// next owner asks only hosts with a lease for their running turns.
+    /// next owner queries only hosts with a lease for their running turns.
     pub fn needs_leases(&self, session: SessionId) -> bool {
         self.instances.iter().any(|(_, instance)| {
             let is_outdated = || {
@@ -585,7 +585,7 @@ impl ActivationFence {
     /// Forgets all instances without `DELETE`, because the app's process is provably gone. Returns
     /// how many.
     ///
-    /// A failed health check or a reset connection is no proof.
+    /// A failed health check or a reset connection is not proof.
     pub fn on_app_gone(&mut self) -> usize {
         let gone = self.instances.len();
         self.running = 0;
@@ -637,7 +637,7 @@ impl ActivationFence {
             .collect()
     }
 
-    /// Returns the number of the actor's instance, if it has one. Each instance gets another
+    /// Returns the number of the actor's instance, if it has one. Each instance gets a different
     /// number, even under the same token.
     pub fn instance_number(&self, actor: &ActorKey) -> Option<u64> {
         let instance = &self.instances[self.instances.find(actor)?];

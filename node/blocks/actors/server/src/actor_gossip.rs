@@ -50,7 +50,7 @@ pub struct ActorGossip {
     pub hosts: HostClient,
     /// Gets the nodes that may own actors of this node's app.
     pub owner_nodes: watch::Sender<Arc<BTreeSet<NodeId>>>,
-    /// Asks other nodes for their types.
+    /// Queries other nodes for their types.
     pub links: Arc<dyn NodeClient>,
     /// The loops end when these stop.
     pub tasks: Tasks,

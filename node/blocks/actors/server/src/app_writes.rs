@@ -33,7 +33,7 @@ use crate::stop_flags::StopFlags;
 pub enum WriteSource {
     /// A caller of the Dapr API: a handler of the app, or another client.
     App(TurnContext),
-    /// An operator, or the node itself. It is no part of any turn.
+    /// An operator, or the node itself. It is not part of any turn.
     Node,
 }
 

@@ -1,6 +1,6 @@
 //! Logs slow turns and long waits, and breaks deadlocks.
 //!
-//! Each owner checks its own calls once a second. It asks the other nodes only while one of its
+//! Each owner checks its own calls once a second. It queries the other nodes only while one of its
 //! calls is stuck behind a turn. All nodes choose the same victim of a cycle, and only the owner of
 //! the victim logs the cycle and fails the call. The rules are pure code in
 //! `node/blocks/actors/core/src/deadlock.rs`.

@@ -109,7 +109,7 @@ impl ActorDrain<'_> {
             );
         }
 
-        // Actors whose `DELETE` takes long are no reason to report a failure.
+        // Actors whose `DELETE` takes long are not a reason to report a failure.
         has_cut_none && !is_blocked && (finished || (self.host.is_quiet() && !self.runs_calls()))
     }
 

@@ -1,4 +1,4 @@
-//! Firings that an operator asks for: of a reminder or job outside its schedule, or of a dropped
+//! Firings that an operator requests: of a reminder or job outside its schedule, or of a dropped
 //! firing again.
 //!
 //! Such a firing changes nothing that is stored, and gets one attempt: the operator sees its
@@ -21,7 +21,7 @@ use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::ActorRouter;
 
-/// One firing that an operator asks for.
+/// One firing that an operator requests.
 #[derive(Debug, Clone)]
 pub struct ExtraFiring {
     /// The actor of the reminder, or the key of the job.

@@ -1,5 +1,5 @@
-//! Lists that cover all partitions: asks the owner of each partition for its rows, and merges them
-//! into one ordered list. It is limited in rows and in bytes, because values may be large.
+//! Lists that cover all partitions: queries the owner of each partition for its rows, and merges
+//! them into one ordered list. It is limited in rows and in bytes, because values may be large.
 //!
 //! Owners are found as the router finds them. Reads are idempotent, so a partition is asked again
 //! until its owner responds or the time is up. If one owner does not respond in time, the whole

@@ -23,7 +23,7 @@
 //!   type_registrar     registers the app's types with the cluster
 //!   call_watch         logs slow turns and long waits, and breaks deadlocks
 //!   live_calls         which calls run and wait, and which actors are active, on all nodes
-//!   extra_firings      fires a reminder or job when an operator asks for it
+//!   extra_firings      fires a reminder or job when an operator requests it
 //!   gather             lists that cover all partitions
 //!   loading            rows of many actors at once, for a restore or an import
 //!   ownership_proof    whether this node can serve, for the readiness check
@@ -139,7 +139,7 @@
 //!   `owner/gates.rs`, `retire`).
 //! - A running turn ends at exactly one owner; after a hand-over, its response leaves only with
 //!   that owner's verdict (`owner/handover.rs`; `owner/handed_turns.rs`).
-//! - A reminder of another trace is no part of a turn; one that a failed turn takes with it is
+//! - A reminder of another trace is not part of a turn; one that a failed turn takes with it is
 //!   listed, also after a crash (`app_writes.rs`; `owner/intents.rs`).
 //! - A request that has reached an app is waited for; its actor is not removed or opened again
 //!   before (`host/dispatch.rs`).

@@ -49,7 +49,7 @@ pub struct CallSurvey {
 }
 
 impl CallSurvey {
-    /// Asks all nodes for the calls that have run or waited for at least `min_age`.
+    /// Queries all nodes for the calls that have run or waited for at least `min_age`.
     pub async fn take(queries: &NodeQueryClient, min_age: Duration) -> Self {
         let began = clock::monotonic();
         let gathered = queries.query_all(&LiveCallsQuery { least: min_age }).await;
@@ -74,7 +74,7 @@ impl CallSurvey {
     }
 }
 
-/// Asks these owners for the turns that run in the app of `host`.
+/// Queries these owners for the turns that run in the app of `host`.
 pub(crate) async fn fetch_hosted_turns(
     queries: &NodeQueryClient,
     owners: BTreeSet<NodeId>,

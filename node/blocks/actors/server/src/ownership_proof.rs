@@ -86,8 +86,8 @@ impl OwnershipProver {
         }
     }
 
-    /// Asks the partition's owner, on this node or another, to prove that it owns the partition and
-    /// that its log works.
+    /// Queries the partition's owner, on this node or another, to prove that it owns the partition
+    /// and that its log works.
     async fn prove_at_owner(
         &self,
         partition: PartitionId,

@@ -239,7 +239,7 @@ pub enum ActorResponse {
 }
 
 /// Implements the conversion of each response variant into its payload type. The error is a
-/// response of another kind: only a node with a bug sends one.
+/// response of a different kind: only a node with a bug sends one.
 macro_rules! typed_responses {
     ($($payload:ty: $pattern:pat => $value:expr,)*) => {$(
         impl TryFrom<ActorResponse> for $payload {

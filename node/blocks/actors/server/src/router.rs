@@ -482,7 +482,7 @@ impl ActorRouter {
             .timeout()
             .unwrap_or(TURN_WAIT)
             .saturating_add(RESPONSE_MARGIN);
-        // In a block, so that the message is no part of the future of each call.
+        // In a block, so that the message is not part of the future of each call.
         let pending_response = {
             let message = convert::encode_actor_request(actor, request);
             if message.encoded_len() > MAX_BODY {

@@ -1,4 +1,4 @@
-//! Warns if an app with another id has an actor type of this node's app.
+//! Warns if an app with a different id has an actor type of this node's app.
 //!
 //! Within a namespace, a type name denotes a single type. Two projects on a laptop that both have a
 //! `Cart` share its state, and each runs calls of the other. Apps may want that, so it is a warning

@@ -1,4 +1,4 @@
-//! The coordinator, with nodes that answer as a test tells them. Node `n` leads partition `n`.
+//! The coordinator, with nodes that respond as a test tells them. Node `n` leads partition `n`.
 
 use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, PartitionRecord, ReplicaPlacement};
@@ -73,8 +73,8 @@ fn lost() -> LinkError {
     LinkError::Lost("the link has ended".to_owned())
 }
 
-/// Makes a cut in which node 1 does not answer in one phase. Returns its ends, and how often node 0
-/// was held.
+/// Makes a cut in which node 1 does not respond in one phase. Returns its ends, and how often node
+/// 0 was held.
 async fn cut_without(silent: wire::CutPhase) -> (Option<Vec<u64>>, usize) {
     let steps = Arc::new(Mutex::new(Vec::new()));
     let seen = steps.clone();

@@ -1,4 +1,5 @@
-//! Whole backups in memory and in a directory: written, continued, damaged, removed and read again.
+//! Whole backups in memory and in a directory: written, continued, corrupted, removed and read
+//! again.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -48,9 +48,9 @@
 //! - A key opens only what its API products have; a token of the environment goes only to its hosts
 //!   (`directory.rs`; `target/authentication.rs`).
 //! - An OAuth code or refresh token is exchanged once, and a second use revokes its family; a
-//!   revoked token is refused everywhere within a second, or the node answers 503
+//!   revoked token is refused everywhere within a second, or the node returns 503
 //!   (`policy/oauth/issue/grant.rs`, `spend`; `node/blocks/ingress/server/src/oauth_tokens.rs`).
-//! - A cache entry ends only by its time or by a flow; a look-up that fails is no miss
+//! - A cache entry ends only by its time or by a flow; a look-up that fails is not a miss
 //!   (`cache/ledger.rs`, asked in `node/blocks/ingress/server/src/caches/writer.rs`;
 //!   `policy/caches.rs`).
 

@@ -342,7 +342,7 @@ mod tests {
         assert!(pool.is_unused());
     }
 
-    /// Another look-up of the name could return another address.
+    /// Another look-up of the name could return a different address.
     #[tokio::test]
     async fn a_call_goes_to_the_address_that_was_checked() {
         let checked = IpAddr::from([127, 0, 0, 2]);

@@ -171,7 +171,7 @@ impl LoadedEnvironment {
 }
 
 /// Replaces a path by the text of its file. The error does not show the path: it may be a key in
-/// another form.
+/// a different form.
 fn read_pem(value: &mut EnvironmentValue, directory: Option<&Path>) -> Result<(), String> {
     if let EnvironmentValue::Text(text) = value
         && !text.contains("-----BEGIN")

@@ -2,8 +2,8 @@
 //! crashes.
 //!
 //! Each key has a bucket of its own, so the tokens are spread over all partitions. A node uses what
-//! it has read for [`CACHE_TTL`]. After that it asks the owner again, and it refuses the token if
-//! the owner does not respond.
+//! it has read for [`CACHE_TTL`]. After that it queries the owner again, and it refuses the token
+//! if the owner does not respond.
 
 use std::time::Duration;
 
@@ -113,7 +113,7 @@ impl ReplicatedTokens {
         Ok(read)
     }
 
-    /// Writes a token, and invalidates its cache entry. Returns `false` if the key has another
+    /// Writes a token, and invalidates its cache entry. Returns `false` if the key has a different
     /// revision.
     pub async fn write(
         &self,

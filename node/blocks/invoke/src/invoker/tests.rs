@@ -91,7 +91,7 @@ impl InvokeRig {
     }
 }
 
-/// An app that answers with what it was asked: `<path>|<query>`.
+/// An app that responds with what it was asked: `<path>|<query>`.
 async fn telling() -> App {
     let app = App::plain().await;
     app.on("/", async |call| {

@@ -38,7 +38,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many groups are registered at a time.
 const MAX_CONCURRENT_REGISTRATIONS: usize = 32;
 
-/// Asks a node for the subscriptions that take events.
+/// Queries a node for the subscriptions that take events.
 #[derive(Debug, Serialize, Deserialize)]
 struct OffersQuery;
 
@@ -65,7 +65,7 @@ pub struct SubscriberSync {
     pub node: NodeId,
     /// Carries the digest of each node's offers.
     pub gossip: GossipHandle,
-    /// Asks other nodes for their offers.
+    /// Queries other nodes for their offers.
     pub queries: NodeQueryClient,
     /// Gets the offers of all nodes.
     pub broker: Broker,

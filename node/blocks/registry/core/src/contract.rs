@@ -5,7 +5,7 @@
 //! by `crate::document`, and what is derived from it by `ContractReader::spend`, because many
 //! methods can refer to the same long text. What cannot be derived is left out, with a warning.
 //!
-//! A service may have no contract, or a poor one. So a node also asks an instance
+//! A service may have no contract, or a poor one. So a node also queries an instance
 //! ([`LearnedContract`]).
 
 mod chassis;

@@ -30,7 +30,7 @@ const MAX_REPLACED: usize = 8 << 20;
 const MAX_EXCERPT: usize = 64 << 10;
 
 /// The digest and excerpt of a document, which every node holds. After a restore, the excerpt may
-/// be that of another text.
+/// be that of a different text.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DocumentSummary {
     /// The [`digest`] of the row with the [`content_key`], or empty if there is no such row.

@@ -14,7 +14,7 @@ pub enum ErrorCode {
     InvalidParameters = 400_001,
     /// A code of the original registry, which this one does not send.
     Unhealthy = 400_002,
-    /// The id belongs to another service, or the service has another id.
+    /// The id belongs to another service, or the service has a different id.
     ServiceExists = 400_010,
     /// No service has this id or name, or the consumer may not use it.
     ServiceNotExists = 400_012,

@@ -6,7 +6,7 @@
 pub enum LoginResult {
     /// The client with this key has sent the account's password.
     Right(String),
-    /// The client with this key has sent another password.
+    /// The client with this key has sent a different password.
     Wrong(String),
     /// An operator has reset the password of the account with this name. The count begins again for
     /// all clients.

@@ -285,8 +285,8 @@ fn put_row(
     };
 
     if is_in(RegistryTable::BundleRevision) {
-        // The cluster may have another revision with this number. Its files must not mix with those
-        // that follow.
+        // The cluster may have a different revision with this number. Its files must not mix with
+        // those that follow.
         let stored: Option<serde_json::Value> = draft.peek(&RowKey::from_bytes(key.clone()))?;
         if stored.is_some() && stored != read(&value).ok() {
             draft.delete_prefix(&RowKey::<()>::new(

@@ -18,8 +18,8 @@ pub struct TokenClaims {
     pub account: String,
     /// The roles at login, for clients only. The registry checks the account's current roles.
     pub roles: Vec<String>,
-    /// The account's id. A later account with the same name has another id, so this token is not
-    /// valid for it.
+    /// The account's id. A later account with the same name has a different id, so this token is
+    /// not valid for it.
     pub id: String,
     /// The stamp that the account had at the login. The token is valid only while the account has
     /// it.

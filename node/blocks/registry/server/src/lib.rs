@@ -13,7 +13,7 @@
 //!   startup        switches accounts on or off, and catches up once
 //!   requests       handles a request here, or forwards it to the leader
 //!   peers          handles requests from other nodes
-//!   learner        asks instances and this node's app for their contracts
+//!   learner        queries instances and this node's app for their contracts
 //!   leader_client  finds the leader, and retries a request until it responds
 //!   committer      on the leader: runs a request, and commits what it writes
 //!   follow         keeps the rows up to date: from this node's replica, or from another node's
@@ -37,7 +37,7 @@
 //!
 //! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a
 //! contract that was never uploaded like a large row: its key names instances, and `learner.rs`
-//! asks them. The leader checks instances in pull mode
+//! queries them. The leader checks instances in pull mode
 //! (`node/blocks/registry/core/src/v4/probes.rs`).
 //!
 //! # Terms

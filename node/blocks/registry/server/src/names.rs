@@ -65,7 +65,7 @@ impl NameKeeper {
         self.context.has_name_owners()
     }
 
-    /// Subscribes to changes of owners or of the setting, after which a claim may have another
+    /// Subscribes to changes of owners or of the setting, after which a claim may have a different
     /// result.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()

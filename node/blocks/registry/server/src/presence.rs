@@ -171,7 +171,7 @@ impl InstanceKeeper<'_> {
     /// Stores the contract, unless the service has it. It is deleted together with the service.
     /// Returns whether this is done.
     ///
-    /// If `was_done`, any stored contract stays. It may come from a node whose app has another
+    /// If `was_done`, any stored contract stays. It may come from a node whose app has a different
     /// version, and the two nodes would otherwise overwrite each other with every heartbeat.
     async fn ensure_contract(
         &self,

@@ -11,8 +11,8 @@
 //! ```
 //!
 //! The rules are in `callboard-workflow-core`. The owner is often not a node of the instance's app,
-//! so it uses none of its own settings: `access` asks a node of the app, and `telemetry` reports to
-//! one.
+//! so it uses none of its own settings: `access` queries a node of the app, and `telemetry` reports
+//! to one.
 //!
 //! # Terms
 //!

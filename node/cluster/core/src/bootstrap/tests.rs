@@ -110,7 +110,7 @@ fn of_two_proposers_the_higher_gives_up() {
 
 #[derive(Debug, Clone)]
 enum FormingEvent {
-    /// A node asks another one; the response has not arrived yet.
+    /// A node queries another one; the response has not arrived yet.
     Ask(usize, usize),
     /// The response arrives, or is lost.
     Arrive(usize),

@@ -192,8 +192,8 @@ fn a_group_with_one_vote_does_not_give_it_to_a_node_that_does_not_answer() {
     (members[1].standing, members[2].standing) = (NodeStanding::Out, NodeStanding::Down);
     let after = propose(&members, &before, 16, 3);
     assert!(rows(&after).all(|row| row.voters().collect::<Vec<_>>() == [NodeId(1)]));
-    // If a node has the only vote when it stops answering, it keeps the vote: no other node is sure
-    // to have all its entries.
+    // If a node has the only vote when it stops responding, it keeps the vote: no other node is
+    // sure to have all its entries.
     let two = fresh(&nodes(1..=2), 16, 3);
     let silent = [
         member(1, "", NodeStanding::Live),

@@ -19,9 +19,9 @@ const FIRST: u64 = 100;
 #[derive(Clone, Default)]
 struct Cluster {
     gossip: Network,
-    /// The storage nodes that answer calls. A call of any other one waits for its timeout.
+    /// The storage nodes that respond to calls. A call of any other one waits for its timeout.
     answering: Arc<Mutex<BTreeMap<NodeId, GossipHandle>>>,
-    /// Of all calls and answers.
+    /// Of all calls and responses.
     bytes: Arc<AtomicUsize>,
     /// Whether each gateway keeps resolving its seeds.
     needs_seeds: Arc<Mutex<Vec<watch::Receiver<bool>>>>,

@@ -240,7 +240,7 @@ async fn nodes_without_the_right_key_are_kept_out() {
     let outsiders =
         [kind([0; 32]), kind([2; 32])].map(|kind| MemberNode::start(9, &nodes[0].seed(), &kind));
     for outsider in &outsiders {
-        // They ask in every round and get no responses. Without answers they see no other node.
+        // They ask in every round and get no responses. Without responses they see no other node.
         outsider.counts(|counters| &counters.datagrams_sent).await;
     }
     nodes[0].counts(|counters| &counters.forged).await;
@@ -323,7 +323,7 @@ async fn published_changes_and_removals_reach_all_nodes() {
 async fn a_seed_may_be_a_host_name_and_may_be_given_later() {
     let first = MemberNode::start(1, &[], &Kind::default());
     let name = format!("localhost:{}", first.address.port());
-    // The other seeds do not answer, do not exist, or are the node itself.
+    // The other seeds do not respond, do not exist, or are the node itself.
     let (silent, nowhere) = socket();
     let seeds = [
         nowhere.to_string(),
@@ -365,7 +365,7 @@ async fn a_node_that_leaves_is_never_seen_as_dead() {
     leaver.end().await;
 }
 
-/// The messages that a node sends to a seed which never answers.
+/// The messages that a node sends to a seed which never responds.
 async fn first_message(
     node: &MemberNode,
     seed: &tokio::net::UdpSocket,

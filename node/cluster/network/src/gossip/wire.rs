@@ -21,7 +21,7 @@
 //! drops it.
 //!
 //! Each part is smaller than the packet size of ordinary networks, so no network has to fragment
-//! it. It also leaves room for the seal when the gossip library fills a whole UDP datagram. A
+//! it. It also leaves space for the seal when the gossip library fills a whole UDP datagram. A
 //! message is complete when all its parts have arrived. If a part is lost, the next round sends the
 //! state again. Incomplete messages are kept up to a number and a size. The oldest are dropped
 //! first.

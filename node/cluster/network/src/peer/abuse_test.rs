@@ -241,7 +241,7 @@ async fn frames_in_any_order_end_at_most_their_own_link() {
     );
 }
 
-/// The other direction: this node dials a listener that answers with random bytes.
+/// The other direction: this node dials a listener that responds with random bytes.
 #[tokio::test]
 async fn a_peer_that_answers_with_noise_is_not_called() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

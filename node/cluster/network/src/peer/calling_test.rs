@@ -1,4 +1,4 @@
-//! Calls over real links: each call gets its own answer, many share a message, and a large body
+//! Calls over real links: each call gets its own response, many share a message, and a large body
 //! does not delay small ones.
 
 #![allow(clippy::disallowed_methods)] // clients that are not part of a node

@@ -2,8 +2,9 @@
 //!
 //! A node refuses a peer with a reason: no protocol in common, another cluster by name or by id, a
 //! lower recovery generation, another node than the one that was dialled, or this node itself under
-//! another address. A node that has not joined a cluster yet says so, and passes as a member of any
-//! cluster with its cluster name. The handlers decide what it may ask for: they see its [`PeerId`].
+//! a different address. A node that has not joined a cluster yet says so, and passes as a member of
+//! any cluster with its cluster name. The handlers decide what it may ask for: they see its
+//! [`PeerId`].
 //!
 //! Each side names a range of protocols: from the one that its cluster uses to the latest that its
 //! program speaks. The ranges must overlap. A link does not choose among them: the meta group says
@@ -150,7 +151,7 @@ pub(super) fn check(
         })
     };
 
-    // This check comes first: in another version the other fields may have another meaning.
+    // This check comes first: in a different version the other fields may have a different meaning.
     check_common_protocol(local, hello)?;
 
     let lane = PeerLane::from_wire(hello.lane());

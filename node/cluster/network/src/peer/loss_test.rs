@@ -89,7 +89,7 @@ async fn a_call_that_was_not_sent_never_reaches_a_handler() {
                 )
             }
         });
-        // Each round cuts the link after another number of sent bytes.
+        // Each round cuts the link after a different number of sent bytes.
         let sent = a.peers.counters().bytes_sent + 150_000 * round;
         let cutting = async {
             wait_until("bytes", || a.peers.counters().bytes_sent > sent).await;

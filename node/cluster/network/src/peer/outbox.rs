@@ -221,7 +221,7 @@ impl FrameOutbox {
         frames.extend(self.next_part());
 
         let mut bytes = 0;
-        // Packets leave room for the link's own calls.
+        // Packets leave capacity for the link's own calls.
         while bytes < BATCH_BYTES / 2
             && let Some(packet) = self.packets.pop_front()
         {

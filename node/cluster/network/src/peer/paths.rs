@@ -1,9 +1,9 @@
 //! Finds a path to a node over the links that exist, and checks the path of a packet that arrives.
 //!
 //! Two nodes are *neighbours* if a direct link between them works, whichever of them has dialled
-//! it. A node that needs a path asks other nodes for their neighbours, and searches the responses
-//! breadth first. Each packet names its whole path (source routing). So a relay keeps no state, and
-//! a packet cannot travel in a circle.
+//! it. A node that needs a path queries other nodes for their neighbours, and searches the
+//! responses breadth first. Each packet names its whole path (source routing). So a relay keeps no
+//! state, and a packet cannot travel in a circle.
 //!
 //! Source: Alfatafta, Alkhatib, Alquraan and Al-Kiswany, "Toward a Generic Fault Tolerance
 //! Technique for Partial Network Partitioning" (OSDI 2020).

@@ -175,7 +175,7 @@ impl LinkAcceptor {
     fn record_refusal(&self, node: impl ToString, refusal: &HelloRefusal) {
         increment(&self.counters.strangers);
         if matches!(refusal.reason, Reason::SameNode | Reason::WrongNode) {
-            // The peer had an outdated address of another node, or its own address. That is no
+            // The peer had an outdated address of another node, or its own address. That is not a
             // reason for a warning.
             return;
         }

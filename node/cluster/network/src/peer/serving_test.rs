@@ -259,7 +259,7 @@ async fn calls_of_a_peer_that_reads_no_answers_are_limited() {
     let b = PeerNode::with_config(identity(2), few_handlers(PLACES), handlers);
     let mut raw = RawLink::open_as_member(1, &b).await;
     let mut asked = 0;
-    // The node stops reading when too many answers wait for this peer.
+    // The node stops reading when too many responses wait for this peer.
     while let Ok(sent) = tokio::time::timeout(
         Duration::from_millis(500),
         raw.outgoing.send(requests(asked + 1, 100)),
@@ -398,7 +398,7 @@ async fn large_bodies_beyond_the_limit_are_refused() {
         response.failure.as_ref().unwrap().class(),
         callboard_proto::peer::Class::Busy
     );
-    // After the first call is cancelled there is room again.
+    // After the first call is cancelled there is capacity again.
     raw.outgoing
         .send(one_frame(
             1,

@@ -1,4 +1,4 @@
-//! Tests of the files and rules by which a node with damaged data resets.
+//! Tests of the files and rules by which a node with corrupt data resets.
 
 use std::collections::BTreeMap;
 use std::path::Path;

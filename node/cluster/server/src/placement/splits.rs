@@ -151,7 +151,7 @@ pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
             }
         }
 
-        // The beginning of an epoch is no change of a group.
+        // The beginning of an epoch is not a change of a group.
         let keep_running = tokio::select! {
             biased;
             keep_running = wait_for_change(&joined, &mut changes) => keep_running,

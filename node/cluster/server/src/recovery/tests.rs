@@ -159,7 +159,7 @@ fn a_node_is_spared_only_if_every_group_has_its_majority_without_it() {
             "of the first partition, one copy would be left"
         );
     }
-    // Node 4 has the only vote of a partition, and node 5 a copy. The vote moves when node 4
+    // Node 4 has the only vote of a partition, and node 5 a replica. The vote moves when node 4
     // drains.
     let row = state.partitions.get_mut(&P1).unwrap();
     row.replicas = placed(&[4, 5]);

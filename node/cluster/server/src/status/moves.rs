@@ -31,7 +31,7 @@ impl GroupMoves {
         }
     }
 
-    /// Records new moves and forgets finished ones. A row with another version counts as a new
+    /// Records new moves and forgets finished ones. A row with a different version counts as a new
     /// move.
     fn observe(&self, state: &MetaState, now: Timestamp) {
         let mut seen = self.seen.lock();

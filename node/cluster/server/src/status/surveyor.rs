@@ -37,7 +37,7 @@ const SURVEY_RETRY_DELAY: Duration = Duration::from_millis(100);
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How many nodes are queried at a time.
 const MAX_CONCURRENT_QUERIES: usize = 256;
-/// How many nodes without replicas a check asks for their problems.
+/// How many nodes without replicas a check requests their problems.
 const MAX_TROUBLED_NODES: usize = 64;
 /// The problems of running nodes that a check logs. Their texts have no measured values, so they
 /// stay the same.

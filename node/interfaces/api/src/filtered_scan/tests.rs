@@ -75,7 +75,7 @@ impl Rows {
         }
     }
 
-    /// All matches over all answers, and the number of answers.
+    /// All matches over all responses, and the number of responses.
     async fn all(
         &self,
         filter: &impl RowFilter,

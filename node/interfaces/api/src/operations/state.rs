@@ -3,7 +3,7 @@
 //! The HTTP API, too, passes requests as messages of the gRPC API. All changes of a request in one
 //! bucket are one command, so they take effect together or not at all. Conditions on etags are
 //! checked when the log applies the command. Reads are always linearizable, whatever consistency
-//! the request asks for.
+//! the request specifies.
 //!
 //! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout`
 //! refuses a setting that does not fit the stored values.

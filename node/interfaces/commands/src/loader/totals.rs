@@ -31,7 +31,8 @@ impl LoadTotals {
         }
     }
 
-    /// Prints how many rows were written, were already present, and were kept with another value.
+    /// Prints how many rows were written, were already present, and were kept with a different
+    /// value.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let row = |name: &str, counts: ImportCounts| {
             let numbers =

@@ -197,7 +197,7 @@ impl AppSupervisor<'_> {
         self.inner.observe(AppEvent::Probed { healthy });
     }
 
-    /// Asks the app for its health. `status` is set to that of a response over HTTP.
+    /// Queries the app for its health. `status` is set to that of a response over HTTP.
     async fn is_healthy(&self, path: &str, status: &mut StatusCode) -> Result<bool, Error> {
         match self.probes {
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
@@ -233,7 +233,7 @@ impl AppSupervisor<'_> {
             && now.saturating_since(self.config_requested_at) >= CONFIG_RETRY_DELAY
     }
 
-    /// Asks the app again for its types. Another process may have taken the port between two
+    /// Queries the app again for its types. Another process may have taken the port between two
     /// checks, for example when a server reloads its code. A response that is not a valid
     /// configuration changes no type: it may come from a proxy that responds while the app starts.
     async fn refresh_config(&mut self) {
@@ -324,7 +324,7 @@ impl AppSupervisor<'_> {
     /// Handles a failed request for the configuration.
     ///
     /// A proxy may listen on the port before the app starts, so the request is retried. But the app
-    /// may also speak another protocol, so after a few attempts the node continues, and the app
+    /// may also speak a different protocol, so after a few attempts the node continues, and the app
     /// hosts no actors until it responds.
     async fn on_config_failure(&mut self, why: &str) {
         self.config_failures += 1;

@@ -70,7 +70,7 @@ fn put(path: &str, body: &'static str) -> Request<Bytes> {
         .unwrap()
 }
 
-/// An app that hosts cats and answers "ok".
+/// An app that hosts cats and returns "ok".
 async fn hosting() -> App {
     let app = App::hosting(&["cat"]).await;
     app.respond_with("/x", 200, "ok");

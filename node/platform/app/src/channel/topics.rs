@@ -1,4 +1,4 @@
-//! Asks the app for its subscriptions to topics, and posts events to an app that speaks HTTP.
+//! Queries the app for its subscriptions to topics, and posts events to an app that speaks HTTP.
 //!
 //! Source: Dapr's "Pub/sub API reference", the part "Provide a route for Dapr to discover topic
 //! subscriptions".
@@ -40,7 +40,7 @@ pub enum ListedSubscriptions {
 }
 
 impl AppChannel {
-    /// Asks the app for its subscriptions. The request waits for no slot of
+    /// Queries the app for its subscriptions. The request waits for no slot of
     /// `--app-max-concurrency`.
     ///
     /// # Errors

@@ -84,7 +84,7 @@ pub enum Error {
     /// The metadata `rawPayload` has this value.
     #[error("rawPayload value must be a valid boolean: actual is '{0}'")]
     RawPayload(String),
-    /// The metadata asks for something that the broker cannot do.
+    /// The metadata requests something that the broker cannot do.
     #[error(transparent)]
     Rule(#[from] RuleError),
     /// The content type is [`CLOUD_EVENT`], but the data is not a JSON object. The text is the

@@ -88,7 +88,7 @@ pub enum Error {
     /// The event is missing a field that the expression reads.
     #[error("reads a field that the event does not have; has() tests for a field")]
     NoSuchField,
-    /// A field has another type, or a calculation fails.
+    /// A field has a different type, or a calculation fails.
     #[error("cannot be calculated with the values of this event")]
     Failed,
     /// The result is not of this type.

@@ -147,7 +147,7 @@ pub struct ActorTarget {
 /// Why a subscription is refused, or why an event has no path and no actor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The JSON has another form.
+    /// The JSON has a different form.
     #[error(transparent)]
     Json(#[from] json::Error),
     /// This field does not pass [`is_valid_name`].

@@ -85,7 +85,7 @@ impl ServerAddress {
         }
     }
 
-    /// Opens a connection, with TLS if the address asks for it. The meter counts the bytes that are
+    /// Opens a connection, with TLS if the address requests it. The meter counts the bytes that are
     /// written to it.
     ///
     /// # Errors

@@ -103,7 +103,7 @@ impl TargetEscaper {
     /// Takes a line or a piece of one, and returns its replacement.
     fn take_line(&mut self, piece: &[u8]) -> Option<Vec<u8>> {
         let is_request_line = self.next == ExpectedInput::RequestLine;
-        // hyper must see another protocol at once, to refuse it.
+        // hyper must see a different protocol at once, to refuse it.
         let is_text = || {
             piece
                 .iter()

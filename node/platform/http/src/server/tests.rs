@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::*;
 use crate::body::Body;
 
-/// Answers `<method> <target> <version> <body>`. For some targets it first waits for `release`.
+/// Returns `<method> <target> <version> <body>`. For some targets it first waits for `release`.
 #[derive(Clone, Default)]
 struct Echo {
     release: Arc<Notify>,

@@ -22,7 +22,7 @@ pub enum Error {
         /// Whether that process drains, and will soon release the directory.
         is_draining: bool,
     },
-    /// The directory has the data of a cluster with another name.
+    /// The directory has the data of a cluster with a different name.
     #[error("--data-dir {path}: belongs to cluster {found:?}, not {wanted:?}; give --cluster \
              {found} or another folder", path = .path.display())]
     OtherCluster {

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The format of the file. A file of another format is from another version, and is ignored.
+/// The format of the file. A file of a different format is from a different version, and is
+/// ignored.
 const FORMAT: u32 = 1;
 
 /// A node of this user on this machine.

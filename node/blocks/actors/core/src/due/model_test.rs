@@ -30,7 +30,7 @@ enum DueOp {
     Effects(usize),
     Advance(i64),
     Take(usize),
-    /// The app answered: the outcome goes through the log, and its effect comes back.
+    /// The app responded: the outcome goes through the log, and its effect comes back.
     Answer(Index),
     Fail(Index, i64),
     Lose(Index, i64),

@@ -47,7 +47,7 @@ fn take(table: &mut DueTable, now: i64) -> Vec<ReminderFiring> {
     table.take_due(Timestamp(now), 1_000)
 }
 
-/// Answers scans from `index` until the table wants no more. Returns how many it wanted.
+/// Serves scans from `index` until the table wants no more. Returns how many it wanted.
 fn refill(table: &mut DueTable, index: &BTreeMap<DueKey, DueEntry>) -> usize {
     let mut scans = 0;
     while let Some(scan) = table.begin_refill() {

@@ -1,4 +1,4 @@
-//! When the fence answers a read from the rows of a turn: one test per rule, and a model of owner,
+//! When the fence serves a read from the rows of a turn: one test per rule, and a model of owner,
 //! links and app.
 
 use bytes::Bytes;

@@ -472,7 +472,7 @@ mod tests {
         let adopted = Instant(300).saturating_add(ADOPTION_TIMEOUT);
         assert!(sessions.is_confirmed(Instant(adopted.0 - 1), OWNER));
         assert_eq!(sessions.lapse(adopted), [(session, P)]);
-        // The hand-over was aborted, and the owner continues: from here on a missing answer ends
+        // The hand-over was aborted, and the owner continues: from here on a missing response ends
         // the lease as usual.
         sessions.confirm(Instant(800), session, Instant(800), [P]);
         sessions.pause_for_handover(session, Instant(900), [P]);

@@ -1,4 +1,4 @@
-//! Which activations end when other actors need room.
+//! Which activations end when other actors need capacity.
 
 use callboard_types::{ActorKey, ClusterId, Epoch, NodeId, PartitionId};
 

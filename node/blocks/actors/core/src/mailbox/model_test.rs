@@ -1,6 +1,6 @@
 //! Checks the mailboxes against a simple model, with all events in random order. The model knows
 //! only the requests and the responses. It panics if the rules do not allow a response, or if an
-//! answer that they demand is missing.
+//! response that they demand is missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -92,7 +92,7 @@ fn a_wait_in_a_mailbox_is_not_a_failure() {
         RetryDecision::Retry,
         "it waited its turn for 20 s"
     );
-    // But a node that does not answer is a failure: it does not reset the time.
+    // But a node that does not respond is a failure: it does not reset the time.
     assert_eq!(
         route.on_failure(RouteFailure::Unreachable, at(20_010), at(28_000)),
         RetryDecision::Retry

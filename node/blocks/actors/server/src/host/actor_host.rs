@@ -152,8 +152,8 @@ impl ActorHost {
         self.inner.instances.view.borrow().hosted.clone()
     }
 
-    /// Asks the app for its types again, because a type was called that no app hosts. The app may
-    /// have begun to host it a moment ago.
+    /// Queries the app for its types again, because a type was called that no app hosts. The app
+    /// may have begun to host it a moment ago.
     pub(crate) fn report_missing_type(&self) {
         if self.inner.instances.view.borrow().hosted.is_some() {
             self.inner.instances.app.report_missing_type();

@@ -81,7 +81,7 @@ impl InstanceRemover {
         }
     }
 
-    /// Ends an activation because its owner asks for it. Returns whether the app has responded to
+    /// Ends an activation because its owner requests it. Returns whether the app has responded to
     /// the `DELETE`.
     pub async fn deactivate(
         self: &Arc<Self>,

@@ -51,7 +51,7 @@ pub struct OwnerContext {
     pub handed_turns: HandedTurns,
     /// Bounds of mailboxes, turns and reminders, and how long requests are retried.
     pub limits: Arc<NodeLimits>,
-    /// Whether a read relies on the lease alone, or asks a quorum.
+    /// Whether a read relies on the lease alone, or queries a quorum.
     pub reads: ReadMode,
     /// `--missed-firings`: the rules for the reminders and jobs of this node's app.
     pub missed_firings: Arc<str>,

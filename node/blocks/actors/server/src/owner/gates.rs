@@ -2,7 +2,7 @@
 //! turn.
 //!
 //! A gate exists from the first turn of its activation until the activation begins to end. An
-//! activation of another type has one from a turn that has an event or a key until its next
+//! activation of a different type has one from a turn that has an event or a key until its next
 //! ordinary turn. The rules are pure code in [`callboard_actors_core::output_gate`]; this module
 //! gives them a lock, and lets tasks wait for a change.
 

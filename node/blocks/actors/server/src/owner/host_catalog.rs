@@ -1,8 +1,8 @@
 //! Which apps host which actor types, and the choice of a host for an activation.
 //!
 //! The [`HostDirectory`] says which other nodes host which types. Gossip replaces it as a whole.
-//! This node's own app is not in it: the catalog asks it directly, so that a new app gets turns at
-//! once.
+//! This node's own app is not in it: the catalog queries it directly, so that a new app gets turns
+//! at once.
 //!
 //! The catalog may be out of date. Safety does not depend on it: each host checks tokens and leases
 //! itself.

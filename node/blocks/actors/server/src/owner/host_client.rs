@@ -284,7 +284,7 @@ impl HostClient {
             .collect()
     }
 
-    /// Whether the host is registered with the cluster. The next owner of a partition asks only
+    /// Whether the host is registered with the cluster. The next owner of a partition queries only
     /// registered nodes.
     pub fn is_registered(&self, host: NodeId) -> bool {
         self.inner.meta.state().nodes.contains_key(&host)

@@ -88,7 +88,7 @@ impl HostMoves {
         self.catalog.has_announced_stop(host) && self.must_leave(actor, Some(host))
     }
 
-    /// Whether the host is down, and has not announced that. That is no planned change, so its
+    /// Whether the host is down, and has not announced that. That is not a planned change, so its
     /// turns are not cut off. They end with the link.
     pub fn has_crashed(&self, host: NodeId) -> bool {
         self.catalog.presence(host) == Some(NodePresence::Down)

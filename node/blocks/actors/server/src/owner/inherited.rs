@@ -2,7 +2,7 @@
 //!
 //! Such a turn is an ordinary one: it holds the actor's lock, its app reads and writes through this
 //! owner, and calls of its chain join it. Only its response goes to another node, its origin. This
-//! owner asks the origin for the outcome, ends the turn, and sends the verdict back
+//! owner queries the origin for the outcome, ends the turn, and sends the verdict back
 //! ([`HandedTurns`]).
 //!
 //! | who fails | what becomes of the turn |

@@ -276,7 +276,7 @@ impl PartitionOwner {
     }
 
     /// Seals the partition at this node's own host. Activations in the local app have no lease that
-    /// could expire, so the host must be told that the epoch is over. After a planned change it
+    /// could expire, so the host must be notified that the epoch is over. After a planned change it
     /// removes them only if the next owner does not take them over in time.
     fn stop_owning(&self, epoch: Epoch, change: OwnershipChange) {
         self.context.hosts.local().seal(&EpochSeal {
@@ -442,7 +442,7 @@ impl PartitionOwner {
         self.serving_state()
     }
 
-    /// Whether an epoch of this node has begun and not ended. This is no check of the lease.
+    /// Whether an epoch of this node has begun and not ended. This is not a check of the lease.
     pub fn is_serving(&self) -> bool {
         self.state.read().is_some()
     }

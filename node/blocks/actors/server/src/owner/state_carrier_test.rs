@@ -25,7 +25,7 @@ const LEASE_END: HostLeaseEnd = HostLeaseEnd {
     at: Instant(600),
 };
 
-/// A stage whose owner has answered a ping of [`HOST`].
+/// A stage whose owner has responded to a ping of [`HOST`].
 async fn pinged() -> Stage {
     let stage = Stage::open().await;
     assert!(stage.partition.confirm(HOST, LEASE_END));

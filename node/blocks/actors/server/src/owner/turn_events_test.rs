@@ -66,7 +66,7 @@ pub(super) async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Publishes into a shard that has room for two events.
+/// Publishes into a shard that has capacity for two events.
 fn publish(data: &'static str) -> ActorOp {
     let events = vec![EventRecord {
         data: data.into(),

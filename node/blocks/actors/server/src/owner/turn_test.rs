@@ -1,5 +1,5 @@
-//! Turns of an actor: what the owner sends to the app, which answers it releases, and callers that
-//! leave.
+//! Turns of an actor: what the owner sends to the app, which responses it releases, and callers
+//! that leave.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ async fn an_answer_is_not_released_after_the_owner_lease_has_ended() {
     stage.end().await;
 }
 
-/// Otherwise the store would stay open until the app has answered, and no other process could open
+/// Otherwise the store would stay open until the app has responded, and no other process could open
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_does_not_wait_for_a_turn_when_the_node_closes_its_store() {
@@ -323,7 +323,7 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
     stage.end().await;
 }
 
-/// Gossip may report a crash before the link does. That is no planned change.
+/// Gossip may report a crash before the link does. That is not a planned change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
     let mut stage = Stage::open_with_health_checks().await;
@@ -376,7 +376,7 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
     })
 }
 
-/// The app of the stage has room for 100 actors.
+/// The app of the stage has capacity for 100 actors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn actors_at_rest_make_room_for_others() {
     let (mut stage, mut lines) = (Stage::open().await, Vec::new());

@@ -106,7 +106,7 @@ pub enum ScanRows {
 
 /// A kind of row that can be listed.
 pub trait ListedRow: Sized {
-    /// Extracts the rows of this kind. Returns `None` if the page has rows of another kind.
+    /// Extracts the rows of this kind. Returns `None` if the page has rows of a different kind.
     fn take(rows: ScanRows) -> Option<Vec<Self>>;
 
     /// Returns the same list, continued after this row.
@@ -278,7 +278,7 @@ pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
     }
 }
 
-/// Decodes a scan, and lowers its limit to [`MAX_SCAN`] if the other node asks for more.
+/// Decodes a scan, and lowers its limit to [`MAX_SCAN`] if the other node requests more.
 ///
 /// # Errors
 ///

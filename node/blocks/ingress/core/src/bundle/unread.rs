@@ -2,7 +2,7 @@
 //!
 //! Real bundles have many elements without a meaning, so such an element is only a warning. It is
 //! an error if the proxy would check less without it: it has a step, it may be a condition, or it
-//! is another spelling or a second copy of an element that is read. The tables below follow
+//! is a different spelling or a second copy of an element that is read. The tables below follow
 //! `flow/compile_endpoint.rs` and `target/connection.rs`.
 
 use super::problems::ProblemList;

@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn a_full_proxy_gets_room_only_when_an_entry_ends() {
         let mut ledger = CacheLedger::default();
-        // The budget has room for two entries, and each lives for 10 ms.
+        // The budget has capacity for two entries, and each lives for 10 ms.
         for (now, proxy, id, is_admitted, why) in [
             (0, "p", "a", true, "empty"),
             (1, "p", "b", true, "exactly full"),

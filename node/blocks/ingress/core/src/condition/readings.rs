@@ -5,9 +5,9 @@
 //!
 //! - **Standard** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the
 //!   host without its port. Honest clients rely on them, so their steps run.
-//! - The others are those of some servers: the path in another case or without its final slash,
-//!   another verb that the request names. Their steps may grant something, too, and so they do not
-//!   run. The request is refused instead.
+//! - The others are those of some servers: the path in a different case or without its final slash,
+//!   a different verb that the request names. Their steps may grant something, too, and so they do
+//!   not run. The request is refused instead.
 //!
 //! Escapes in a path are checked apart from this: see `UnclearPath`.
 

@@ -24,7 +24,7 @@ enum PatternShape {
     Path(Vec<PathSegment>),
 }
 
-/// A pattern for a path, which is compared segment by segment, or for another text.
+/// A pattern for a path, which is compared segment by segment, or for a different text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextPattern {
     shape: PatternShape,

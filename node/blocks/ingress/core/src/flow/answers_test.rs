@@ -1,4 +1,4 @@
-//! What the vendor answers where real bundles rely on it.
+//! What the vendor returns where real bundles rely on it.
 
 use http::StatusCode;
 

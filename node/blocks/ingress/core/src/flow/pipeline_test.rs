@@ -147,7 +147,7 @@ fn a_fault_rule_of_a_target_may_take_another_answer() {
         (response.status.as_u16(), header(&response, "x-s")),
         (201, "one".to_owned())
     );
-    // Without a rule the client gets the target's own answer.
+    // Without a rule the client gets the target's own response.
     let plain = ingress.get(&TestBundle::new(&[]).with_target(STUB).compile(), "/p", &[]);
     assert_eq!(
         (plain.status.as_u16(), plain.text()),

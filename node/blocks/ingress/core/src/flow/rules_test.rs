@@ -364,7 +364,7 @@ fn target_servers_get_calls_by_weight_and_the_fallback_only_when_all_fail() {
     );
 }
 
-/// A second model answers when the first one is busy, and gets all requests for a time after two
+/// A second model responds when the first one is busy, and gets all requests for a time after two
 /// such failures.
 #[test]
 fn a_quota_that_counts_failures_is_a_circuit_breaker() {

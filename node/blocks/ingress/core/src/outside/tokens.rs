@@ -59,7 +59,7 @@ pub trait TokenStore: Send + Sync {
     ) -> impl Future<Output = Result<Option<StoredToken>, TokenStoreUnavailable>> + Send;
 
     /// Writes a key by compare-and-set. Returns `true` once the value is on disk, and `false` if
-    /// the key has another revision.
+    /// the key has a different revision.
     ///
     /// # Errors
     ///

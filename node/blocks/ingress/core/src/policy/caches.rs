@@ -24,7 +24,7 @@ const DEFAULT_MEGABYTES: u32 = 64;
 /// How long a look-up waits without `CacheLookupTimeoutInSeconds`. Meanwhile another node can take
 /// over the cache.
 const DEFAULT_LOOKUP_SECONDS: u16 = 10;
-/// Begins the scope of a `Prefix`, so that a variable in it cannot name another kind of scope.
+/// Begins the scope of a `Prefix`, so that a variable in it cannot name a different kind of scope.
 const PREFIX_MARK: char = '=';
 
 /// A policy setting: a literal text, a reference to a variable (`ref`), or both.

@@ -362,7 +362,7 @@ fn classify_result(response: &Result<HttpMessage, CallError>) -> CallEnd {
 }
 
 /// Whether this header may identify the caller to a server. Any header may, except those that are
-/// known to have another purpose.
+/// known to have a different purpose.
 fn may_identify(name: &HeaderName) -> bool {
     const ANONYMOUS_PREFIXES: [&str; 17] = [
         "accept",

@@ -163,7 +163,7 @@ impl ConvertPolicy {
             .message(self.source)
             .is_some_and(|message| message.has_other_type(source_type))
         {
-            // A message of another type stays as it is.
+            // A message of a different type stays as it is.
             return Ok(());
         }
 

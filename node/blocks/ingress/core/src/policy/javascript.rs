@@ -295,7 +295,7 @@ fn declare_script_usage(survey: &ScriptSurvey, compiler: &mut BundleCompiler<'_>
         compiler.names.read_body(VariableId::REQUEST);
     }
 
-    // `callboard://actor/Cart/` is no URL until the script adds an id.
+    // `callboard://actor/Cart/` is not a URL until the script adds an id.
     let urls = survey
         .addresses
         .iter()

@@ -71,7 +71,7 @@ impl XslPolicy {
             .message(self.source)
             .is_some_and(|message| message.has_other_type("xml"))
         {
-            // A message of another type stays as it is.
+            // A message of a different type stays as it is.
             return Ok(());
         }
 

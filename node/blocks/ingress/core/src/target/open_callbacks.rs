@@ -10,7 +10,7 @@ const ALL_JOBS: &str = "/job/*";
 
 /// The callbacks that clients may call.
 ///
-/// Paths must match exactly, because another spelling could be another callback.
+/// Paths must match exactly, because a different spelling could be another callback.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OpenCallbacks(Vec<NamedCallback>);
 

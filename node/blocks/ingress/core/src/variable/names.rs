@@ -237,7 +237,7 @@ impl VariableNames {
         let id = self.id_for(name, VariableUse::Checked);
 
         if matches!(self.entry(id).part, Some((_, MessagePart::Verb))) {
-            // A form can name another verb.
+            // A form can name a different verb.
             self.read_form(VariableId::REQUEST);
         } else if self.entry(id).context.is_none()
             && !name.starts_with("fault.")

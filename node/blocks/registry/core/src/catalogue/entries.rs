@@ -125,7 +125,7 @@ impl CatalogueEntry {
                     }),
                     Some(index),
                 ) => entries[index].contracts.push(contract),
-                // The provider serves the same interface with another protocol.
+                // The provider serves the same interface with a different protocol.
                 (Some(_), Some(_)) => {}
             }
         }

@@ -54,7 +54,7 @@ impl TestClient {
         );
     }
 
-    /// The `Data` of a successful answer.
+    /// The `Data` of a successful response.
     pub fn data(&mut self, path: &str) -> Value {
         let (status, mut response) = self.send(&format!("GET /pop/v1/sam/{path}"), &Value::Null);
         assert_eq!(

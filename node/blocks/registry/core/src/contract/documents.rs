@@ -55,7 +55,7 @@ pub struct DocumentLocations {
     /// Scheme, host and port of the app.
     origin: String,
     context_path: String,
-    /// The origin of Spring's mappings, if it has another port.
+    /// The origin of Spring's mappings, if it has a different port.
     management: Option<String>,
     mappings_path: String,
 }
@@ -100,7 +100,7 @@ impl DocumentLocations {
         })
     }
 
-    /// Whether the document is at another port than the app.
+    /// Whether the document is at a different port than the app.
     pub fn is_at_management_port(&self, kind: ContractDocument) -> bool {
         kind == ContractDocument::SpringMappings && self.management.is_some()
     }

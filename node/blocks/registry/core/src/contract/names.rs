@@ -22,7 +22,7 @@ const MAX_CONTEXT_DEPTH: usize = 4;
 pub fn clear_generated_names(method: &mut ServiceMethod) -> bool {
     if method.name.is_empty() || method.name.starts_with('/') {
         method.name.clear();
-        // A class with a package is no tag.
+        // A class with a package is not a tag.
         if !method.controller.contains('.') {
             method.controller.clear();
         }

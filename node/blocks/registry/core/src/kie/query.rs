@@ -23,7 +23,7 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 /// The budget cost of searching one value for one byte of a client's pattern or text.
 const SEARCH_STEPS: usize = 8;
 
-/// The labels that a request asks for.
+/// The labels that a request specifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LabelFilter {
     labels: BTreeMap<String, String>,
@@ -196,7 +196,7 @@ fn parse_wait(text: &str) -> Result<Duration, KieError> {
     Ok(wait)
 }
 
-/// Which keys a request asks for, in lower case.
+/// Which keys a request specifies, in lower case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum KeyPattern {
     Exact(String),

@@ -1,7 +1,7 @@
 //! Decides whether an app may use a name, and gives it a name that is free.
 //!
-//! A node first decides on its own rows ([`preview`]). It asks the leader only if that would write
-//! a row. So an app keeps its names while the registry has no leader.
+//! A node first decides on its own rows ([`preview`]). It queries the leader only if that would
+//! write a row. So an app keeps its names while the registry has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -142,8 +142,8 @@ pub fn remove_idle(versions: &[ServiceVersion], draft: &mut Draft<'_>) -> Result
 }
 
 /// Stores a service of a backup. An app may have registered the same name and version since, under
-/// another id. That service is deleted, and this one gets its instances. The registry's own service
-/// is not restored.
+/// a different id. That service is deleted, and this one gets its instances. The registry's own
+/// service is not restored.
 pub(crate) fn restore_service(
     tenant: &Tenant,
     service: &MicroService,

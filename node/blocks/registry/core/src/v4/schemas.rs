@@ -135,7 +135,7 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
     if is_protected(call, &service) {
         refuse_unlisted(&service, &[&schema])?;
-        // An equal text is no change: all instances of a new version upload the same contract.
+        // An equal text is not a change: all instances of a new version upload the same contract.
         if record.is_some_and(|record| is_final(record) && *record != to_record(&schema)) {
             let detail = format!(
                 "schema '{}' of a service in production cannot be changed",

@@ -1,7 +1,7 @@
 //! Which stream has how many past events of an instance. The owner leaves those out, so they cross
 //! no link either.
 //!
-//! A worker that has dropped a history asks for it. But it cannot notice a history that was
+//! A worker that has dropped a history requests it. But it cannot notice a history that was
 //! replaced by another one of the same length, so the owner compares the execution and the last
 //! event that it has sent.
 

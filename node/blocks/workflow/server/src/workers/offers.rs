@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::intake::WorkIntake;
 
-/// Asks a node for its offer.
+/// Queries a node for its offer.
 #[derive(Serialize, Deserialize)]
 pub struct WorkersQuery;
 

@@ -629,7 +629,8 @@ fn route(survey: &mut ClusterSurvey, from: u64, to: u64, route: LinkRoute) {
     report(survey, from).routes.insert(NodeId(to), route);
 }
 
-/// Node 4 has no copies, and reaches node 3 through node 1. So does node 3 in the other direction.
+/// Node 4 has no replicas, and reaches node 3 through node 1. So does node 3 in the other
+/// direction.
 fn relayed_gateway(survey: &mut ClusterSurvey) {
     change(survey, |state| {
         drop(state.nodes.insert(

@@ -1,4 +1,4 @@
-//! The metadata answer, field by field.
+//! The metadata response, field by field.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 
 use super::*;
 
-/// Answers with the headers of the request. `/wait` waits first; the response of `/shout` has its
+/// Responds with the headers of the request. `/wait` waits first; the response of `/shout` has its
 /// own trace header, and that of `/stream` has no length.
 #[derive(Clone)]
 struct Mirror {

@@ -236,7 +236,7 @@ pub fn parse_scheduler_job(
     let metadata = request.metadata.context("the job has no metadata")?;
     let owner = DaprJobOwnerProto::decode(metadata.value.as_slice())?;
 
-    // A counter with another id belongs to a job that this one has replaced.
+    // A counter with a different id belongs to a job that this one has replaced.
     let (last, fired) = match progress {
         Some(&DaprProgress::Counter { last, fired, job }) if job == stored.id => (last, fired),
         Some(DaprProgress::Counter { .. } | DaprProgress::Track { .. }) | None => (None, 0),

@@ -59,7 +59,7 @@ fn hosted(view: &AppView) -> Vec<String> {
         .collect()
 }
 
-/// Receives the next request of a stream, and answers it.
+/// Receives the next request of a stream, and responds to it.
 async fn answer(
     responses: &StreamResponses,
     asked: &mut mpsc::Receiver<ToApp>,

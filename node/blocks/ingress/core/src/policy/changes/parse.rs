@@ -259,7 +259,7 @@ pub fn parse_assignment(
             .get(&format!("resources/{path}"))
             .cloned()
         {
-            // The file is no template: an OpenAPI file has paths such as `/pets/{id}`.
+            // The file is not a template: an OpenAPI file has paths such as `/pets/{id}`.
             Some(file) => AssignedValue::Text(String::from_utf8_lossy(&file).into_owned()),
             None => {
                 compiler.problems.error(format!(

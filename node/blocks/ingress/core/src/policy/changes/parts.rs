@@ -140,7 +140,7 @@ pub fn remove(message: &mut HttpMessage, parts: Option<&[ChangedPart]>) {
             ChangedPart::Query(Some(name), nth) => {
                 message.change_query(|query| pairs::remove(query, name, *nth))
             }
-            // A body that is no form has no parameters.
+            // A body that is not a form has no parameters.
             ChangedPart::Form(..) if message.form().is_none() => {}
             ChangedPart::Form(None, _) => message.clear_content(),
             ChangedPart::Form(Some(name), nth) => {

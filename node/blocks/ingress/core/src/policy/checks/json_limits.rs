@@ -45,7 +45,8 @@ impl JsonLimits {
         }
     }
 
-    /// Checks the body against the limits. As at the vendor, a body of another content type passes.
+    /// Checks the body against the limits. As at the vendor, a body of a different content type
+    /// passes.
     pub fn run(&self, step: &str, state: &FlowState) -> Result<(), FlowFault> {
         let message = source_message(self.source, KIND, step, state)?;
         // If the message has several types, a server may take any of them.

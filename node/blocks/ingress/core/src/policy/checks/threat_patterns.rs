@@ -157,7 +157,7 @@ impl ThreatPatterns {
                 rule.search(pairs::values(&message.query, name), step, budget)
             }
             SearchedPart::Form(name) => {
-                // One byte that is no UTF-8 must not hide the form.
+                // One byte that is not valid UTF-8 must not hide the form.
                 let form = body_text(message, "x-www-form-urlencoded").unwrap_or_default();
                 rule.search(pairs::values(&form, name), step, budget)
             }

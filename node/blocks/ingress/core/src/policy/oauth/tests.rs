@@ -43,7 +43,7 @@ struct OAuthSite {
 }
 
 impl OAuthSite {
-    /// `/p/NAME` runs the policy NAME, and then calls a target. Answers show `variables`.
+    /// `/p/NAME` runs the policy NAME, and then calls a target. Responses show `variables`.
     fn showing(variables: &[&str]) -> Self {
         let listed = |kind: &str| {
             format!("<Tokens><Token type='{kind}'>request.formparam.token</Token></Tokens>")

@@ -1,4 +1,4 @@
-//! Which publishes share a command, and which answer each one gets.
+//! Which publishes share a command, and which response each one gets.
 
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::topic::{BacklogOverflow, TopicRejection};
@@ -36,7 +36,7 @@ impl ShardWriter for mpsc::UnboundedSender<HeldCommand> {
     }
 }
 
-/// A batcher whose commands the test answers.
+/// A batcher whose commands the test responds to.
 struct BatcherRig {
     batcher: Arc<PublishBatcher<mpsc::UnboundedSender<HeldCommand>>>,
     commands: mpsc::UnboundedReceiver<HeldCommand>,

@@ -1,4 +1,4 @@
-//! Changes of tags, and which answers they make out of date.
+//! Changes of tags, and which responses they make out of date.
 
 use serde_json::{Value, json};
 

@@ -110,7 +110,7 @@ fn s04_s07_s10_a_declared_schema_gets_its_summary_later() {
         client.last_response.as_ref().unwrap().headers["x-schema-summary"],
         "sum1"
     );
-    // Every instance of a service uploads its contracts. Only another text is refused.
+    // Every instance of a service uploads its contracts. Only a different text is refused.
     let put = format!("PUT microservices/{id}/schemas/first");
     client.expect_ok(&put, &json!({ "schema": "text", "summary": "sum1" }));
     assert_eq!(

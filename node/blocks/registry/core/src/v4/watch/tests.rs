@@ -19,7 +19,7 @@ fn shop() -> (TestClient, String, String) {
     (client, consumer, provider)
 }
 
-/// What a watcher of the service is told about the last changes: action, provider's name and
+/// What a watcher of the service receives about the last changes: action, provider's name and
 /// instance's id.
 fn told(client: &TestClient, consumer_id: &str) -> Vec<[Value; 3]> {
     let rows = Draft::new(&client.registry.store, &|_| None, 0);
@@ -103,7 +103,7 @@ fn consumers_are_told_of_every_instance_that_one_request_changes() {
 }
 
 /// Copies the rows of the tables from `first` on, without those from `end` on. Returns what the
-/// consumer is told.
+/// consumer receives.
 fn copy(
     source: &TestClient,
     copy: &mut TestClient,
