@@ -25,6 +25,15 @@
 //! needs the response of every member. While one is down or slow, the group has its own heartbeats,
 //! too.
 //!
+//! # Terms
+//!
+//! - A *cut* is a consistent set of positions in several logs, at which a backup can be restored.
+//! - The proposal *gate* delays, or *holds*, proposals while a cut is taken.
+//! - A restore's *hold* gives it exclusive use of the data that it covers in a partition.
+//! - An *intent* records a reminder change that a running turn has not committed yet, so that its
+//!   loss can be reported.
+//! - A *step* is one bounded part of a scan, a sweep or a transfer.
+//!
 //! # A replica that is behind
 //!
 //! If a replica lacks entries that the leader has purged, it gets a snapshot:

@@ -1,5 +1,19 @@
 //! The result of applied entries: the rows of a group, how they are read, and how they are copied
 //! as a snapshot.
+//!
+//! | modules | purpose |
+//! |---|---|
+//! | `state_store`, `state_machine`, `write_batch` | apply log entries |
+//! | `partition_tables`, `registry_tables` | map the state machines to keys and records |
+//! | `group_state`, `row_prefixes` | track a replica's progress and key prefixes |
+//! | `reader`, `range_view` | read a partition's rows |
+//! | `skipped_writes` | tracks the keys that may be stale on a witness |
+//! | `large_places` | finds the actors, buckets and shards that use the most disk |
+//! | `fork`, `shared_rows` | split a partition without copying its rows |
+//! | `snapshot` | exports and installs a group's state |
+//! | `captured_rows`, `change_ring` | provide rows and recent changes to backups |
+//! | `meta_publisher`, `registry_feed` | distribute the meta state and the registry |
+//! | `meta_copy`, `registry_copy` | cache those on nodes without a replica |
 
 pub mod captured_rows;
 pub mod change_ring;

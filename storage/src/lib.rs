@@ -16,6 +16,11 @@
 //! (`writer/gather.rs`). A single writer never waits. The write-ahead log has zeros after its end,
 //! so that a sync need not store a new length of the file (`rocks/preallocation.rs`).
 //!
+//! # Terms
+//!
+//! - An *intent* records a reminder change that a running turn has not committed yet, so that its
+//!   loss can be reported.
+//!
 //! # On disk
 //!
 //! `<data dir>/store/{log,state}` are two RocksDB instances with one pairing id, `store/FORMAT` is

@@ -30,6 +30,15 @@
 //! The method is that of Schneider, "Implementing Fault-Tolerant Services Using the State Machine
 //! Approach: A Tutorial", 1990.
 //!
+//! # Terms
+//!
+//! - A *cut* is a consistent set of positions in several logs, at which a backup can be restored.
+//! - A restore's *hold* gives it exclusive use of the data that it covers in a partition.
+//! - An *intent* records a reminder change that a running turn has not committed yet, so that its
+//!   loss can be reported.
+//! - A *parked* event is one that a consumer group has given up on, kept for an operator to
+//!   redeliver or discard.
+//!
 //! # Guarantees
 //!
 //! - A split ends the epoch; both halves continue its epochs, revisions and log index

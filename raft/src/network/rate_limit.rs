@@ -15,15 +15,16 @@ use tokio::time::Instant;
 /// The burst allowance: the bytes of this much idle time may be sent at once.
 const BURST: Duration = Duration::from_millis(50);
 
-/// The maximum wait of a sender, so that its receiver does not abandon the transfer. The debt
-/// stays, so the mean rate holds.
+/// The maximum wait of a sender, so that its receiver does not abandon the transfer. The debt stays
+/// and delays later sends. But each sender may still send once per `MAX_WAIT`, so many senders
+/// together can exceed a very low rate.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// The rate of all state transfers that a node sends.
 #[derive(Debug)]
 pub struct TransferRate {
     bytes_per_second: u64,
-    /// When all bytes that were charged are paid for, plus [`BURST`].
+    /// When all bytes that were charged are paid for. A sender may proceed [`BURST`] earlier.
     paid_until: Mutex<Option<Instant>>,
 }
 

@@ -1,5 +1,5 @@
-//! The replica of a split's child, as each replica of the parent writes it when it applies the
-//! split.
+//! Forks a replica: each replica of a partition writes its replica of the child partition when it
+//! applies a split.
 //!
 //! The child gets a few system rows, and shares the row prefix of the values and reminders
 //! (`shared_rows`). So a split costs the same for any size. The rows are in the batch of the split
@@ -20,13 +20,15 @@ use super::write_batch::WriteBatch;
 use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::type_config::{LogId, StoredMembership, log_id};
 
-/// Adds the child of the entry `id` to the batch. `parent` has applied that entry, and
-/// `system_prefix` must not be in use yet.
+/// Adds the child partition that `split`, the log entry `id`, creates to the batch. `parent` has
+/// applied that entry, and `system_prefix` must not be in use yet.
 pub fn write(
     rows: &mut WriteBatch,
-    (state, parent): (&GroupState, &PartitionRules),
+    state: &GroupState,
+    parent: &PartitionRules,
     membership: &StoredMembership,
-    (id, split): (LogId, &SplitCommand),
+    id: LogId,
+    split: &SplitCommand,
     system_prefix: u64,
 ) -> Result<(), Error> {
     let (child, lineage) = parent
@@ -45,11 +47,11 @@ pub fn write(
         index: id.index,
     };
     tables.set_lineage(lineage)?;
-    parent
-        .header
-        .ownership
-        .map_or(Ok(()), |ownership| tables.set_ownership(ownership))?;
+    if let Some(ownership) = parent.header.ownership {
+        tables.set_ownership(ownership)?;
+    }
     tables.set_clock(parent.header.clock)?;
+    // The child continues the parent's revisions, and stays reserved for a restore in progress.
     tables.set_revision_offset(parent.header.revision_offset)?;
     tables.set_hold((*parent.header.hold).clone())?;
     copy_intents(rows, state.prefixes().system, system_prefix)?;
@@ -85,8 +87,9 @@ pub fn write(
     Ok(())
 }
 
-/// Gives the child the intents of the parent, because running turns continue in both halves. The
-/// owner of each half deletes those of the other half's actors.
+/// Gives the child the parent's intents (records of uncommitted reminder changes), because running
+/// actor calls continue in both halves. The owner of each half deletes those of the other half's
+/// actors.
 fn copy_intents(rows: &mut WriteBatch, parent_prefix: u64, child_prefix: u64) -> Result<(), Error> {
     let all_intents =
         keyspace::intent(parent_prefix, 0, 0)..keyspace::intent(parent_prefix, u64::MAX, u64::MAX);

@@ -169,9 +169,11 @@ impl StateStore {
             let system_prefix = block_in_place(|| self.row_prefixes.allocate())?;
             fork::write(
                 rows,
-                (&self.state, parent),
+                &self.state,
+                parent,
                 &applied.membership,
-                (id, split),
+                id,
+                split,
                 system_prefix,
             )?;
             self.has_fork = true;

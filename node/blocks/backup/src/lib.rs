@@ -25,6 +25,10 @@
 //! revision is the log index plus an offset, which each claim, restore and import raises to the
 //! clock in microseconds.
 //!
+//! # Terms
+//!
+//! - A *cut* is a consistent set of positions in several logs, at which a backup can be restored.
+//!
 //! # The steps of a backup
 //!
 //! `callboard backup URL` begins it, or one of the nodes with `--backup-to`:

@@ -1,8 +1,8 @@
 //! `bindings.http`: one request to a web server, and its whole response.
 //!
-//! The request leaves as the call of an HTTPEndpoint does. So it follows redirects, uses the
-//! forward proxies of the environment, and never reaches an API of a node or the credentials of a
-//! cloud.
+//! The request is sent in the same way as a call to an HTTPEndpoint. So it follows redirects, uses
+//! the forward proxies of the environment, and never reaches an API of a node or a cloud's metadata
+//! service (SSRF).
 //!
 //! Source: Dapr's reference page "HTTP binding spec".
 
@@ -69,6 +69,7 @@ pub(crate) async fn call(
         return Err(failure.with_metadata(metadata));
     }
 
+    // The response counts against the node's memory limit for bodies.
     let data = body
         .counted(HeldMemory::unread())
         .collect(server.response_bytes)
@@ -96,6 +97,7 @@ fn target_uri(path: &str, query: &str, suffix: Option<&str>) -> Result<Uri, Bind
     if let Some(suffix) = suffix {
         let (suffix, suffix_query) = suffix.split_once('?').unwrap_or((suffix, ""));
         target = format!("{}/", path.trim_end_matches('/'));
+        // Keeps existing escapes, and percent-encodes what a URI cannot contain.
         push_verbatim(&mut target, suffix.trim_start_matches('/').as_bytes());
         if !query.is_empty() && !suffix_query.is_empty() {
             query.push('&');
@@ -184,8 +186,8 @@ fn response_metadata(status: StatusCode, headers: &HeaderMap) -> BTreeMap<String
         metadata.insert(words.join("-"), values.collect::<Vec<_>>().join(", "));
     }
 
-    // These come last in the order of the keys, so no header of the server replaces them in the
-    // response's headers.
+    // Lower-case keys sort after the capitalized ones above. So when the metadata becomes response
+    // headers, these override a server's header of the same name.
     metadata.insert("statusCode".to_owned(), status.as_str().to_owned());
     metadata.insert("status".to_owned(), status.to_string());
     metadata

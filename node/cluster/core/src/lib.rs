@@ -15,6 +15,11 @@
 //! | [`clocks`] | which nodes own nothing because their wall clock is wrong |
 //! | [`recovery`] | what happens to a group when nodes are lost for good |
 //!
+//! # Terms
+//!
+//! - A *seat* is a node's position in a Raft group.
+//! - A placement *step* is one idempotent change that brings a group closer to the placement table.
+//!
 //! # Guarantees
 //!
 //! - Nodes that start together form one cluster; a node that has lost its disk makes no second one

@@ -65,6 +65,11 @@
 //! it ends, the next process opens the store under the same node id, and continues with its data
 //! (`shared_store`).
 //!
+//! # Terms
+//!
+//! - A *seat* is a node's position in a Raft group.
+//! - A placement *step* is one idempotent change that brings a group closer to the placement table.
+//!
 //! # A split
 //!
 //! Partition `r` with the modulus `m` becomes `r` and `r + m`, both with `2m`

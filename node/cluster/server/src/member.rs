@@ -330,7 +330,7 @@ impl ClusterMember {
             tasks.spawn(TaskKind::Service, "keys", keys);
         }
 
-        if second_cluster::is_watched(joined) {
+        if second_cluster::should_watch(joined) {
             tasks.spawn(
                 TaskKind::Service,
                 "second-cluster",

@@ -1,9 +1,9 @@
 //! Stops the only member of a cluster when it meets an older cluster that has a member at its
 //! address.
 //!
-//! A node that stops deletes nothing. It records the address of the other cluster, and checks
-//! there before it serves again. So a restart does not split the data further, and a false claim
-//! ends when its sender has gone.
+//! The older cluster is said to *claim* the address. A node that stops deletes nothing. It records
+//! the address of the other cluster, and checks there before it serves again. So a restart does not
+//! split the data further, and a false claim ends when its sender has gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +30,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// That cluster still has a member at this address.
 pub(crate) async fn refuse_if_still_claimed(joined: &JoinedNode) -> anyhow::Result<()> {
     let file = joined.local.dir.join(CLAIMED_BY_FILE);
-    if !is_watched(joined) || !file.exists() {
+    if !should_watch(joined) || !file.exists() {
         return Ok(());
     }
 
     if stage(joined) == MembershipStage::Alone {
-        // Without the address, the node still hears the other cluster.
+        // An unreadable file is tolerated: the node still listens for the other cluster.
         let claimant = read_line(&file)
             .ok()
             .flatten()
@@ -59,9 +59,11 @@ pub(crate) async fn refuse_if_still_claimed(joined: &JoinedNode) -> anyhow::Resu
     std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
 }
 
-/// Whether the node takes part in clusters of several machines. The node beside the app watches for
-/// the shared store.
-pub(crate) fn is_watched(joined: &JoinedNode) -> bool {
+/// Whether this node must watch for claims, because other machines can reach it.
+///
+/// The shared store's node, which has no `entry.running`, does not: the node beside the app watches
+/// on its behalf.
+pub(crate) fn should_watch(joined: &JoinedNode) -> bool {
     let config = &joined.local.config;
     joined.entry.running.is_some()
         && (config.is_reachable(PortPurpose::Peer) || config.advertise.is_some())
@@ -86,15 +88,15 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
         }
     };
 
-    let at = tokio::select! {
+    let claimant = tokio::select! {
         biased;
         () = joined.tasks().stopping() => return,
-        at = claimed => at,
+        address = claimed => address,
     };
 
-    tracing::error!("{}", second_cluster_text(&at));
+    tracing::error!("{}", second_cluster_text(&claimant));
     let file = joined.local.dir.join(CLAIMED_BY_FILE);
-    let written = tokio::task::spawn_blocking(move || write_line(&file, &at)).await;
+    let written = tokio::task::spawn_blocking(move || write_line(&file, &claimant)).await;
     if !matches!(written, Ok(Ok(()))) {
         tracing::error!(
             ?written,
@@ -103,7 +105,7 @@ pub(crate) async fn watch(joined: Arc<JoinedNode>) {
     }
 }
 
-/// Which rows of the cluster's registry stand for this node.
+/// Which entries of the cluster's member list stand for this node.
 pub(crate) fn scope(joined: &JoinedNode) -> MemberScope {
     if joined.entry.uses_shared_store {
         MemberScope::Machine
@@ -120,12 +122,12 @@ fn stage(joined: &JoinedNode) -> MembershipStage {
     )
 }
 
-fn second_cluster_text(at: &str) -> String {
+fn second_cluster_text(address: &str) -> String {
     format!(
-        "another cluster of this name runs at {at}, and has a member at the address of this \
+        "another cluster of this name runs at {address}, and has a member at the address of this \
          node. This node is the only member of a second cluster, so it stops serving. Its data \
-         is unchanged. Start it with an empty data directory and --join {at}. To read its data, \
-         start it on loopback only. See `callboard help clusters`"
+         is unchanged. Start it with an empty data directory and --join {address}. To read its \
+         data, start it on loopback only. See `callboard help clusters`"
     )
 }
 

@@ -4,7 +4,7 @@
 //! A developer starts different services each day. If each node kept its own data, some would be
 //! missing on most days. So one process *holds* the store, which means that it has the lock, and
 //! the others send their requests to it. When the holder ends, another process takes over. The
-//! store has no replicas, because replicas on one disk would protect nothing.
+//! store has no replicas, because copies on one disk would protect nothing.
 //!
 //! The store has a node of its own (`store_node`). Its id is in the store's directory, so it is the
 //! same in whichever process it runs. The node beside an app keeps its own id, its app's instances

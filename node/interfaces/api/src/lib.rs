@@ -19,6 +19,11 @@
 //! [`GrpcApi`], [`RegistryApi`] and [`PublicApi`]. [`node_metrics`] adds the metrics of the whole
 //! node, and [`actor_caller`] lets the ingress call actors.
 //!
+//! # Terms
+//!
+//! - A *step* of a trace is one timed part of a call on one node.
+//! - In a work budget, a *step* is a unit of CPU work: about that of reading one byte.
+//!
 //! # Guarantees
 //!
 //! - An app reaches only instances of its namespace, and only as their app's policy allows

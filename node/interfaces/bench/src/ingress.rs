@@ -1,5 +1,8 @@
 //! Measures the HTTP ingress of a node, compared with direct requests to its backend and with nginx
 //! as a plain reverse proxy.
+//!
+//! The proxies are generated in Apigee's XML format. A *callout* is an extra HTTP request that a
+//! proxy sends while it handles a request.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -109,13 +112,14 @@ pub fn run(args: &IngressBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     let (ingress, mut node_flags) = prepare(files.path())?;
     node_flags.extend(args.node_flags.iter().cloned());
     let node_args = BenchArgs {
+        // `--self`: start a node with the echo app.
         own: true,
         node_flags,
         ..BenchArgs::parse_from(["callboard bench"])
     };
 
-    let report = measurement::run_until_interrupted(&node_args, env, async |places| {
-        measure(args, &mut places[0], files.path(), ingress).await
+    let report = measurement::run_until_interrupted(&node_args, env, async |deployments| {
+        measure(args, &mut deployments[0], files.path(), ingress).await
     })?;
     measurement::print(report, &args.output, table)
 }
@@ -160,18 +164,18 @@ pub fn write_pass_through(files: &Path, backend: SocketAddr) -> anyhow::Result<S
 
 async fn measure(
     args: &IngressBenchArgs,
-    place: &mut BenchDeployment,
+    deployment: &mut BenchDeployment,
     files: &Path,
     ingress: SocketAddr,
 ) -> anyhow::Result<BenchReport> {
-    let backend = place.targets[0].app.context("the node has no app")?;
+    let backend = deployment.targets[0].app.context("the node has no app")?;
     for kind in &args.scenarios {
         if let Some(callouts) = kind.callouts() {
             write_bundle(files, kind.name(), callouts, backend)?;
         }
     }
     let nginx = match args.scenarios.contains(&ProxyKind::Nginx) {
-        true => NginxProxy::start(&args.nginx, files, backend, place).await?,
+        true => NginxProxy::start(&args.nginx, files, backend, deployment).await?,
         false => None,
     };
 
@@ -179,21 +183,16 @@ async fn measure(
     for connections in &args.connections {
         for kind in &args.scenarios {
             let (address, processes, path) = match (kind, &nginx) {
-                (ProxyKind::Direct, _) => (backend, &*place.processes, BACKEND_PATH.to_owned()),
+                (ProxyKind::Direct, _) => (backend, &[][..], BACKEND_PATH.to_owned()),
                 (ProxyKind::Nginx, Some(nginx)) => {
                     (nginx.address, &*nginx.processes, BACKEND_PATH.to_owned())
                 }
                 (ProxyKind::Nginx, None) => continue,
                 (_, _) => (
                     ingress,
-                    &*place.processes,
+                    &*deployment.processes,
                     format!("/{}{BACKEND_PATH}", kind.name()),
                 ),
-            };
-            let processes = if *kind == ProxyKind::Direct {
-                &[]
-            } else {
-                processes
             };
 
             let request = http::request("GET", &path, &address.to_string(), &[], b"");
@@ -208,10 +207,8 @@ async fn measure(
                 duration: args.duration,
             };
             let requests = vec![request.into()];
-            runs.push(
-                run.measure(requests.clone(), requests, RepeatMode::Forever)
-                    .await?,
-            );
+            let warm_up = requests.clone();
+            runs.push(run.measure(warm_up, requests, RepeatMode::Forever).await?);
         }
     }
 
@@ -319,13 +316,13 @@ pub struct NginxProxy {
 }
 
 impl NginxProxy {
-    /// Starts nginx, which stops with the nodes of `place`. Returns `None` if the program does not
-    /// exist.
+    /// Starts nginx, which stops with the nodes of `deployment`. Returns `None` if the program does
+    /// not exist.
     pub async fn start(
         program: &Path,
         files: &Path,
         backend: SocketAddr,
-        place: &mut BenchDeployment,
+        deployment: &mut BenchDeployment,
     ) -> anyhow::Result<Option<Self>> {
         let directory = files.join("nginx");
         std::fs::create_dir_all(&directory)?;
@@ -362,7 +359,7 @@ impl NginxProxy {
             );
             return Ok(None);
         }
-        place.stop_with_nodes(command.start(&[]).context("start nginx")?);
+        deployment.stop_with_nodes(command.start(&[]).context("start nginx")?);
 
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let request = http::request("GET", BACKEND_PATH, &address.to_string(), &[], b"");

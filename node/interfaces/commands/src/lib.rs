@@ -5,6 +5,12 @@
 //! `--address`. The operator's token comes from `CALLBOARD_OPERATOR_TOKEN`, or from its file at a
 //! storage node of this machine. No command opens the store of a running node; they query the node
 //! instead.
+//!
+//! # Terms
+//!
+//! - A *parked* event is one that a consumer group has given up on, kept for an operator to
+//!   redeliver or discard.
+//! - A *step* of a trace is one timed part of a call on one node.
 
 mod backup;
 mod backup_source;

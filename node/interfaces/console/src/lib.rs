@@ -30,6 +30,12 @@
 //! | `form[data-action]` | an action, by its name in `forms`; `#confirm-yes` confirms it |
 //! | `.outcome[data-ok]` | its result, in the `output` of the form or in `#toasts` |
 //! | `#search`, `#login input` | the search for actors; the field for a token |
+//!
+//! # Terms
+//!
+//! - A *parked* event is one that a consumer group has given up on, kept for an operator to
+//!   redeliver or discard.
+//! - A *step* of a trace is one timed part of a call on one node.
 
 mod actions;
 mod drawings;

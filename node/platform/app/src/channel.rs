@@ -71,6 +71,7 @@ pub enum RouteAccess {
 pub struct AppSlot {
     /// A permit of `--app-max-concurrency`.
     _permit: Option<OwnedSemaphorePermit>,
+    /// A permit of the share of that limit that one actor type or kind of request may use.
     _share: Option<OwnedSemaphorePermit>,
     _count: Option<OpenCount>,
 }
@@ -88,7 +89,7 @@ pub(crate) struct AppChannelInner {
     state: Mutex<AppState>,
     view: watch::Sender<AppView>,
     /// Whether requests may go to the app: always, unless health checks say otherwise.
-    gate: AtomicBool,
+    admits_requests: AtomicBool,
     health: Option<HealthCheck>,
     app_id: HeaderValue,
     host: HeaderValue,
@@ -98,7 +99,7 @@ pub(crate) struct AppChannelInner {
     shares: Option<AppShares>,
     /// Counts the requests that the app is handling.
     calls: Arc<OpenCounter>,
-    /// Counts the requests of turns that were sent to the app and have no whole response yet.
+    /// Counts the actor calls that were sent to the app and have no whole response yet.
     turns_in_flight: Arc<OpenCounter>,
     /// Whether the node is stopping.
     draining: AtomicBool,
@@ -124,7 +125,7 @@ pub(crate) struct AppChannelInner {
     tick_receiver: OnceLock<Weak<dyn TickReceiver>>,
     callback_routes: CallbackRoutes,
     /// Whether the node asks the app for its subscriptions.
-    lists_routes: bool,
+    read_subscriptions: bool,
 }
 
 impl AppChannel {
@@ -156,7 +157,7 @@ impl AppChannel {
         let inner = Arc::new(AppChannelInner {
             state: Mutex::new(AppState::new(plan)),
             view: watch::Sender::new(AppView::default()),
-            gate: AtomicBool::new(health.is_none()),
+            admits_requests: AtomicBool::new(health.is_none()),
             health,
             app_id: header_value(app_id, "app id"),
             host: header_value(&host, "app address"),
@@ -183,10 +184,12 @@ impl AppChannel {
             grants: Mutex::default(),
             tick_receiver: OnceLock::new(),
             callback_routes: CallbackRoutes::default(),
-            lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
+            read_subscriptions: config.as_ref().is_some_and(|app| app.read_subscriptions),
         });
 
-        if let Some(app) = config.filter(|_| inner.transport.is_some()) {
+        if let Some(app) = config
+            && inner.transport.is_some()
+        {
             tasks.spawn(
                 TaskKind::Service,
                 "app",
@@ -242,8 +245,8 @@ impl AppChannel {
             .then(|| resources.app_pipeline.begin(request.uri_mut(), None))
     }
 
-    /// Sends a request and reads the whole response. The request's URI needs only path and query.
-    /// Adds the app token, and waits for a slot of `--app-max-concurrency`.
+    /// Sends a request if `gate` allows it, and reads the whole response. The request's URI needs
+    /// only path and query. Adds the app token, and waits for a slot of `--app-max-concurrency`.
     ///
     /// `gate` is called right before the first byte is written. If it returns false, the call fails
     /// with [`Error::Forbidden`].
@@ -290,7 +293,7 @@ impl AppChannel {
         let Some(route) = callback_routes::actor_call_route(path) else {
             return Ok(None);
         };
-        if self.inner.lists_routes {
+        if self.inner.read_subscriptions {
             self.inner.transport_if_healthy()?;
         }
         Ok(self.refuse_callback_route(&route).await.err())
@@ -305,14 +308,14 @@ impl AppChannel {
         let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
 
         let sent = OnceLock::new();
-        let gate = || gate() && inner.count_sent(&sent);
+        let gate = || gate() && inner.try_count_sent(&sent);
         inner
             .events
             .call(request, &gate, inner.limits.message)
             .await
     }
 
-    /// Whether the app can be asked to end an instance of this type.
+    /// Whether the app can be reached to deactivate an actor of this type.
     pub fn can_end(&self, actor_type: &str) -> bool {
         self.inner.speaks_http() || self.inner.view.borrow().streams.contains_key(actor_type)
     }
@@ -345,7 +348,7 @@ impl AppChannel {
         let _slot = inner.acquire_slot(callback_user(request.uri())).await?;
 
         let sent = OnceLock::new();
-        let gate = || gate() && inner.count_sent(&sent);
+        let gate = || gate() && inner.try_count_sent(&sent);
         let response = inner
             .send(transport, request.map(Body::full), &gate)
             .await?;
@@ -449,7 +452,7 @@ impl AppChannel {
 
     fn knows_routes(&self) -> bool {
         let view = self.inner.view.borrow();
-        !self.inner.lists_routes
+        !self.inner.read_subscriptions
             || (view.config_read && self.callback_routes().is_settled(view.app_process))
     }
 
@@ -501,7 +504,11 @@ impl AppChannel {
 
     /// Whether an app may run turns here: one that the node calls, or one that has opened a stream.
     pub fn may_host(&self) -> bool {
-        self.is_initialized() || self.inner.events.hosted().0.is_some()
+        if self.is_initialized() {
+            return true;
+        }
+        let (types, _streams) = self.inner.events.hosted();
+        types.is_some()
     }
 
     /// Reports a call to a type that the app has not declared. The app's configuration is then
@@ -615,7 +622,7 @@ impl AppChannel {
 
 impl AppChannelInner {
     /// Waits until the app has capacity for one more request, and charges it to the share of
-    /// `user`.
+    /// `user`: an actor type, or a kind of request such as `job`.
     async fn acquire_slot(&self, user: &str) -> Result<AppSlot, Error> {
         // A request that waits for its slot counts, too. A node that stops ends its app when no
         // request is left.
@@ -653,7 +660,7 @@ impl AppChannelInner {
     /// Returns the transport to the app, if there is an app and it is healthy.
     fn transport_if_healthy(&self) -> Result<&AppTransport, Error> {
         let transport = self.transport.as_ref().ok_or(Error::NotInitialized)?;
-        if self.gate.load(Ordering::Acquire) {
+        if self.admits_requests.load(Ordering::Acquire) {
             Ok(transport)
         } else {
             Err(Error::Unhealthy)
@@ -730,7 +737,8 @@ impl AppChannelInner {
             SendError::Dial(
                 error @ (DialError::Timeout(_) | DialError::Io(..) | DialError::Tls(_)),
             ) => {
-                // The accept queue of a frozen app fills up.
+                // A frozen app stops accepting connections once its accept queue is full. So a
+                // failed dial counts as a request without a response.
                 self.record_request();
                 Error::NotSent(error.to_string())
             }
@@ -744,14 +752,19 @@ impl AppChannelInner {
         }
     }
 
-    /// Counts a request that is about to be sent, until `sent` is dropped.
-    fn count_sent(&self, sent: &OnceLock<Option<OpenCount>>) -> bool {
+    /// Counts a request that is about to be sent, until `sent` is dropped. Returns `false` if the
+    /// counter refuses it, in which case it must not be sent.
+    ///
+    /// Called from the write gate, so that a request that still waits for a connection is not
+    /// counted.
+    fn try_count_sent(&self, sent: &OnceLock<Option<OpenCount>>) -> bool {
         sent.get_or_init(|| self.turns_in_flight.try_acquire())
             .is_some()
     }
 
     /// Reports that the app's port has refused a connection.
     fn on_port_refused(&self) {
+        // With calls in flight, the app may be shutting down gracefully and still finish them.
         let is_busy = self.turns_in_flight.count() > 0;
         self.observe(if is_busy {
             AppEvent::Closed
@@ -777,10 +790,15 @@ impl AppChannelInner {
         }
 
         let view = self.effective_view(&state);
-        self.gate
+        self.admits_requests
             .store(self.health.is_none() || view.healthy, Ordering::Release);
 
-        match AppStatusChange::between(&before, &view).filter(|_| !is_reported) {
+        let change = if is_reported {
+            None
+        } else {
+            AppStatusChange::between(&before, &view)
+        };
+        match change {
             Some(AppStatusChange::Gone) if self.draining.load(Ordering::Acquire) => {
                 tracing::debug!("the app has closed its port")
             }
@@ -804,7 +822,7 @@ impl AppChannelInner {
         self.view.send_replace(view);
     }
 
-    /// Publishes the view after a change of the app's streams.
+    /// Publishes the view after a change of the app's streams, its grants or `commit_at_turn_end`.
     fn publish(&self) {
         let state = self.state.lock();
         self.view.send_replace(self.effective_view(&state));
@@ -848,7 +866,11 @@ impl AppChannelInner {
             view.healthy = true;
             view.config_read = true;
         }
-        view.hosted = hosted.filter(|_| view.healthy).map(Arc::new);
+        view.hosted = if view.healthy {
+            hosted.map(Arc::new)
+        } else {
+            None
+        };
         view.streams = streams;
         view
     }

@@ -15,6 +15,11 @@
 //! The channel does not retry; the router does. It does not limit the time of a turn either; the
 //! host does.
 //!
+//! # Terms
+//!
+//! - The *health gate* refuses requests while the app is unhealthy.
+//! - A *write gate* is a predicate that can cancel a request right before its first byte is sent.
+//!
 //! # Guarantees
 //!
 //! - No external client reaches a callback of an app, unless a route opens it by name

@@ -12,7 +12,8 @@ pub struct AppView {
     pub port_open: bool,
     /// Health checks pass, or none are configured and the port is open.
     pub healthy: bool,
-    /// The app has responded to the request for `/dapr/config`, with types or without.
+    /// The app has responded to the request for `/dapr/config`, with types or without. In a
+    /// published view, the grants for those types have also arrived.
     pub config_read: bool,
     /// The number of the app's process. It rises each time a process has certainly ended: its
     /// parent reports the exit, or its port refuses a connection.

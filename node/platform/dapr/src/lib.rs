@@ -10,6 +10,10 @@
 //! | [`reminder`] | reminders and jobs, with their schedules and failure policies |
 //! | [`pubsub`] | pub/sub Components, subscriptions and CloudEvents |
 //!
+//! # Terms
+//!
+//! - In a work budget, a *step* is a unit of CPU work: about that of reading one byte.
+//!
 //! # Guarantees
 //!
 //! - A second name for a broker opens no protected topic, and hides no data (`pubsub/aliases.rs`;

@@ -6,7 +6,8 @@
 //!
 //! If no file defines a state store, there is one with the name `statestore`, as after `dapr init`.
 //! A state store that is only for other apps also counts as defined, so this app then has none. But
-//! if the user has not named the files, there is always a store with that name.
+//! if the files come from a default location rather than a path that the user gave, there is always
+//! a store with that name.
 //!
 //! Source: Dapr's page "How-To: Share state between applications", for `keyPrefix`.
 
@@ -36,7 +37,7 @@ const OUTBOX_CARRIER_SETTINGS: [&str; 2] = ["outboxPubsub", "outboxDiscardWhenMi
 const TIME_TO_LIVE: &str = "ttlInSeconds";
 /// The longest name and the longest prefix in bytes.
 const MAX_NAME: usize = 256;
-/// Separates the prefix from the key, where both are displayed.
+/// Separates the prefix from the key, when both are shown as one string.
 const SEPARATOR: &str = "||";
 
 /// A Component that is a name for the built-in store: one for state, for locks or for
@@ -51,7 +52,7 @@ pub struct StateComponent {
     pub version: String,
     /// The server that the file names, if any. It is only compared, for a warning.
     pub server: Option<ServerIdentity>,
-    /// The prefix of the store's keys, where they are displayed. May be empty.
+    /// The prefix of the store's keys, from `keyPrefix`. May be empty.
     pub prefix: String,
     /// `partitionBy`. Only a state store can override the default.
     pub partition_by: PartitionBy,
@@ -263,7 +264,7 @@ impl StateComponent {
 fn parse_outbox(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Option<StateOutbox> {
     let names_broker = |value: &ResourceValue| match value.text(reader.env) {
         Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),
-        // A secret has the name.
+        // The broker's name is a reference to a secret, so assume that it is set.
         Err(_) => true,
     };
     let has_outbox = spec
@@ -328,7 +329,7 @@ fn parse_partition_by(
     spec: &ComponentSpec,
     reader: ResourceReader<'_>,
 ) -> Result<PartitionBy, IgnoreReason> {
-    // Files of other stores have these.
+    // These are real settings of other Dapr stores, not misspellings.
     let is_other = |name: &str| {
         ["partition", "partitions", "partitionKey"]
             .iter()

@@ -8,6 +8,10 @@
 //!
 //! **Statistics:** a call counts once, where it came in. Each node keeps its latest steps, and
 //! those of slow or failed calls for longer (`stats`).
+//!
+//! # Terms
+//!
+//! - A *step* of a trace is one timed part of a call on one node.
 
 pub mod metrics;
 pub mod stats;

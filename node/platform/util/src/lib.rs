@@ -10,6 +10,10 @@
 //! | [`work`] | limits the steps and the memory that one input may cost |
 //!
 //! An edit here rebuilds nearly every crate, so code with a single user belongs to that user.
+//!
+//! # Terms
+//!
+//! - In a work budget, a *step* is a unit of CPU work: about that of reading one byte.
 
 pub mod human;
 mod instant;

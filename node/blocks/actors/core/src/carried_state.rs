@@ -6,8 +6,8 @@
 //! | what changes it | why the host does not serve the read then |
 //! |---|---|
 //! | a write of the activation | It passes through the host, whose fence then drops the rows. |
-//! | any other write | It needs the end of the activation. The host sees that end, or the owner waits until the host's lease is over. The rows end no later than that lease. |
-//! | the expiry of a value | The owner sends no rows if a value may expire before they end. |
+//! | any other write | It needs the end of the activation. The host sees that end, or the owner waits until the host's lease is over. The rows are valid only during that lease. |
+//! | the expiry of a value | The owner sends no rows if a value may expire while they are valid. |
 //!
 //! When in doubt, the host reads from the owner. It never changes the rows, and never reads its
 //! wall clock for them. The host's part of the rule is in `fence/carried.rs`.
@@ -54,8 +54,9 @@ pub struct CarriedState {
 }
 
 impl CarriedState {
-    /// Whether the rows may travel: they are small, and no value expires until `horizon`. No clock
-    /// that decides about expiry may reach `horizon` before the rows end.
+    /// Whether the rows may travel: they are small, and no value expires until `horizon`. The
+    /// caller must choose `horizon` so that, despite clock skew, no node's wall clock reaches it
+    /// while the rows are valid.
     pub fn can_carry(&self, horizon: Timestamp) -> bool {
         let bytes: usize = self
             .rows

@@ -30,6 +30,17 @@
 //! No code iterates a hash map. Every collection has a named limit, or an owner that has one.
 //! Assertions check the crate's own invariants, never the content of a request.
 //!
+//! # Terms
+//!
+//! - A *turn* is one call of an actor, and a *host* is the node whose app runs it. The host's
+//!   *fence* refuses the turns and writes of stale activations.
+//! - An *output gate* buffers, or *holds*, an activation's writes until they commit at the end of a
+//!   turn.
+//! - A *sealed* instance is superseded or in doubt, and awaits removal.
+//! - A turn is *cut* off when the node stops waiting for it.
+//! - A reminder is *parked* while its type has no host. A *step* advances it in its schedule by one
+//!   or more occurrences.
+//!
 //! # Guarantees
 //!
 //! - After a split, the owner of each half fences the tokens from before the split (`fence.rs`,

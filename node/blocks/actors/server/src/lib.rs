@@ -64,6 +64,18 @@
 //! to make hosts accept only a new epoch. A *hand-over* is the orderly end of an epoch, with a
 //! notice to the next owner. The *due table* has the reminders by the time of their next firing.
 //!
+//! - A *turn* is one call of an actor, and a *host* is the node whose app runs it. The host's
+//!   *fence* refuses the turns and writes of stale activations.
+//! - An *output gate* buffers, or *holds*, an activation's writes until they commit at the end of a
+//!   turn.
+//! - A *sealed* instance is superseded or in doubt, and awaits removal.
+//! - A turn is *cut* off when the node stops waiting for it.
+//! - A reminder is *parked* while its type has no host. A *step* advances it in its schedule by one
+//!   or more occurrences.
+//! - An *intent* records a reminder change that a running turn has not committed yet, so that its
+//!   loss can be reported.
+//! - A restore's *hold* gives it exclusive use of the data that it covers in a partition.
+//!
 //! # Variants of a call
 //!
 //! The rows of a small actor travel with a turn at another node (`owner/state_carrier.rs`), and the

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   partition_owner   PartitionOwner     claims an epoch, serves it, hands the partition over
-//!   takeover          EpochTakeover      seals the partition at every host before the first turn of an epoch
+//!   takeover          EpochTakeover      fences older epochs at every host before the first turn of an epoch
 //!   state             OwnerState         one epoch: builds the types below, and ends them
 //!   requests          OwnerRequests      handles a request about one actor        <- an actor call comes in here
 //!   services          EpochServices      runs the work of other crates in the epoch
@@ -21,20 +21,24 @@
 //!   turn_commits      TurnCommits        holds the writes of a turn, commits them at its end, releases its response
 //!   turn_events                          checks the event that a turn handles, and those that it publishes
 //!   turn_keys                            checks the idempotency key of a call, and gives a repetition its response
-//!   intents           ReminderIntents    reports the reminders of other clients that a failed turn takes with it
+//!   intents           ReminderIntents    reports the reminder changes that are lost when a turn fails
 //!   state_carrier     StateCarrier       reads the state of a small actor for a host on another node
-//!   held_reads        HeldReads          lets a turn read what is held
+//!   held_reads        HeldReads          lets a turn read the uncommitted writes in its output gate
 //!   drain             OwnerDrain         waits for the work that no other owner can take over
 //!   host_moves        HostMoves          moves activations when the hosts of their type change
 //!   writes            OwnerWrites        proposes one command, and waits for its outcome
 //!   reads             OwnerReads         reads rows between two checks of the lease
 //!   scheduler         TurnScheduler      says whose turn it is, and ends activations; has the epoch's table
-//!   gates             ActivationGates    has the held writes of each activation, under a lock of their own
+//!   gates             ActivationGates    has the output gate of each activation, under a separate lock
 //!   handed_turns      HandedTurns        waits for the responses of the turns that other owners have inherited
 //!   call_tracker      CallTracker        knows which calls run and wait, and since when
 //!   host_client       HostClient         sends requests to hosts
 //!   host_catalog      HostCatalog        knows which app hosts which type, and chooses hosts
 //! ```
+//!
+//! They share `context` (the node's settings and clients), `table` (an epoch's mutable state),
+//! `reminder_shares` (permits for reminder turns) and `held_intent` (the guard of an intent). The
+//! crate's root defines the terms.
 //!
 //! Each epoch has its own instance of the types from `state` to `scheduler`. All that changes in an
 //! epoch is in one table behind one mutex, which is never held across an `await`. A task that was

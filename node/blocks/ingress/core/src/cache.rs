@@ -1,8 +1,8 @@
 //! The rules of the cache that all nodes share: the ids of entries, their bytes, and the budgets of
 //! proxies.
 //!
-//! Proxies keep logins and used ids in it. So an entry ends only by its time to live or by
-//! `InvalidateCache`.
+//! Proxies keep sessions in it, and the ids that they have seen, to detect replays. So an entry is
+//! never evicted: it is removed only by its time to live or by `InvalidateCache`.
 
 mod encoding;
 mod error;

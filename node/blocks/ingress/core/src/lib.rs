@@ -35,6 +35,11 @@
 //! Elements, variables and error codes follow Apigee's "API proxy configuration reference", "Flow
 //! variables reference" and the reference page of each policy.
 //!
+//! # Terms
+//!
+//! - A *step* of a flow is one run of a policy.
+//! - In a work budget, a *step* is a unit of CPU work: about that of reading one byte.
+//!
 //! # Guarantees
 //!
 //! - A request skips no step that another reading of its verb, host or path would run

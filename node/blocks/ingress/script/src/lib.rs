@@ -16,6 +16,10 @@
 //! | `model/*.js` | `context`, `request`, `response`, `httpClient` and `crypto` |
 //! | `bridge` | takes the calls of these objects to the host |
 //! | `host` | what a script asks of its flow |
+//!
+//! # Terms
+//!
+//! - A *step* is one run of a `Javascript` policy for a request.
 
 mod bridge;
 mod check;

@@ -55,6 +55,8 @@
 //! A *proxy* is an API in Apigee's format, and a *bundle* is its files. A *flow* is the steps that
 //! a request takes in it.
 //!
+//! - A *step* of a flow is one run of a policy.
+//!
 //! # The path of one request
 //!
 //! For example, `GET /v1/weather?near=Berlin`:

@@ -10,6 +10,11 @@
 //! | [`delivery`] | what an app gets with an event, and what its response means |
 //! | [`dead_letter`] | the metadata that says where and why a dead letter has failed |
 //!
+//! # Terms
+//!
+//! - A *parked* event is one that a consumer group has given up on, kept for an operator to
+//!   redeliver or discard.
+//!
 //! # Guarantees
 //!
 //! - An event is acknowledged only after its outcome, and overtakes no earlier one of its key or

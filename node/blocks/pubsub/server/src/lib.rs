@@ -27,6 +27,10 @@
 //! A *shard* is a part of a topic, with its own positions. A *consumer group* is the instances that
 //! share its events. A group's *cursor* is the first position that it still needs.
 //!
+//! - A *parked* event is one that a consumer group has given up on, kept for an operator to
+//!   redeliver or discard.
+//! - The isolation *gate* keeps isolated delivery attempts apart from all others.
+//!
 //! # The path of one event
 //!
 //! From `POST /v1.0/publish/pubsub/orders` to the subscriber's `POST /orders`:

@@ -1,10 +1,10 @@
 //! The service catalogue: lists the registry's services, in the shape of the API of Alibaba
 //! Cloud's Serverless App Engine (SAE), version 2019-05-06, below `/pop/v1/sam`.
 //!
-//! This API only reads. Its rows are written with services ([`crate::applications`]) and contracts
-//! ([`crate::contract`]). Further methods come from a running instance (`methods`), or from what
-//! Dubbo publishes in Nacos (`dubbo`). Signatures of requests are checked only if
-//! [`crate::accounts`] are on.
+//! This API only reads. Its rows are written when a service or a contract is registered: see
+//! [`crate::applications`] and [`crate::contract`]. A service's methods come from its contracts,
+//! from a running instance (`methods`), or from what Dubbo publishes in Nacos (`dubbo`). Signatures
+//! of requests are checked only if [`crate::accounts`] are on.
 
 mod detail;
 mod dubbo;

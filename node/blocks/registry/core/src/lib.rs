@@ -30,6 +30,11 @@
 //! | messages | [`request`], `error`, [`response`], `model`, `login`, `tenant` | requests and responses |
 //! | texts | `json`, `document` | parses user input, within limits |
 //!
+//! # Terms
+//!
+//! - A *step* of a restore is a repeatable change of its progress mark.
+//! - In a work budget, a *step* is a unit of CPU work: about that of reading one byte.
+//!
 //! # Guarantees
 //!
 //! - With `--name-owners`, an app uses only names that it owns, and sees only its namespace of the

@@ -45,6 +45,8 @@
 //! The *registry group* is the Raft group of the registry. It does not know what its rows mean. A
 //! row's *revision* is the log index of its last change.
 //!
+//! - A restore's *hold* gives it exclusive use of the data that it covers in a partition.
+//!
 //! # The path of a request
 //!
 //! For example, `POST /v4/default/registry/microservices`:

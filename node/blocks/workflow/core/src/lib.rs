@@ -24,6 +24,10 @@
 //!   workers       which worker gets which work
 //! ```
 //!
+//! # Terms
+//!
+//! - A *step* is one atomic change of an instance: one entry of the log.
+//!
 //! # Guarantees
 //!
 //! - Open work of an instance always has a wake-up or an alarm (`instance.rs`, `commit`).

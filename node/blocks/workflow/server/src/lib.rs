@@ -28,6 +28,8 @@
 //! A *companion* is rows about an instance in an order of their own, in its partition: an entry of
 //! the index, a wake-up, or the mark of corruption.
 //!
+//! - A *step* is one atomic change of an instance: one entry of the log.
+//!
 //! # The path of one step
 //!
 //! From a worker's `CompleteActivityTask` to the next activity on its `GetWorkItems`:

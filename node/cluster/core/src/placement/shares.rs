@@ -1,5 +1,8 @@
 //! Computes each node's fair share, and by how much a node may differ from it.
 //!
+//! A *row* of the placement table lists the nodes of one Raft group, and a *seat* is one position
+//! in a row.
+//!
 //! Without zones and weights the share is the mean: replicas divided by nodes. Two things change
 //! that. A row never uses one node twice, so a node holds at most one replica of each row. And a
 //! row is spread over the zones, so a zone holds at most its seats in each row. So the replicas are
@@ -12,7 +15,8 @@
 //! moved. But a replica that has to move goes where it brings the numbers closest to the shares, so
 //! that the table does not stay close to a limit, and a small change of the shares needs few moves.
 //! An assignment within all bands always exists: the shares themselves are one, in fractions, and
-//! since all limits are whole numbers, there is also one in whole numbers.
+//! since all limits are whole numbers, there is also one in whole numbers (the integral flow
+//! theorem).
 //!
 //! The calculation uses fractions of whole numbers, so that every build on every machine gets the
 //! same bands.
@@ -24,7 +28,7 @@ use std::collections::BTreeMap;
 pub struct SeatBand {
     /// The lower limit. A node with fewer seats gets more.
     pub low: u32,
-    /// The share, rounded down and up: the goal for a number that changes anyway.
+    /// The share, rounded down and up: the target when replicas have to move anyway.
     pub share_floor: u32,
     pub share_ceil: u32,
     /// The upper limit. A node with more seats loses some.
@@ -36,7 +40,7 @@ pub struct SeatBand {
 pub struct SeatShares {
     /// The band of each node.
     pub bands: Vec<SeatBand>,
-    /// The number of seats that each zone has in a row.
+    /// The maximum number of seats that each zone may have in a row.
     pub seats: BTreeMap<usize, u32>,
 }
 
@@ -46,13 +50,22 @@ pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
     let seats = seats_per_zone(&zones, per_row);
     let limits: Vec<_> = zones
         .iter()
-        .map(|(zone, members)| (total_weight(nodes, members), seats[zone] * rows))
+        .map(|(zone, members)| WeightedPart {
+            weight: total_weight(nodes, members),
+            limit: seats[zone] * rows,
+        })
         .collect();
 
     let mut bands = vec![ExactFraction::whole(0).band(); nodes.len()];
     let divided = divide(ExactFraction::whole(rows * per_row), &limits);
     for (members, zone_share) in zones.values().zip(divided) {
-        let limits: Vec<_> = members.iter().map(|&node| (nodes[node].1, rows)).collect();
+        let limits: Vec<_> = members
+            .iter()
+            .map(|&node| WeightedPart {
+                weight: nodes[node].1,
+                limit: rows,
+            })
+            .collect();
         for (&node, share) in members.iter().zip(divide(zone_share, &limits)) {
             bands[node] = share.band();
         }
@@ -63,7 +76,13 @@ pub fn replicas(nodes: &[(usize, u32)], rows: u32, per_row: u32) -> SeatShares {
 
 /// Computes the shares of the leaders of `rows` rows; zones do not matter.
 pub fn leaders(nodes: &[(usize, u32)], rows: u32) -> Vec<SeatBand> {
-    let limits: Vec<_> = nodes.iter().map(|&(_, weight)| (weight, rows)).collect();
+    let limits: Vec<_> = nodes
+        .iter()
+        .map(|&(_, weight)| WeightedPart {
+            weight,
+            limit: rows,
+        })
+        .collect();
     divide(ExactFraction::whole(rows), &limits)
         .into_iter()
         .map(ExactFraction::band)
@@ -97,31 +116,37 @@ fn total_weight(nodes: &[(usize, u32)], members: &[usize]) -> u32 {
     members.iter().map(|&node| nodes[node].1).sum()
 }
 
+/// A zone or node that receives a share.
+struct WeightedPart {
+    weight: u32,
+    limit: u32,
+}
+
 /// Divides `total` by weight, so that no share is above its limit. What exceeds all limits is left
-/// out. Each part is (weight, limit).
-fn divide(total: ExactFraction, parts: &[(u32, u32)]) -> Vec<ExactFraction> {
+/// out.
+fn divide(total: ExactFraction, parts: &[WeightedPart]) -> Vec<ExactFraction> {
     let mut shares = vec![None; parts.len()];
     let mut remaining = total;
     loop {
         let open = || (0..parts.len()).filter(|&part| shares[part].is_none());
-        let weight: u32 = open().map(|part| parts[part].0).sum();
+        let weight: u32 = open().map(|part| parts[part].weight).sum();
         let full: Vec<_> = open()
             .filter(|&part| {
                 remaining
-                    .times(parts[part].0, weight)
-                    .exceeds(parts[part].1)
+                    .times(parts[part].weight, weight)
+                    .exceeds(parts[part].limit)
             })
             .collect();
         if full.is_empty() {
             let share = |(part, share): (usize, Option<ExactFraction>)| {
-                share.unwrap_or(remaining.times(parts[part].0, weight))
+                share.unwrap_or(remaining.times(parts[part].weight, weight))
             };
             return shares.into_iter().enumerate().map(share).collect();
         }
 
         for part in full {
-            shares[part] = Some(ExactFraction::whole(parts[part].1));
-            remaining = remaining.saturating_sub(parts[part].1);
+            shares[part] = Some(ExactFraction::whole(parts[part].limit));
+            remaining = remaining.saturating_sub(parts[part].limit);
         }
     }
 }

@@ -65,6 +65,7 @@ fn partial_failure_response(failed: &[FailedEntry]) -> Response<Body> {
     let mut response =
         json_answer(json!({"failedEntries": entries, "errorCode": code.as_str()}).to_string());
     *response.status_mut() = code.status();
+    // The middleware reads the code from here when it records the request.
     response.extensions_mut().insert(code);
     response
 }

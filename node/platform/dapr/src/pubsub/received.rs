@@ -25,9 +25,9 @@ const CORE_FIELDS: [&str; 7] = [
     "data_base64",
 ];
 /// The maximum number of fields in a stored envelope, and of JSON values in its extensions. The
-/// node adds some fields to those of the app.
+/// margin is for the fields that the node adds to those of the app.
 const MAX_STORED_FIELDS: u64 = MAX_FIELDS + 24;
-/// The steps to read or wrap one byte of an event.
+/// The cost of reading or wrapping one byte of an event, in steps (units of CPU work).
 const READING_STEPS: u64 = 2;
 
 /// A CloudEvent in JSON.
@@ -38,7 +38,7 @@ pub struct ReceivedEvent {
     fields: BTreeMap<String, Bytes>,
 }
 
-/// Why an event cannot be given to an app. No message contains any part of the event.
+/// Why an event cannot be given to an app. No error text contains any part of the event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The event was published with `rawPayload`, and the subscription does not have that setting.
@@ -53,11 +53,12 @@ pub enum Error {
 }
 
 impl ReceivedEvent {
-    /// Returns the budget steps to read or wrap an event with this metadata.
+    /// Returns the cost in steps of reading or wrapping an event with this metadata.
     pub fn steps<'a>(
         payload: &[u8],
         metadata: impl Iterator<Item = (&'a String, &'a String)>,
     ) -> u64 {
+        // Each entry costs one node of a JSON tree, plus its bytes.
         let entries = metadata.map(|(name, value)| NODE_STEPS + (name.len() + value.len()) as u64);
         (payload.len() as u64 + entries.sum::<u64>()) * READING_STEPS
     }
@@ -71,8 +72,8 @@ impl ReceivedEvent {
         Self::read_with_limit(payload, MAX_STORED_FIELDS)
     }
 
-    fn read_with_limit(payload: Bytes, fields: u64) -> Result<Self, Error> {
-        let fields = read_fields(&payload, fields).map_err(|error| match error {
+    fn read_with_limit(payload: Bytes, max_fields: u64) -> Result<Self, Error> {
+        let fields = read_fields(&payload, max_fields).map_err(|error| match error {
             envelope::Error::OverBudget(over) => Error::OverBudget(over),
             envelope::Error::NoCloudEvent(_)
             | envelope::Error::RawPayload(_)

@@ -1,4 +1,4 @@
-//! `middleware.http.routeralias`: replaces the path of a request. Pure code.
+//! `middleware.http.routeralias`: replaces the path of a request. It does no I/O.
 //!
 //! A route may have variables: `{id}` stands for one segment, and `{id:[0-9]+}` for a regular
 //! expression. Their values are added to the query, and never to the path. The first route that
@@ -42,7 +42,8 @@ impl RouteAliases {
     /// Parses the setting `routes`, which is a map in JSON or YAML. In the older form, each setting
     /// is one route.
     pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
-        let Some(text) = settings.get("routes").filter(|_| settings.0.len() == 1) else {
+        let is_only_setting = settings.0.len() == 1;
+        let (Some(text), true) = (settings.get("routes"), is_only_setting) else {
             let aliases = settings
                 .0
                 .iter()
@@ -96,7 +97,11 @@ impl RouteAlias {
             // The variable's expression may contain braces itself.
             let mut depth = 1;
             let closes = |character: char| {
-                depth += i32::from(character == '{') - i32::from(character == '}');
+                if character == '{' {
+                    depth += 1;
+                } else if character == '}' {
+                    depth -= 1;
+                }
                 depth == 0
             };
             let end = after

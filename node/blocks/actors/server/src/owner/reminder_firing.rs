@@ -1,16 +1,19 @@
 //! Fires one due occurrence of a reminder: runs a turn of the actor, and commits the outcome to the
 //! log.
 //!
+//! An *occurrence* is one due time of a schedule, and a *firing* is its delivery. An *attempt* is a
+//! try that counts against the failure policy.
+//!
 //! The owner fires the occurrence until the log says that the app has handled it or that it was
 //! dropped. So it fires at least once, never early, and is never skipped silently. An attempt of
 //! the failure policy is used up only if the app was called and responded with an error or not at
 //! all. A missing host, a quarantine, a full mailbox or a change of owner uses up no attempt.
 //!
-//! A reminder may choose to leave out missed firings. One step then covers several firings, and one
-//! commit ends them.
+//! A reminder may choose to leave out missed firings. One [`FiringStep`] then covers several
+//! firings, and one commit ends them.
 //!
 //! An app's jobs are reminders, too. They have no turn: any instance of the app runs them. The
-//! reminders of workflows go to their service.
+//! reminders of workflows go to the workflow engine, through [`EpochServices`].
 //!
 //! The callback is "Invoke reminder" in Dapr's "Actors API reference".
 
@@ -93,7 +96,7 @@ impl ReminderRunner {
             return;
         };
 
-        let Some(reminder) = self.load_reminder(&firing).await else {
+        let Some(reminder) = self.load_or_settle(&firing).await else {
             return;
         };
         let step = self.plan_step(&firing, &reminder);
@@ -125,7 +128,7 @@ impl ReminderRunner {
 
     /// Hands the firing to the service that owns the reminder, and acts on the outcome.
     async fn fire_at_service(&self, firing: &ReminderFiring) {
-        if self.load_reminder(firing).await.is_none() {
+        if self.load_or_settle(firing).await.is_none() {
             return;
         }
 
@@ -134,7 +137,11 @@ impl ReminderRunner {
             due: firing.due,
         };
         match self.services.fire(&service_firing).await {
-            FiringOutcome::Done if self.load_reminder(firing).await.is_some() => {
+            FiringOutcome::Done => {
+                if self.load_or_settle(firing).await.is_none() {
+                    return;
+                }
+
                 let ReminderFiring {
                     reminder_version,
                     occurrence,
@@ -153,23 +160,28 @@ impl ReminderRunner {
                 )
                 .await;
             }
-            FiringOutcome::Done => {}
-            FiringOutcome::Held if self.scheduler.table().due.hold(firing) => {
-                self.scheduler.maintenance_wake.notify_one()
+            FiringOutcome::Held => {
+                // The service has the work, so the reminder stays due without firing again.
+                let is_held = self.scheduler.table().due.hold(firing);
+                if is_held {
+                    self.scheduler.maintenance_wake.notify_one();
+                } else {
+                    self.postpone(firing);
+                }
             }
-            FiringOutcome::Held | FiringOutcome::Again => self.postpone(firing),
+            FiringOutcome::Again => self.postpone(firing),
             FiringOutcome::NoHost => self.park(firing),
         }
     }
 
     /// Loads the stored reminder if it may fire. Otherwise resolves or postpones the firing, and
     /// returns `None`.
-    async fn load_reminder(&self, firing: &ReminderFiring) -> Option<StoredReminder> {
-        let hold = self.partition.hold();
-        if hold.covers(&firing.id.actor) {
-            if hold.scope == HoldScope::Whole {
-                // The permit makes the other firings wait, so that they do not slow the restore
-                // down.
+    async fn load_or_settle(&self, firing: &ReminderFiring) -> Option<StoredReminder> {
+        let restore_hold = self.partition.hold();
+        if restore_hold.covers(&firing.id.actor) {
+            if restore_hold.scope == HoldScope::Whole {
+                // A restore is in progress. Sleeping while `fire` holds its permit throttles the
+                // other firings, so that they do not slow the restore down.
                 tokio::time::sleep(POSTPONE_DELAY).await;
             }
             self.postpone(firing);
@@ -279,6 +291,7 @@ impl ReminderRunner {
         let stats = self.context.hosts.local().stats();
         let actor = &firing.id.actor;
         let is_job = job::parse_app_id(&actor.actor_type).is_some();
+        // A reminder has no calling app and no reentrancy id.
         let watch = (!is_job).then(|| stats.actor_call("", actor, "remind", None, &mut trace));
 
         let mut turn = pin!(async {
@@ -373,7 +386,7 @@ impl ReminderRunner {
             result = hosts.run_job(host, app_id, &firing.id.name, data, job_headers(step)) => {
                 result
             }
-            // The next owner runs the job again.
+            // The drain is over, which cuts the job off. The next owner runs it again.
             () = self.drain.stopped() => return Err(Error::Cut),
         };
 
@@ -403,6 +416,9 @@ impl ReminderRunner {
 
     /// Commits the operation, with retries. Returns when the log has the outcome, or when the epoch
     /// is over; the next owner then fires the occurrence again.
+    ///
+    /// An operation that is rejected or too large is not retried. The stored reminder is then
+    /// unchanged, and fires again when a scan finds it.
     async fn commit(&self, firing: &ReminderFiring, op: ActorOp) {
         loop {
             let write = StateWrite {
@@ -427,11 +443,13 @@ impl ReminderRunner {
         }
     }
 
+    /// Removes the firing from the due table, so that it is not retried.
     fn resolve(&self, firing: &ReminderFiring) {
         self.scheduler.table().due.resolve(firing);
         self.scheduler.maintenance_wake.notify_one();
     }
 
+    /// Sets the firing aside until its type has a host, or postpones it if that is not possible.
     fn park(&self, firing: &ReminderFiring) {
         let parked = self.scheduler.table().park(firing);
         if parked {
@@ -441,6 +459,7 @@ impl ReminderRunner {
         }
     }
 
+    /// Retries the firing after [`POSTPONE_DELAY`], without using up an attempt.
     fn postpone(&self, firing: &ReminderFiring) {
         self.scheduler
             .table()

@@ -1,7 +1,7 @@
 //! Where OAuth tokens are kept: values with a time to live, which all nodes share.
 //!
 //! Every write names the revision that it replaces. So of two requests that use the same code, only
-//! one succeeds.
+//! one succeeds, provided that their values differ: see [`TokenWrite::value`].
 
 use bytes::Bytes;
 
@@ -19,10 +19,10 @@ pub struct StoredToken {
 pub enum TokenFreshness {
     /// The result includes every write that was acknowledged before.
     Latest,
-    /// A value may be less than a second old. An absent key is as with `Latest`, so a new token is
+    /// A value may be up to one second stale. An absent key is as with `Latest`, so a new token is
     /// valid at once.
     RecentIfPresent,
-    /// A value, and also its absence, may be less than a second old.
+    /// A value, and also its absence, may be up to one second stale.
     Recent,
 }
 
@@ -33,7 +33,8 @@ pub struct TokenWrite {
     pub key: String,
     /// The revision that the key must have. `None`: it must be absent.
     pub replaces: Option<u64>,
-    /// The new value. A write also counts as done if the key has exactly this value.
+    /// The new value. A write also counts as done if the key has exactly this value, so that it can
+    /// be retried. Writers of which only one may succeed must therefore write distinct values.
     pub value: Bytes,
     /// When the store forgets the key, in milliseconds since 1970.
     pub kept_until: i64,
@@ -44,7 +45,7 @@ pub struct TokenWrite {
 #[error("The store of tokens is not available")]
 pub struct TokenStoreUnavailable;
 
-/// The tokens of the environment in which a flow runs.
+/// The tokens of one Apigee environment, as a proxy's policies access them.
 pub trait TokenStore: Send + Sync {
     /// Reads a key. Returns `None` if it is absent.
     ///

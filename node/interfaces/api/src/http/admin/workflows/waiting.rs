@@ -17,19 +17,21 @@ pub struct WaitSentence {
 
 /// Describes what an instance waits for. Returns `None` if it waits for nothing.
 ///
-/// `absence` returns since when an app has had no worker; it receives the start of the wait as a
-/// default. `limit` returns the lowest concurrency limit that an app has for an activity.
+/// `waits` is sorted, most significant first. `no_worker_since(app, default)` returns since when an
+/// app has had no worker; it receives the start of the wait as a default.
+/// `activity_limit(app, name)` returns the lowest concurrency limit that an app has for an
+/// activity.
 pub fn sentence(
     own_app: &str,
     waits: &[InstanceWait],
-    absence: impl Fn(&str, Timestamp) -> Option<Timestamp>,
-    limit: impl Fn(&str, &str) -> Option<usize>,
+    no_worker_since: impl Fn(&str, Timestamp) -> Option<Timestamp>,
+    activity_limit: impl Fn(&str, &str) -> Option<usize>,
     now: Timestamp,
 ) -> Option<WaitSentence> {
     let first = waits.first()?;
     let without_worker = waits.iter().find_map(|wait| {
         let app = worker_app(&wait.reason, own_app)?;
-        Some((wait, app, absence(app, wait.since)?))
+        Some((wait, app, no_worker_since(app, wait.since)?))
     });
     let is_blocked = matches!(
         first.reason,
@@ -58,16 +60,16 @@ pub fn sentence(
         ),
     };
     let limit = if let WaitReason::Activity { app, name } = &first.reason {
-        limit(app, name)
+        activity_limit(app, name)
     } else {
         None
     };
-    let limit = limit
+    let limit_clause = limit
         .map(|limit| format!(", which is under a concurrency limit of {limit}"))
         .unwrap_or_default();
 
     let text = format!(
-        "Since {} it waits for {}{limit}{others}.",
+        "Since {} it waits for {}{limit_clause}{others}.",
         format_time(first.since, now),
         describe_reason(&first.reason, now)
     );
