@@ -61,8 +61,8 @@ pub async fn expect_ready_and_reachable(mut nodes: Vec<&mut Node>, open_message:
     let failures: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
     let completed_after = opened_at.elapsed();
     println!(
-        "after the store was open: all nodes are ready after {ready_after:?}, all calls are answered \
-         after {completed_after:?}"
+        "after the store was open: all nodes are ready after {ready_after:?}, all calls are \
+         answered after {completed_after:?}"
     );
 
     assert!(failures.is_empty(), "all nodes were healthy: {failures:#?}");

@@ -105,7 +105,7 @@ fn connect_app(
     if app_url.is_none() {
         tracing::info!(
             "programs that find this app in the service registry cannot call it: \
-                 --registry-app-port opens a port for them, which asks for no token"
+             --registry-app-port opens a port for them, which asks for no token"
         );
     }
 

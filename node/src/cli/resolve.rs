@@ -422,7 +422,8 @@ fn missed_firings(reader: &mut FlagReader<'_>) -> String {
     if !missed::is_valid_rule_list(&rules) {
         let max_bytes = missed::MAX_RULES_BYTES;
         let problem = format!(
-            "write all, latest or none, alone or after TYPE= or TYPE/NAME=, in at most {max_bytes} bytes"
+            "write all, latest or none, alone or after TYPE= or TYPE/NAME=, in at most \
+             {max_bytes} bytes"
         );
         reader.reject("missed-firings", &problem);
     }

@@ -16,7 +16,7 @@
 //! | a stale epoch is `Fenced`; a repeated write gets its first response | `partition::apply` |
 //! | what each operation does to an actor's rows, all or nothing | `partition::draft` |
 //! | what each operation does to a shard of a topic | [`partition::topic`] |
-//! | when an expired value is invisible | [`partition::visible`] |
+//! | when an expired value is invisible | [`partition::is_visible`] |
 //! | cluster, nodes, placement table, replica ids, types | `meta::apply` |
 //! | the registry's transactions | `registry::apply` |
 //! | revisions never go back | [`revision`] |
@@ -46,7 +46,7 @@
 //! - The logs of a backup's cut have each key exactly once (`cut.rs`, `has_all_keys`).
 //! - The last numbered write of an activation, if repeated, gets its first response; older ones are
 //!   refused (`partition/apply.rs`, `deduplicate_write`).
-//! - An expired value is not read (`partition/table.rs`, `visible`, by the clock of the log;
+//! - An expired value is not read (`partition/table.rs`, `is_visible`, by the clock of the log;
 //!   removed by `storage/src/expiry.rs`).
 //! - A delayed event gets one position, and not before it is due
 //!   (`partition/topic_draft/delay.rs`).

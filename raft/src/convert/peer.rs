@@ -97,7 +97,7 @@ pub enum SnapshotReceipt {
     Vote(Vote),
 }
 
-/// The response to a [`ReplicaRequest`].
+/// The response to a `ReplicaRequest`.
 #[derive(Debug)]
 pub enum ReplicaResponse {
     /// The response to an append or a heartbeat.

@@ -608,7 +608,7 @@ impl Groups {
     }
 
     /// Handles a message that another node sent through
-    /// [`RaftTransport::send`](crate::RaftTransport::send).
+    /// [`RaftTransport::send`].
     ///
     /// # Errors
     ///

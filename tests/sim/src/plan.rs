@@ -37,15 +37,15 @@ pub enum Scenario {
     ClosedPorts(u16),
 }
 
-/// Seeds from here on stand for [`Scenario::Gateways`]. Their last four digits are the number of
+/// Seeds from here on stand for `Scenario::Gateways`. Their last four digits are the number of
 /// gateways.
 pub const GATEWAYS: u64 = 500_000_000;
-/// Seeds from here on stand for [`Scenario::ClosedPorts`].
+/// Seeds from here on stand for `Scenario::ClosedPorts`.
 pub const CLOSED_PORTS: u64 = 1_000_000_000;
 /// In the seeds from here on, some actors always have a long turn that calls other actors.
 pub const LONG_TURNS: u64 = 1_500_000_000;
 /// Seeds from here on also have publishers and subscribers. This one stands for
-/// [`Scenario::EventCrashes`].
+/// `Scenario::EventCrashes`.
 pub const EVENTS: u64 = 2_000_000_000;
 /// In the seeds from here on, partitions split. Every third one has events.
 pub const SPLITS: u64 = 3_000_000_000;

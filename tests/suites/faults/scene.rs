@@ -121,8 +121,8 @@ impl Outcome {
         let (calls, failed) = (self.history.operations.len(), self.history.failed);
         let (serves, duplicate_firings) = (self.serves_after, self.duplicate_firings);
         format!(
-            "{calls} calls add up, {failed} without an answer; {duplicate_firings} reminders twice; all \
-             serve after {serves:.1?}"
+            "{calls} calls add up, {failed} without an answer; {duplicate_firings} reminders \
+             twice; all serve after {serves:.1?}"
         )
     }
 }

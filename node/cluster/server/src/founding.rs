@@ -133,7 +133,8 @@ pub(crate) async fn listen_for_claim(
     }
 
     tracing::info!(
-        "listens for {LISTEN_DURATION:?} whether a cluster of this name has a member at this address"
+        "listens for {LISTEN_DURATION:?} whether a cluster of this name has a member at this \
+         address"
     );
     let own_addresses = OwnAddresses::new(&AdvertisedAddress::new(config, listeners), scope);
     let verifier = ClaimVerifier::new(config, own_addresses, None, secured, Tasks::new());

@@ -240,8 +240,8 @@ fn finish_link_security(local: &LocalNode) {
     if !local.peers.is_encrypted() && !local.config.peer_listen.iter().all(IpAddr::is_loopback) {
         tracing::warn!(
             "the port for other nodes is open to the network, without encryption and without \
-                 a check of who connects: let only the nodes of the cluster reach it, or give \
-                 --enable-mtls"
+             a check of who connects: let only the nodes of the cluster reach it, or give \
+             --enable-mtls"
         );
     }
 }

@@ -214,8 +214,8 @@ impl Keyring {
                 KeySource::BootstrapsJointly | KeySource::Restarts { alone: false } => {
                     anyhow::bail!(
                         "--enable-mtls: the nodes need something in common before they have a \
-                     cluster with keys: give all of them the same CALLBOARD_JOIN_TOKEN, which \
-                     `callboard token --generate` makes"
+                         cluster with keys: give all of them the same CALLBOARD_JOIN_TOKEN, which \
+                         `callboard token --generate` makes"
                     )
                 }
             };

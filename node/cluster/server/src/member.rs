@@ -398,7 +398,7 @@ impl ClusterMember {
     /// # Errors
     ///
     /// The links are not encrypted, a node is missing the current keys, or the meta group does not
-    /// commit the change. After [`keyring::Error::Late`] the keys are changed.
+    /// commit the change. After [`keyring::Error::NotAdopted`] the keys are changed.
     pub async fn change_keys(&self) -> Result<u64, keyring::Error> {
         key_rotation::change_keys(&self.joined, &self.surveyor).await
     }

@@ -22,7 +22,7 @@
 //!   reflection   the description of the API, for tools
 //! ```
 //!
-//! The [operations](crate::operations) and the [admission](crate::admission) of requests are shared
+//! The [operations] and the [admission](crate::admission) of requests are shared
 //! with HTTP. Calls of services that the node does not know are passed on to apps.
 
 mod actors;

@@ -27,8 +27,8 @@
 //! # Guarantees
 //!
 //! - An app reaches only instances of its namespace, and only as their app's policy allows
-//!   (`operations/workflows/instance.rs`; `node/blocks/workflow/core/src/actions.rs`, `address`;
-//!   `node/blocks/workflow/server/src/{access,workers/intake}.rs`).
+//!   (`operations/workflows/instance.rs`; `node/blocks/workflow/core/src/actions.rs`,
+//!   `resolve_address`; `node/blocks/workflow/server/src/{access,workers/intake}.rs`).
 //! - `partitionBy` does not change on a store with values (`operations/state/layout.rs`; for
 //!   imports and restores `node/interfaces/commands/src/store_layout.rs`).
 //! - A route is used only with its right, by the console too; all nodes require the operator's

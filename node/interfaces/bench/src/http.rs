@@ -210,7 +210,7 @@ impl BenchConnection {
     }
 }
 
-/// Sends one request on a new connection. Fails after [`FETCH_TIMEOUT`].
+/// Sends one request on a new connection. Fails after `FETCH_TIMEOUT`.
 pub async fn fetch_once(address: SocketAddr, request: &[u8]) -> io::Result<(u16, Vec<u8>)> {
     let response = async { BenchConnection::open(address).await?.fetch(request).await };
     tokio::time::timeout(FETCH_TIMEOUT, response)

@@ -61,9 +61,9 @@ const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to othe
      them publish nothing until `callboard topics` shows no lag. If you back this cluster up \
      before that, the same holds after a restore of that backup. See `callboard help \
      backup-restore`.";
-const CHILDREN_NOT_RESTORED: &str = "Warning: a child workflow is restored only if --type and --id cover \
-                             it, too. If another child has ended since the backup, its parent \
-                             waits for ever. `callboard workflows show` names such a child.";
+const CHILDREN_NOT_RESTORED: &str = "Warning: a child workflow is restored only if --type and \
+     --id cover it, too. If another child has ended since the backup, its parent waits for ever. \
+     `callboard workflows show` names such a child.";
 
 #[derive(Debug, Args)]
 #[command(mut_arg("url", |url| url.required(false).required_unless_present("abandon")))]

@@ -44,7 +44,7 @@ struct BodyMemory {
     limit: AtomicU64,
 }
 
-/// One more body would take the bodies of this process above their [`limit`].
+/// One more body would take the bodies of this process above their [`set_limit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the bodies of the calls in progress need too much memory: --max-body-memory sets the limit"

@@ -356,7 +356,7 @@ impl Body {
     ///
     /// # Errors
     ///
-    /// [`Error::Silent`] or [`Error::Slow`] if the chunk is late, [`Error::NoMemory`] if the node
+    /// [`Error::Stalled`] or [`Error::Slow`] if the chunk is late, [`Error::NoMemory`] if the node
     /// cannot hold it, and otherwise as [`Body::next_chunk`].
     pub async fn next_chunk_paced(
         &mut self,

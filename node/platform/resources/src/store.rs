@@ -153,7 +153,8 @@ impl StateComponent {
         }
         if name.starts_with(RESERVED_STORE_PREFIX) {
             return Err(format!(
-                "names that begin with {RESERVED_STORE_PREFIX} are reserved for the node's own stores"
+                "names that begin with {RESERVED_STORE_PREFIX} are reserved for the node's own \
+                 stores"
             )
             .into());
         }

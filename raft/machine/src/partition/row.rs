@@ -11,7 +11,7 @@ pub struct StateValue {
     /// The value is invisible from this instant on.
     pub expires_at: Option<Timestamp>,
     /// Log index of the entry that wrote it, plus the partition's
-    /// [offset](PartitionRows::revision_offset) at that time.
+    /// [offset](super::PartitionRows::revision_offset) at that time.
     pub revision: u64,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The trait defines the rows and the meaning of a write; the shell decides how rows are encoded,
 //! indexed and stored. Expired values are ordinary rows until the shell removes them: they may be
-//! overwritten and deleted, and only reads hide them, by [`super::visible`].
+//! overwritten and deleted, and only reads hide them, by [`super::is_visible`].
 
 use std::ops::Range;
 

@@ -53,13 +53,6 @@ pub mod lease_wait;
 mod session;
 mod verdict;
 
-#[cfg(test)]
-mod carried_test;
-#[cfg(test)]
-mod model_test;
-#[cfg(test)]
-mod tests;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -943,3 +936,10 @@ impl ActivationFence {
         *known = floor.max(*known);
     }
 }
+
+#[cfg(test)]
+mod carried_test;
+#[cfg(test)]
+mod model_test;
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,7 @@
 //! The request processing of the HTTP ingress. Pure: no network, no clock, no task.
 //!
 //! Teams describe API proxies in the Apigee format: bundles of XML files with flows, policies and
-//! targets. A bundle is compiled once, when it is deployed. Then [`flow::run`] takes each request
+//! targets. A bundle is compiled once, when it is deployed. Then [`flow::run()`] takes each request
 //! through the steps of its proxy. It asks an [`outside::Outside`] to send calls, and continues
 //! with the responses.
 //!

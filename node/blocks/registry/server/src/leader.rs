@@ -215,7 +215,8 @@ impl RegistryLeader {
                     expired.iter().map(|(_, service_id)| service_id).collect();
                 tracing::info!(
                     ?services,
-                    "{subject} have left the registry: each has {retained} newer ones, or is of Nacos"
+                    "{subject} have left the registry: each has {retained} newer ones, or is of \
+                     Nacos"
                 );
             }
 

@@ -97,8 +97,8 @@ fn missing_hold(mark: &RestoreMark, holds: &[Arc<RestoreHold>]) -> Option<Restor
 
 /// The problem of holds for which the registry has no open restore.
 fn unmarked_problem(holds: &[Arc<RestoreHold>]) -> Option<Problem> {
-    let summary = "a restore that the registry does not know holds data: requests for that data get \
-                status 503";
+    let summary = "a restore that the registry does not know holds data: requests for that data \
+                   get status 503";
     let advice =
         "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
     let is_held = holds.iter().any(|hold| hold.scope != HoldScope::Released);

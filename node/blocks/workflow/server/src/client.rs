@@ -271,7 +271,8 @@ impl InstanceClient {
                     }
                     if size > MAX_TREE_SIZE {
                         let reason = format!(
-                            "'{}' has more than {MAX_TREE_SIZE} descendants: purge its children first",
+                            "'{}' has more than {MAX_TREE_SIZE} descendants: purge its children \
+                             first",
                             root.id
                         );
                         return Err(InstanceRefusalKind::Invalid.because(reason).into());

@@ -14,7 +14,7 @@
 //! All nodes must compute the same positions, or two builds would keep undoing each other's moves.
 //! So positions are xxh3-64 hashes of fixed bytes with fixed seeds, ties are broken by id, and
 //! neither the order of the members nor duplicates matter. The `hashring` crate stores the
-//! positions without hashing them again ([`IdentityHasher`]). [`RING_VERSION`] is stored in the
+//! positions without hashing them again (`IdentityHasher`). [`RING_VERSION`] is stored in the
 //! cluster's settings, and golden vectors pin the positions.
 //!
 //! A member has [`VNODES`] virtual nodes per unit of weight. With 128, the members' shares differ

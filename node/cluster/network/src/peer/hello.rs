@@ -253,7 +253,8 @@ pub(super) fn check_same_cluster(
         && local_cluster != peer_cluster
     {
         let text = format!(
-            "{peer} is in another cluster with the name {cluster_name:?}: {peer_cluster}, not {local_cluster}"
+            "{peer} is in another cluster with the name {cluster_name:?}: {peer_cluster}, not \
+             {local_cluster}"
         );
         return refuse(Reason::ClusterId, text);
     }

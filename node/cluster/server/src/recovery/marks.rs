@@ -100,10 +100,10 @@ pub fn survivor_group(survivor: &wire::SoleVoter) -> GroupId {
 /// Explains to the operator that the cluster was recovered without this node.
 pub fn superseded_text(generation: u64, highest_seen: u64) -> String {
     format!(
-        "the cluster was recovered without this node (generation {highest_seen}, this node is of {generation}): \
-         its data belongs to a history that was given up, and it serves nothing any more. To \
-         have it join again, start it with an empty data directory and --join with the address \
-         of another node"
+        "the cluster was recovered without this node (generation {highest_seen}, this node is of \
+         {generation}): its data belongs to a history that was given up, and it serves nothing \
+         any more. To have it join again, start it with an empty data directory and --join with \
+         the address of another node"
     )
 }
 

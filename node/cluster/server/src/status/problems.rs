@@ -441,7 +441,8 @@ impl ProblemSearch<'_> {
             let receiver = survey.name(line.to);
             let times = human::pluralize(restarts, "time", "times");
             let description = format!(
-                "the transfer of partition {group} to {receiver} has started again {times}: {reason}"
+                "the transfer of partition {group} to {receiver} has started again {times}: \
+                 {reason}"
             );
             self.add_for_node(
                 line.to,

@@ -1,5 +1,5 @@
 //! Jobs of this node's app. The owner of a job's key runs it like a reminder
-//! (`actors/owner/reminder_firing.rs`).
+//! (`node/blocks/actors/server/src/owner/reminder_firing.rs`).
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::owner::reads::ScanPosition;

@@ -135,8 +135,8 @@ pub async fn lock(
         }
     }
 
-    let message = "failed to try acquiring lock: it has expired or changed each time before it could \
-               be granted";
+    let message = "failed to try acquiring lock: it has expired or changed each time before it \
+                   could be granted";
     Err(ApiError::new(ApiCode::OutcomeUnknown, message))
 }
 

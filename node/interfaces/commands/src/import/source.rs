@@ -59,8 +59,8 @@ impl ImportSource {
                 let holder = data_dir::find_holder(&path)
                     .map_or_else(|| "another process".to_owned(), |holder| holder.text);
                 bail!(
-                    "{display_path} is in use by {holder}. Only the data of a stopped node can be imported: \
-                     stop it first"
+                    "{display_path} is in use by {holder}. Only the data of a stopped node can \
+                     be imported: stop it first"
                 )
             }
         }

@@ -13,7 +13,7 @@
 //!
 //! An app that shuts down closes its port, and all connections on which it has not read a request.
 //! A request may just have arrived on one of them. It counts as not sent if that can be established
-//! ([`ExchangeStart::looks_unread`]).
+//! (`ExchangeStart::looks_unread`).
 //!
 //! Sources: RFC 9112, section 9.3, on persistent connections and on requests that may be sent
 //! again. RFC 1122, section 4.2.2.13, on closing a connection with unread data.

@@ -1,7 +1,7 @@
 //! A pool of HTTP/2 connections to one address, with or without TLS. Many calls share each
 //! connection.
 //!
-//! Another connection is opened only if each one has [`CALLS_PER_CONNECTION`] calls. If the server
+//! Another connection is opened only if each one has `CALLS_PER_CONNECTION` calls. If the server
 //! allows fewer streams, calls wait on the connection. A call that never left this process, or that
 //! the server refused without processing it, counts as not sent. All other failed calls may have
 //! had an effect. Idle connections are closed after a while, before the server closes them.

@@ -221,8 +221,8 @@ impl GrpcMessages {
 ///
 /// # Errors
 ///
-/// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::TrailingData`] if
-/// there are several.
+/// As [`GrpcMessages::next`]. [`Error::Truncated`] if there is no message, and
+/// [`Error::TrailingData`] if there are several.
 pub async fn read_unary(mut body: Body, limit: u64) -> Result<Bytes, Error> {
     let mut result = read_single_message(&mut body, limit).await;
     if let Err(Error::TooLarge { beginning, .. }) = &mut result {
@@ -308,7 +308,8 @@ fn take_message(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Erro
 ///
 /// # Errors
 ///
-/// [`Error::TooLarge`], [`Error::Compressed`], or [`Error::Cut`] if the message is incomplete.
+/// [`Error::TooLarge`], [`Error::Compressed`], or [`Error::Truncated`] if the message is
+/// incomplete.
 pub fn extract_message(mut frame: Bytes, limit: u64) -> Result<Bytes, Error> {
     match parse_prefix(&frame, limit)? {
         Some(length) if frame.len() >= PREFIX_LEN + length => {

@@ -374,8 +374,8 @@ impl ActorHost {
     }
 }
 
-/// Returns the error for a broken connection: `Lost` if the app has ended, `Silent` if it still
-/// runs. `before` is the app's state when it was called.
+/// Returns the error for a broken connection: `Lost` if the app has ended, `Unresponsive` if it
+/// still runs. `before` is the app's state when it was called.
 pub(super) async fn classify_lost_connection(
     reason: String,
     before: &AppView,

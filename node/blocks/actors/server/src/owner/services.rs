@@ -44,7 +44,7 @@ pub trait OwnerService: Send + Sync {
 /// One service in one epoch of one partition.
 pub trait EpochService: Send + Sync {
     /// Runs the service's background work. The future is dropped at the end of the epoch. No entry
-    /// is missed between the rows that it reads and [`Self::notify_applied`], but an entry may show
+    /// is missed between the rows that it reads and [`Self::on_applied`], but an entry may show
     /// in both.
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()>;
 

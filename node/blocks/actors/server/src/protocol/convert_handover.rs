@@ -1,5 +1,5 @@
 //! Converts the messages that one owner of a partition exchanges with the next, as
-//! [`convert`](super::convert) does for all others.
+//! [`convert`] does for all others.
 
 use bytes::Bytes;
 use callboard_actors_core::fence::ExpiredHosts;

@@ -19,9 +19,6 @@ mod settings;
 mod signed;
 mod verify;
 
-#[cfg(test)]
-mod tests;
-
 use issue::{IssueOperation, TokenIssuer};
 use manage::{ListedToken, TokenManagement};
 use settings::IssueSettings;
@@ -180,3 +177,6 @@ fn report_ignored_elements(element: &XmlElement, compiler: &mut BundleCompiler<'
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -11,9 +11,9 @@ use super::sources::VariableSources;
 use crate::message::is_form;
 
 /// The variables that the flow itself reads or writes only if the proxy mentions them.
-pub(crate) const FLOW_MANAGED_VARIABLES: &str = "target.url target.copy.pathsuffix target.copy.queryparams \
-     target.header.host fault.name fault.reason fault.cause fault.type fault.category \
-     fault.subcategory error.message error.state";
+pub(crate) const FLOW_MANAGED_VARIABLES: &str = "target.url target.copy.pathsuffix \
+     target.copy.queryparams target.header.host fault.name fault.reason fault.cause fault.type \
+     fault.category fault.subcategory error.message error.state";
 
 /// A variable of one proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

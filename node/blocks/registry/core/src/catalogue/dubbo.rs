@@ -23,9 +23,9 @@ pub const CONSUMER_PREFIX: &str = "consumers:";
 const PROVIDER_PREFIX: &str = "providers:";
 /// The packages of the interfaces that Dubbo itself adds to an application.
 const BUILT_IN_PACKAGES: [&str; 2] = ["org.apache.dubbo.metadata.", "org.apache.dubbo.metrics."];
-const MISSING_DEFINITION_HINT: &str = "the provider has published no types in this namespace: it needs \
-     the line dubbo.metadata-report.address=nacos://HOST:PORT, and report-definition must not be \
-     false";
+const MISSING_DEFINITION_HINT: &str = "the provider has published no types in this namespace: it \
+     needs the line dubbo.metadata-report.address=nacos://HOST:PORT, and report-definition must \
+     not be false";
 
 /// One interface that a service of Nacos stands for.
 pub struct PublishedInterface {

@@ -15,11 +15,11 @@ use crate::v4::probes::base_url;
 const MAX_METHODS_BYTES: usize = 16 << 20;
 /// The maximum number of instances that are queried for their methods.
 const MAX_SOURCES: usize = 2;
-const MISSING_NAMES_HINT: &str = "some names are empty: the contracts do not have them, and no instance \
-                           tells them at /actuator/mappings";
-const MISSING_METHODS_HINT: &str = "no running instance has told its methods. A Spring Boot app needs \
-                             spring-boot-starter-actuator and the line \
-                             management.endpoints.web.exposure.include=health,mappings";
+const MISSING_NAMES_HINT: &str = "some names are empty: the contracts do not have them, and no \
+     instance tells them at /actuator/mappings";
+const MISSING_METHODS_HINT: &str = "no running instance has told its methods. A Spring Boot app \
+     needs spring-boot-starter-actuator and the line \
+     management.endpoints.web.exposure.include=health,mappings";
 
 /// A list of methods, with warnings about what is missing.
 type WithWarnings<T> = (Vec<T>, Vec<String>);

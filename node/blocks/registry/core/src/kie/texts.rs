@@ -65,7 +65,8 @@ pub fn with_texts(
     let bytes: usize = rows.iter().map(ConfigRow::text_length).sum();
     if bytes > MAX_RESPONSE_BYTES {
         let detail = format!(
-            "the values have {bytes} bytes, the limit is {MAX_RESPONSE_BYTES}: ask for fewer by limit"
+            "the values have {bytes} bytes, the limit is {MAX_RESPONSE_BYTES}: ask for fewer by \
+             limit"
         );
         return Err(KieError::invalid(detail + " and offset, by labels or by key").into());
     }

@@ -55,8 +55,8 @@ pub fn list(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let size: usize = stored.values().map(|record| record.size).sum();
     if with_texts && size > MAX_CONTRACT_BYTES {
         let detail = format!(
-            "the schemas have {size} bytes, and one answer has at most {MAX_CONTRACT_BYTES}: read them \
-             one by one"
+            "the schemas have {size} bytes, and one answer has at most {MAX_CONTRACT_BYTES}: \
+             read them one by one"
         );
         return Err(RegistryError::invalid(detail).into());
     }

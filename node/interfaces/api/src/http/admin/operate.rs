@@ -267,8 +267,8 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
 
     let is_shared = line.has_shared_store || line.name == SHARED_STORE;
     if is_shared || line.role != StoredRole::Storage || line.state == NodeState::Down {
-        let message = "only a storage node that is up and has a store of its own can be drained from \
-                   another node";
+        let message = "only a storage node that is up and has a store of its own can be drained \
+                       from another node";
         return Err(ApiError::new(ApiCode::Conflict, message));
     }
 
@@ -301,8 +301,8 @@ pub async fn leave(node: &NodeContext, request: LeaveCluster) -> Result<Departur
         .node
         .is_some_and(|id| id.as_str() != node.cluster.joined.node().to_string())
     {
-        let message = "node is not the id of this node. Send leave to the node that is to leave; for \
-                   a dead one, use remove";
+        let message = "node is not the id of this node. Send leave to the node that is to leave; \
+                       for a dead one, use remove";
         return Err(ApiError::new(ApiCode::Conflict, message));
     }
 

@@ -34,7 +34,7 @@ pub fn encode_cursor(parts: &[&str]) -> String {
 ///
 /// # Errors
 ///
-/// 400 if [`encode_cursor`] has not made it, or has made it from a different number of parts.
+/// 400 if `encode_cursor` has not made it, or has made it from a different number of parts.
 pub fn decode_cursor<const N: usize>(after: Option<&str>) -> Result<Option<[String; N]>, ApiError> {
     let Some(text) = after else { return Ok(None) };
     let json = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid_cursor())?;

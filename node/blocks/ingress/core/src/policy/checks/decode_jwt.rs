@@ -17,8 +17,8 @@ pub(super) const TIME_CLAIMS: [(&str, &str); 3] =
     [("exp", "expiry"), ("iat", "issuedat"), ("nbf", "notbefore")];
 const HEADERS: [(&str, &str); 2] = [("alg", "algorithm"), ("typ", "type")];
 /// The variables below `jwt.<policy>.` that describe a token as a whole.
-const TOKEN_VARIABLES: &str = "header-json payload-json payload-claim-names is_expired seconds_remaining \
-    time_remaining_formatted expiry_formatted";
+const TOKEN_VARIABLES: &str = "header-json payload-json payload-claim-names is_expired \
+     seconds_remaining time_remaining_formatted expiry_formatted";
 
 /// `DecodeJWT`: reads a token from a variable and decodes it, without verifying it.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use callboard_machine::partition::topic::{BacklogLimit, TopicOp};
 use callboard_types::Timestamp;
 
-/// The outcomes that the log has to record for one group. [`GroupWindow::mark_recorded`] gets them
+/// The outcomes that the log has to record for one group. `GroupWindow::mark_recorded` gets them
 /// back when all are committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupOutcomes {
