@@ -70,7 +70,7 @@ async fn while_a_node_joins_and_takes_its_share_no_call_is_lost() {
                 let path = format!("/v1.0/actors/{CAT}/call-{n}/method/who");
                 match session.send(request(to, "POST", &path)).await {
                     Ok(response) if response.status == 200 => {
-                        drop(made.fetch_add(1, Ordering::SeqCst))
+                        made.fetch_add(1, Ordering::SeqCst);
                     }
                     Ok(response) => {
                         lost.lock()
