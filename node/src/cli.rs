@@ -19,6 +19,7 @@ mod help;
 mod home;
 mod ingress_flags;
 mod kubernetes;
+mod log_plan;
 mod logging;
 mod logs;
 mod markdown;

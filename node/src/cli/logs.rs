@@ -11,36 +11,9 @@ use std::path::{Path, PathBuf};
 use callboard_os::app_process::{AppOutput, LineOutput};
 
 use super::flag_reader::path_safe;
+use super::log_plan::LogDestination;
 use super::logging::LogLabel;
 use super::resolve::NodeLaunch;
-
-/// The destination of an app's or a node's lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogDestination {
-    Console,
-    File,
-    Both,
-}
-
-impl LogDestination {
-    /// Reads the value of a run file.
-    pub fn parse(text: &str) -> Option<Self> {
-        match text {
-            "console" => Some(Self::Console),
-            "file" => Some(Self::File),
-            "fileAndConsole" => Some(Self::Both),
-            _ => None,
-        }
-    }
-}
-
-/// The log settings of one app in a run file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogPlan {
-    pub directory: PathBuf,
-    pub app: LogDestination,
-    pub node: LogDestination,
-}
 
 /// Creates the log directory and makes `launch` write there. `now` is in seconds since 1970.
 pub fn redirect_to_files(launch: &mut NodeLaunch, now: u64) {

@@ -31,7 +31,7 @@ use store_flags::{
 
 use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, FlagValues};
-use super::logs;
+use super::log_plan::LogPlan;
 use super::usage_errors::UsageErrors;
 use super::{
     app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags,
@@ -58,7 +58,7 @@ pub struct NodeLaunch {
     pub child: Option<app_process::AppCommand>,
     pub log: logging::LogSettings,
     /// The log files and destinations, if the app belongs to a run file.
-    pub log_plan: Option<logs::LogPlan>,
+    pub log_plan: Option<LogPlan>,
     /// The run file that the app belongs to.
     pub template: Option<RunTemplate>,
     /// Whether to only check the settings and start nothing (`--check`).

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use callboard_os::program_name::ProgramName;
 
 use crate::cli::flag_reader::FlagReader;
+use crate::cli::log_plan::{LogDestination, LogPlan};
 use crate::cli::logging;
-use crate::cli::logs::{self, LogDestination};
 
 pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging::LogSettings {
     let level = match reader
@@ -52,7 +52,7 @@ pub(super) fn log_settings(reader: &mut FlagReader<'_>, app_id: &str) -> logging
     }
 }
 
-pub(super) fn log_plan(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
+pub(super) fn log_plan(reader: &mut FlagReader<'_>) -> Option<LogPlan> {
     let mut destination =
         |flag, default_destination| match reader.flags.text(flag).map(LogDestination::parse) {
             None => default_destination,
@@ -66,7 +66,7 @@ pub(super) fn log_plan(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
     let app = destination("app-log-destination", LogDestination::Both);
     let node = destination("daprd-log-destination", LogDestination::File);
     let directory = reader.flags.text("log-folder").map(PathBuf::from)?;
-    Some(logs::LogPlan {
+    Some(LogPlan {
         directory,
         app,
         node,
