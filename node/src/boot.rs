@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_actors::owner::StoreHandover;
-use callboard_api::{NodeContext, NodePhase, startup_responder};
+use callboard_api::{NodeContext, startup_responder};
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, TaskKind, Tasks};
 use callboard_cluster::join::JoinMode;
@@ -34,6 +34,7 @@ use callboard_cluster::shared_store::{self, SharedStore};
 use callboard_cluster::transport::SameProcess;
 use callboard_cluster::{STORE, founding};
 use callboard_config::{Config, NodeRole};
+use callboard_handler::NodePhase;
 use callboard_http::client::egress;
 use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_os::app_dir::HeldAppDir;
@@ -311,7 +312,7 @@ async fn wait_for_shutdown(node: &NodeContext) -> u8 {
     }
 
     // As in Dapr, a blocked shutdown lets the app publish, but gives it no more events.
-    node.subscriber.drain();
+    node.blocks.subscriber.drain();
 
     // After `leave`, this node's app may run no more turns for other nodes. Until it stops, their
     // calls would wait.

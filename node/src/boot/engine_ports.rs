@@ -54,7 +54,7 @@ impl EngineListeners {
     }
 
     async fn follow(&self) {
-        let registry = &self.node.registry;
+        let registry = &self.node.blocks.registry;
         let mut row_changes = registry.watch();
         let mut open = BTreeMap::new();
 
@@ -82,7 +82,7 @@ impl EngineListeners {
 
     /// Opens and closes ports to match `plan`, and reports those that cannot be opened.
     fn apply(&self, plan: &EnginePortPlan, open: &mut BTreeMap<EnginePort, DropGuard>) {
-        let registry = &self.node.registry;
+        let registry = &self.node.blocks.registry;
         let has_neighbour = shares_host(&registry.rows(), &registry.own_instance_id());
         let mut problems: Vec<Problem> = plan
             .unassigned

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use callboard_api::{NodeContext, actor_caller};
+use callboard_actors::api::ActorApi;
+use callboard_api::NodeContext;
 use callboard_base::clock;
 use callboard_base::sockets::BoundTcp;
 use callboard_http::server::{HttpServer, PortGroup, ServerLimits, ServerProtocols};
 use callboard_ingress_server::quotas::{QuotaCounts, SharedQuotas};
 use callboard_ingress_server::server::IngressServer;
-use callboard_ingress_server::{Ingress, IngressContext, tls};
+use callboard_ingress_server::{ActorCaller, Ingress, IngressContext, tls};
 use callboard_invoke::ServiceInvoker;
 use callboard_os::own_files::OwnFiles;
 use callboard_telemetry::metrics::Metrics;
@@ -21,10 +22,16 @@ const MIN_HEAD_LIMIT: usize = 64 << 10;
 /// that only wait, could use up all request slots.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The handles through which the ingress calls apps and actors.
+pub struct IngressTargets {
+    pub invoker: ServiceInvoker,
+    pub actors: ActorApi,
+}
+
 /// Serves the ingress on its ports, if it has any.
 pub fn start(
     node: &Arc<NodeContext>,
-    invoker: &ServiceInvoker,
+    targets: IngressTargets,
     metrics: Arc<Metrics>,
     counts: QuotaCounts,
     limits: ServerLimits,
@@ -46,10 +53,10 @@ pub fn start(
 
     let ingress = Ingress::start(IngressContext {
         config: config.ingress.clone(),
-        invoker: invoker.for_ingress(),
-        actors: actor_caller(node),
-        store: node.actors.clone(),
-        registry: node.registry.clone(),
+        invoker: targets.invoker.for_ingress(),
+        actors: actor_caller(targets.actors),
+        store: node.blocks.actors.clone(),
+        registry: node.blocks.registry.clone(),
         quotas: SharedQuotas {
             node: node.cluster.joined.node(),
             counts,
@@ -77,4 +84,13 @@ pub fn start(
         http.serve_tls("ingress-tls", listener, acceptor, server.with_tls())?;
     }
     Ok(http)
+}
+
+/// Lets the ingress call methods of actors, with the checks and errors of the actors API.
+fn actor_caller(api: ActorApi) -> ActorCaller {
+    let api = Arc::new(api);
+    Arc::new(move |actor_type, id, request| {
+        let api = api.clone();
+        Box::pin(async move { api.call_from_ingress(actor_type, id, request).await })
+    })
 }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_api::{NodeContext, NodePhase};
+use callboard_api::NodeContext;
 use callboard_base::clock;
+use callboard_handler::NodePhase;
 use callboard_util::Instant;
 
 use super::announcer::StartupAnnouncer;
@@ -40,7 +41,7 @@ pub async fn announce_when_ready(
         () = node.tasks().stopping() => return,
         () = warn_when_late(
             "an owner of a partition",
-            node.actors.wait_for_owners(ALL_PARTITIONS_TIMEOUT),
+            node.blocks.actors.wait_for_owners(ALL_PARTITIONS_TIMEOUT),
         ) => {}
     }
     tokio::select! {
@@ -59,7 +60,7 @@ pub async fn announce_when_ready(
     }
 
     // An event that is published from here on reaches the subscriptions of this app.
-    node.subscriber.wait_until_started().await;
+    node.blocks.subscriber.wait_until_started().await;
     let became_ready = node.phase.send_if_modified(|phase| {
         let starting = *phase < NodePhase::Ready;
         if starting {

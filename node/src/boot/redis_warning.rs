@@ -72,7 +72,7 @@ async fn check_imports(node: &NodeContext, stores: &[String], directory: &Path) 
         if response == Some(false) {
             warn(
                 store,
-                node.actors.namespace(),
+                node.blocks.actors.namespace(),
                 "its data was never imported",
             );
         }
@@ -81,13 +81,17 @@ async fn check_imports(node: &NodeContext, stores: &[String], directory: &Path) 
 
 /// Returns whether the store has an import mark, or `None` if the cluster does not respond.
 async fn is_imported(node: &NodeContext, store: &str) -> Option<bool> {
-    let bucket = import_mark::bucket(node.actors.namespace()).storage_key();
+    let bucket = import_mark::bucket(node.blocks.actors.namespace()).storage_key();
     let prefix = import_mark::key(store, import_mark::REDIS_PREFIX);
 
     for _ in 0..MAX_ATTEMPTS {
-        node.actors.wait_for_owners(RETRY_DELAY).await;
-        if let Ok((rows, _)) =
-            Box::pin(node.actors.state_page(&bucket, Some(prefix.as_str()))).await
+        node.blocks.actors.wait_for_owners(RETRY_DELAY).await;
+        if let Ok((rows, _)) = Box::pin(
+            node.blocks
+                .actors
+                .state_page(&bucket, Some(prefix.as_str())),
+        )
+        .await
         {
             return Some(rows.first().is_some_and(|row| row.key.starts_with(&prefix)));
         }

@@ -35,7 +35,7 @@ pub fn start(
     app_endpoint: &[BoundTcp],
     invoker: &ServiceInvoker,
 ) -> anyhow::Result<()> {
-    if node.registry.names().is_enabled()
+    if node.blocks.registry.names().is_enabled()
         && !node.config.registry.scope.is_within(&node.config.namespace)
     {
         tracing::warn!(
@@ -110,7 +110,7 @@ fn connect_app(
     }
 
     let scope = node.config.registry.scope.clone();
-    node.registry.connect_app(DescribedApp {
+    node.blocks.registry.connect_app(DescribedApp {
         service: [
             scope.domain,
             scope.project,
@@ -177,6 +177,7 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     };
 
     let task = node
+        .blocks
         .registry
         .clone()
         .keep_registered(instance, node.app().watch(), status);
@@ -205,10 +206,11 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
         kind,
     };
 
-    let task = node
-        .registry
-        .clone()
-        .keep_registered(instance, node.phase.subscribe(), |_| RegisteredStatus::Up);
+    let task =
+        node.blocks
+            .registry
+            .clone()
+            .keep_registered(instance, node.phase.subscribe(), |_| RegisteredStatus::Up);
     node.tasks().spawn(TaskKind::Service, "registry-port", task);
 }
 
@@ -238,7 +240,8 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
                     && has_majority(&meta.borrow_and_update(), &view, node.cluster.joined.node()),
             }
         };
-        node.registry
+        node.blocks
+            .registry
             .change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
 
         let is_closed = tokio::select! {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Context;
-use callboard_api::{HttpApi, NodeContext, RegistryApi, RequestAdmission};
+use callboard_api::{DaprApis, HttpApi, NodeContext, RegistryApi, RequestAdmission, node_metrics};
 use callboard_base::sockets::BoundTcp;
 use callboard_base::{descriptors, held};
 use callboard_bindings::{BindingMetrics, OutputBindings, start_ticks};
@@ -26,6 +26,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use super::engine_ports::EngineListeners;
+use super::ingress::IngressTargets;
 use super::{registered, wiring};
 
 /// All servers that accept connections from clients.
@@ -55,7 +56,9 @@ impl RunningServers {
         let config = &node.config;
         let invoker = wiring::start_invoker(node)?;
         invoker.metrics().register(&metrics);
-        start_bindings(node, &invoker, &metrics);
+        let bindings = start_bindings(node, &invoker, &metrics);
+        let apis = Arc::new(DaprApis::new(node, &invoker, bindings));
+        node_metrics::register(&metrics, node, &apis);
 
         // Each kind of port has a server with connections of its own, so that a flood on one leaves
         // the others usable.
@@ -76,8 +79,11 @@ impl RunningServers {
         registered::start(node, &listeners.app_endpoint, &invoker)?;
         let sites = api_site_rules(node, &listeners.app_endpoint);
         let endpoint = app_endpoint(node, &invoker, &sites);
-        let ingress_invoker = invoker.clone();
-        let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());
+        let ingress_targets = IngressTargets {
+            invoker: invoker.clone(),
+            actors: apis.actors.clone(),
+        };
+        let api = HttpApi::new(node.clone(), apis, invoker, sites, metrics.clone());
         let grpc_api = api.grpc();
         let admission = api.admission();
         let registry = api.registry();
@@ -127,7 +133,7 @@ impl RunningServers {
         let ingress_limits = optional_limits(ports.0.len() + ports.1.len(), budget.ingress);
         let ingress = super::ingress::start(
             node,
-            &ingress_invoker,
+            ingress_targets,
             metrics.clone(),
             counts,
             ingress_limits,
@@ -197,7 +203,7 @@ fn app_endpoint(
 ) -> AppEndpoint {
     AppEndpoint {
         invoker: invoker.clone(),
-        registry: node.registry.clone(),
+        registry: node.blocks.registry.clone(),
         limit: node.config.http.max_body,
         sites: sites.clone(),
         client: Ipv4Addr::LOCALHOST.into(),
@@ -224,7 +230,11 @@ fn serve_monitoring<H: RequestHandler>(
 }
 
 /// Creates the output bindings, and starts the ticks of cron bindings.
-fn start_bindings(node: &Arc<NodeContext>, invoker: &ServiceInvoker, metrics: &Metrics) {
+fn start_bindings(
+    node: &Arc<NodeContext>,
+    invoker: &ServiceInvoker,
+    metrics: &Metrics,
+) -> Arc<OutputBindings> {
     let config = &node.config;
     let binding_metrics = BindingMetrics::register(&config.metrics, &config.namespace, metrics);
     let bindings = Arc::new(OutputBindings::new(
@@ -232,16 +242,16 @@ fn start_bindings(node: &Arc<NodeContext>, invoker: &ServiceInvoker, metrics: &M
         invoker.clone(),
         binding_metrics,
     ));
-    let bindings = node.bindings.get_or_init(|| bindings).clone();
 
     start_ticks(
         config,
         node.app(),
-        &node.actors,
+        &node.blocks.actors,
         node.tasks(),
         node.shutdown(),
-        bindings,
+        bindings.clone(),
     );
+    bindings
 }
 
 /// Builds the cross-site rules for the ports of the API, the registry and the app endpoint.

@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors as actors;
-use callboard_api::{NodeContext, NodePhase, RequestAdmission};
+use callboard_api::{NodeContext, RequestAdmission};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::DataDir;
+use callboard_handler::NodePhase;
 use callboard_http::tunnel;
 use callboard_os::port_holder::PortTransport;
 use callboard_os::{app_process, port_holder, supervisor};
@@ -182,20 +183,22 @@ pub async fn drain(
 
     node.phase.send_replace(NodePhase::Draining);
     node.app().drain();
-    node.subscriber.drain();
+    node.blocks.subscriber.drain();
 
     let turn_deadline = actors::turn_deadline(grace);
-    let offers = node.subscriber.offers().borrow().clone();
+    let offers = node.blocks.subscriber.offers().borrow().clone();
     // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a
     // cut here, too.
     tokio::join!(
-        node.broker.end_ephemeral_groups(&offers.all),
+        node.blocks.broker.end_ephemeral_groups(&offers.all),
         node.cluster.hand_over(grace / 2, turn_deadline),
         flush_backup(node, BACKUP_FLUSH_TIMEOUT.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.
-        node.subscriber
+        node.blocks
+            .subscriber
             .finish(turn_deadline.saturating_since(clock::monotonic())),
-        node.workflows
+        node.blocks
+            .workflows
             .workers()
             .drain(turn_deadline.saturating_since(clock::monotonic())),
     );
@@ -205,6 +208,7 @@ pub async fn drain(
     let remaining = || deadline.saturating_since(clock::monotonic());
     tracing::debug!(left = ?remaining(), "what the node owned is handed over");
     let mut in_order = node
+        .blocks
         .actors
         .drain(&node.cluster.queries, remaining(), turn_deadline)
         .await;
@@ -215,7 +219,7 @@ pub async fn drain(
     let _ = tokio::time::timeout(remaining(), node.app().wait_until_idle()).await;
     // In partitions that no other node has taken, the acknowledgements of the last events are still
     // to be committed.
-    let _ = tokio::time::timeout(remaining(), node.actors.wait_for_jobs()).await;
+    let _ = tokio::time::timeout(remaining(), node.blocks.actors.wait_for_jobs()).await;
 
     let mut exit = None;
     if let Some(child) = child {
@@ -227,8 +231,8 @@ pub async fn drain(
     }
 
     let at_least = |remaining: Duration| remaining.max(MIN_STEP_TIMEOUT);
-    node.subscriptions.close();
-    node.workflows.workers().close();
+    node.close_subscriptions();
+    node.blocks.workflows.workers().close();
     for server in &servers.servers {
         in_order &= server.close(at_least(remaining())).await == 0;
     }
@@ -259,7 +263,7 @@ pub async fn drain(
 }
 
 async fn flush_backup(node: &NodeContext, limit: Duration) {
-    if let Some(backup) = &node.backup {
+    if let Some(backup) = &node.blocks.backup {
         backup.flush(limit).await;
     }
 }

@@ -15,7 +15,8 @@ use anyhow::Context;
 use callboard_actors::host::LeftoverActors;
 use callboard_actors::owner::StoreHandover;
 use callboard_actors::{PartitionOwners, peer_requests};
-use callboard_api::{BuildingBlocks, NodeContext, app_inventory, configuration_stores, statistics};
+use callboard_api::{BuildingBlocks, NodeContext, app_inventory, statistics};
+use callboard_app::caller::INGRESS_APP;
 use callboard_backup::{capture, continuous_backup};
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::join::JoinMode;
@@ -25,7 +26,6 @@ use callboard_cluster::{ClusterMember, StartingMember};
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_invoke::ServiceInvoker;
 use callboard_invoke::headers::CallerMachine;
-use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::remote::{AppService, RemoteApps};
 use callboard_invoke::services::ServiceDirectory;
 use callboard_network::queries::NodeQueryHandlers;
@@ -34,6 +34,7 @@ use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_pubsub_server::subscriber_sync::{self, PublishedOffers};
 use callboard_registry_server::{ServiceRegistry, restore_watch};
+use callboard_stores::configuration::inventory as configuration_stores;
 use callboard_workflow_core::keys::WorkflowApp;
 use callboard_workflow_server::workers::Workers;
 use callboard_workflow_server::{InstanceTelemetry, access};
@@ -275,7 +276,7 @@ pub fn start_invoker(node: &NodeContext) -> anyhow::Result<ServiceInvoker> {
 
     let directory_for = |caller: &str| {
         ServiceDirectory::new(
-            node.registry.clone(),
+            node.blocks.registry.clone(),
             config.registry.scope.clone(),
             caller.to_owned(),
         )

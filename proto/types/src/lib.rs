@@ -7,7 +7,7 @@
 //! # Guarantees
 //!
 //! - No request of the state API reaches the node's own rows (`bucket.rs`, checked in
-//!   `node/interfaces/api/src/operations/state.rs`).
+//!   `node/blocks/stores/src/state/operations.rs`).
 //! - Only the workflow service, restores and imports write the rows of workflows (`reserved.rs`,
 //!   checked in `node/blocks/actors/server/src/router.rs`).
 //! - A companion is in the partition of its primary, and is not written if that is rejected

@@ -56,7 +56,7 @@
 //!   `node/blocks/actors/server/src/owner/turn_events.rs`).
 //! - A request with an idempotency key takes effect once; only its caller gets its response; no
 //!   limit forgets a key (`partition/idempotency.rs`;
-//!   `node/interfaces/api/src/operations/idempotency.rs`; across shards
+//!   `node/platform/handler/src/idempotency.rs`; across shards
 //!   `node/blocks/pubsub/server/src/broker/keyed.rs`).
 //! - A registry request changes only rows that are as it has read them; repeated, it gets its first
 //!   response (`registry/apply.rs`).

@@ -13,20 +13,22 @@ use bytes::{Buf, Bytes};
 use callboard::fuzzing::{
     BackupRecord, CommandChanges, MAX_APPS, importable_rows, parse_apps, read_manifest,
 };
+use callboard_actors::api::transaction::parse_operations;
 use callboard_actors::host::activation_journal::ActivationJournal;
 use callboard_actors::protocol::{convert, convert_handover, load, scan};
 use callboard_actors_core::fence::FenceLimits;
 use callboard_admin::AdminRequest;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::ListActors;
-use callboard_api::fuzzing::{
-    QueryParameters, cursor_from_parts, decode_cursor, parse_bulk_get, parse_items,
-    parse_operations, parse_transaction, route,
-};
+use callboard_api::fuzzing::route;
 use callboard_app::fuzzing::{StreamRequest, parse_response};
+use callboard_app::header_filter::{filter_request, filter_response, is_hop_by_hop};
+use callboard_app::method::{InvokedMethod, RequestedMethod};
 use callboard_app::path::{push_method, push_segment, push_verbatim};
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::Tasks;
+use callboard_handler::cursor::{cursor_from_parts, decode_cursor};
+use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
 use callboard_http::client::net::ServerAddress;
@@ -39,10 +41,7 @@ use callboard_http::server::{
     HttpServer, RequestHandler, ServedResponse, ServerLimits, ServerProtocols,
 };
 use callboard_http::trace_context::{BAGGAGE, SpanContext, TRACEPARENT, TRACESTATE, accept};
-use callboard_invoke::fuzzing::{
-    ExternalClient, filter_request, filter_response, is_hop_by_hop, join_url, resolve, wants_events,
-};
-use callboard_invoke::method::{InvokedMethod, RequestedMethod};
+use callboard_invoke::fuzzing::{ExternalClient, join_url, resolve, wants_events};
 use callboard_invoke::target::{APP_ID, InvokeTarget, RequestedTarget, find, parse};
 use callboard_machine::partition::ActorOp;
 use callboard_os::checksum;
@@ -54,6 +53,7 @@ use callboard_registry_core::memory::MemoryRegistry;
 use callboard_registry_server::fuzzing::{decode_request, decode_response, encode_request};
 use callboard_resources::resiliency::trip;
 use callboard_resources::{ResourceFiles, ResourceReader, Resources};
+use callboard_stores::state::{parse_bulk_get, parse_items, parse_transaction};
 use callboard_types::{ClusterId, Timestamp};
 use callboard_util::Instant;
 use futures_util::FutureExt;

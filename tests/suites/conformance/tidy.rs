@@ -219,11 +219,12 @@ fn block(directory: &Path) -> Option<&str> {
 /// A block that needs another one names a trait, and `node/src/boot/wiring.rs` connects the two.
 #[test]
 fn the_cluster_and_the_building_blocks_stand_side_by_side() {
-    // The exceptions: these blocks call actors, or find and call services. Any block may use the
-    // core of another one.
-    const CALLS: [(&str, &[&str]); 5] = [
+    // The exceptions: these blocks call actors or services, or publish events. Any block may use
+    // the core of another one.
+    const CALLS: [(&str, &[&str]); 6] = [
         ("pubsub", &["actors"]),
         ("workflow", &["actors"]),
+        ("stores", &["actors", "pubsub"]),
         ("invoke", &["registry"]),
         ("bindings", &["actors", "invoke", "registry"]),
         ("ingress", &["actors", "invoke", "registry"]),

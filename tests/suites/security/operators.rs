@@ -1,5 +1,6 @@
 //! Operators have rights of their own, and an app has only what is its own.
 
+use std::path::Path;
 use std::process::Output;
 
 use callboard_admin::AdminRoute;
@@ -196,6 +197,47 @@ fn source(file: &str) -> String {
         .expect("read a source file")
 }
 
+/// Returns the variant that each line in the table of Dapr APIs defines.
+fn api_variants() -> Vec<String> {
+    let apis = source("apis.rs");
+    let (_, table) = apis.split_once("\ndapr_apis! {\n").expect("the table");
+    table
+        .lines()
+        .take_while(|line| *line != "}")
+        .filter_map(|line| Some(line.split_once(" => ")?.0.trim().to_owned()))
+        .collect()
+}
+
+/// Returns the text of every file in which a block defines the routes and methods of a Dapr API.
+fn block_routes() -> Vec<String> {
+    fn collect(directory: &Path, found: &mut Vec<String>) {
+        for entry in std::fs::read_dir(directory).expect("read a directory") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                collect(&path, found);
+            } else if path.ends_with("route.rs") {
+                found.push(std::fs::read_to_string(path).expect("read a source file"));
+            }
+        }
+    }
+
+    let mut found = Vec::new();
+    collect(&root().join("node/blocks"), &mut found);
+    found.retain(|text| text.contains("impl DaprMethod for"));
+    assert_eq!(found.len(), api_variants().len(), "each API has a route.rs");
+    found
+}
+
+/// Returns the string literals in the method whose signature begins with `signature`.
+fn literals<'a>(source: &'a str, signature: &str) -> Vec<&'a str> {
+    let (_, rest) = source.rsplit_once(signature).expect("the method");
+    let (body, _) = rest.split_once("\n    }\n").expect("its end");
+
+    let literals: Vec<_> = body.split('"').skip(1).step_by(2).collect();
+    assert!(!literals.is_empty(), "no names are found in {body}");
+    literals
+}
+
 /// The names of the variants of an enum.
 fn variants<'a>(source: &'a str, name: &str) -> Vec<&'a str> {
     let (_, body) = source
@@ -226,7 +268,12 @@ fn every_route_has_a_row_in_the_table_of_rights() {
         text.split(|letter: char| !letter.is_ascii_alphanumeric())
             .any(|one| one == word)
     };
-    let routes = source("http/route.rs");
+    for api in api_variants() {
+        let prefix = format!("Ok(Block({api}(");
+        let has_row = routed.iter().any(|route| route.starts_with(&prefix));
+        assert!(has_row, "the API {api} has no row");
+    }
+    let routes = [source("http/route.rs"), block_routes().concat()].concat();
     for (name, outer) in [
         ("ApiRoute", "Ok"),
         ("ActorRoute", "Actor"),
@@ -283,16 +330,11 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
             &format!("Bearer {}", node.token("operator").expect("a token")),
         ),
     };
-    // rustfmt puts the value of a long match arm on a line of its own.
-    let methods = source("grpc/method.rs")
-        .split("=> {\n")
-        .map(str::trim_start)
-        .collect::<Vec<_>>()
-        .join("=> ");
-    let names = methods
-        .lines()
-        .filter(|line| line.contains("\" => DaprMethod::"))
-        .filter_map(|line| line.split('"').nth(1));
+    let mut sources = block_routes();
+    sources.push(source("grpc/method.rs"));
+    let names = sources
+        .iter()
+        .flat_map(|text| literals(text, "fn find(name:"));
     let mut paths: Vec<String> = names
         .map(|name| format!("/dapr.proto.runtime.v1.Dapr/{name}"))
         .collect();
@@ -305,13 +347,12 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
         .map(str::to_owned),
     );
     paths.push("/callboard.v1.Locks/Prolong".to_owned());
-    let of_workflows = methods.lines().filter(|line| line.contains("\" => Self::"));
-    paths.extend(of_workflows.filter_map(|line| {
-        Some(format!(
-            "/TaskHubSidecarService/{}",
-            line.split('"').nth(1)?
-        ))
-    }));
+    let workflows = sources
+        .iter()
+        .find(|text| text.contains("impl TaskHubMethod"));
+    for name in literals(workflows.expect("the task hub"), "fn from_name(") {
+        paths.push(format!("/TaskHubSidecarService/{name}"));
+    }
     assert!(paths.iter().any(|path| path.ends_with("/GetWorkItems")));
     for path in &paths {
         for (caller, may) in APPS.into_iter().enumerate() {

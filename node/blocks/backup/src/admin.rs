@@ -9,33 +9,48 @@
 
 use callboard_admin::body::RawJson;
 use callboard_admin::requests::{CutBackup, ReadBackupChanges, ReadBackupRows};
-use callboard_backup::source::{BackupSource, BaseScan, ChangeRange, SourceError};
+use callboard_handler::errors::{try_later, unencodable};
 use callboard_http::error::{ApiCode, ApiError};
 use serde::Serialize;
 
-use super::errors::{try_later, unencodable};
-use crate::context::NodeContext;
+use crate::capture::ClusterSource;
+use crate::source::{BackupSource, BaseScan, ChangeRange, SourceError};
 
-pub async fn cut(node: &NodeContext, _: CutBackup) -> Result<RawJson, ApiError> {
-    encode_response(node.backup_source.cut().await).await
+/// Makes a consistent cut of the cluster.
+///
+/// # Errors
+///
+/// The source fails with a [`SourceError`].
+pub async fn cut(source: &ClusterSource, _: CutBackup) -> Result<RawJson, ApiError> {
+    encode_response(source.cut().await).await
 }
 
+/// Reads a page of rows for a base.
+///
+/// # Errors
+///
+/// The body is not a [`BaseScan`], or the source fails with a [`SourceError`].
 pub async fn rows(
-    node: &NodeContext,
+    source: &ClusterSource,
     _: ReadBackupRows,
     body: RawJson,
 ) -> Result<RawJson, ApiError> {
     let scan: BaseScan = body.parse().map_err(ApiError::bad_request)?;
-    encode_response(node.backup_source.scan(&scan).await).await
+    encode_response(source.scan(&scan).await).await
 }
 
+/// Reads a page of changes.
+///
+/// # Errors
+///
+/// The body is not a [`ChangeRange`], or the source fails with a [`SourceError`].
 pub async fn changes(
-    node: &NodeContext,
+    source: &ClusterSource,
     _: ReadBackupChanges,
     body: RawJson,
 ) -> Result<RawJson, ApiError> {
     let range: ChangeRange = body.parse().map_err(ApiError::bad_request)?;
-    encode_response(node.backup_source.changes(&range).await).await
+    encode_response(source.changes(&range).await).await
 }
 
 /// Encodes a result as JSON on a blocking thread. A page has thousands of rows, and calls of actors

@@ -22,8 +22,11 @@ use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::BackupConfig;
 use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_telemetry::metrics::computed;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use callboard_util::Instant;
+use prometheus::proto::MetricFamily;
+use prometheus::proto::MetricType::GAUGE;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -146,10 +149,18 @@ impl ContinuousBackup {
     }
 
     /// The age of the last good backup. If the node knows none, the time since its start.
-    pub fn age(&self) -> Duration {
+    fn age(&self) -> Duration {
         self.report()
             .age
             .unwrap_or_else(|| clock::monotonic().saturating_since(self.0.started))
+    }
+
+    /// Returns the gauge with the age of the last backup.
+    pub fn computed_metrics(&self) -> Vec<MetricFamily> {
+        let name = "callboard_backup_age_seconds";
+        let help =
+            "Age of the last good backup. Until the node knows one, the time since its start.";
+        vec![computed(GAUGE, name, help, self.age().as_secs_f64())]
     }
 
     /// Waits about `limit` until the backup has all writes so far. Returns at once if another node

@@ -7,6 +7,7 @@
 //! ```text
 //!   continuous_backup  which node runs the driver for `--backup-to`, and how old its backups are
 //!   capture    a running cluster as a source
+//!   admin      offers that source to `callboard backup`, through the cluster API
 //!   source     what a cluster offers: cuts, pages of rows, changes
 //!   driver     takes them from a source, and gives them to writers
 //!   record     rows and changes; `lines` is their JSON
@@ -59,6 +60,7 @@
 //! - A corrupt or forged backup gives no row; one without a key has no secrets
 //!   (`{manifest,object}.rs`; `capture/records.rs`).
 
+pub mod admin;
 pub mod capture;
 mod catalog;
 pub mod continuous_backup;

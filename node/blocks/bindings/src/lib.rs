@@ -2,6 +2,7 @@
 //! or keep files.
 //!
 //! ```text
+//!   api        the Dapr API of output bindings, over HTTP and gRPC
 //!   cron       input: keeps a job for each schedule, and brings its ticks to the app
 //!     strays     when a job belongs to no instance of the app any more
 //!   output     finds the binding of a call, checks the operation, and counts the call
@@ -27,6 +28,7 @@
 //!
 //! - No file name leaves the directory of its binding (`files.rs`).
 
+pub mod api;
 mod attempts;
 mod call;
 mod cron;

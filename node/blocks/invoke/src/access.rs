@@ -8,11 +8,10 @@
 //! not use the callback service through which nodes invoke apps, because the method would be hidden
 //! in the message.
 
+use callboard_app::method;
 use callboard_http::escaping::{PlusMeaning, percent_decode};
 use callboard_policy::access::CalledOperation;
 use callboard_policy::path_readings;
-
-use super::method;
 
 /// Whether `allows` holds for each way in which an app that speaks HTTP may read the path.
 pub fn allows_http(verb: &str, path: &str, allows: impl Fn(CalledOperation<'_>) -> bool) -> bool {

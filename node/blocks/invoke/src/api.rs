@@ -1,14 +1,17 @@
 //! `InvokeService`: a unary call that invokes an app. The app may speak HTTP or gRPC.
+//!
+//! Invocation has no routes of its own. An HTTP request that matches no other API goes to
+//! [`ServiceInvoker::handle`], and a call of an unknown gRPC service to [`ServiceInvoker::proxy`].
 
 use bytes::Bytes;
+use callboard_app::method::RequestedMethod;
+use callboard_handler::{RequestClass, RequestPool, unary};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_http::escaping::escape_target;
 use callboard_http::grpc::{GrpcStatus, frame, headers};
 use callboard_http::internal_headers;
 use callboard_http::internal_headers::TypeUrl;
-use callboard_invoke::ServiceInvoker;
-use callboard_invoke::method::RequestedMethod;
 use callboard_proto::Any;
 use callboard_proto::dapr::common::http_extension::Verb;
 use callboard_proto::dapr::common::{InvokeRequest, InvokeResponse};
@@ -16,7 +19,10 @@ use callboard_proto::dapr::runtime::InvokeServiceRequest;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, Uri, Version};
 
-use super::unary;
+use super::ServiceInvoker;
+
+/// The admission rules of all invocations: over HTTP, by `InvokeService`, and proxied gRPC calls.
+pub const CLASS: RequestClass = RequestClass::new("invoke", "v1").in_pool(RequestPool::Calls);
 
 const HTTP_STATUS: HeaderName = HeaderName::from_static("dapr-http-status");
 
@@ -24,7 +30,9 @@ const HTTP_STATUS: HeaderName = HeaderName::from_static("dapr-http-status");
 /// span shows them.
 #[derive(Debug, Clone)]
 pub struct CalledService {
+    /// The callee, as the request names it.
     pub app_id: String,
+    /// The method, as the request names it.
     pub method: String,
 }
 

@@ -1,5 +1,6 @@
 //! Serves the calls that other nodes send to the app of this node.
 
+use callboard_app::caller::CALLER_APP_ID;
 use callboard_http::body::Body;
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::peer::{INVOKE_PATH, PeerRequests};
@@ -8,7 +9,7 @@ use http::header::HeaderValue;
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
-use super::headers::{CALLER_APP_ID, REFUSED};
+use super::headers::REFUSED;
 use super::local::route_access;
 use super::remote::CLUSTER;
 use super::{ServiceInvoker, identity};

@@ -7,6 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use callboard_app::RouteAccess;
+use callboard_app::callback_paths::is_reserved;
+use callboard_app::header_filter::filter_request;
+use callboard_app::method::{InvokedMethod, RequestedMethod};
 use callboard_base::shares::client_network;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER, text};
@@ -19,7 +22,6 @@ use hyper::body::Incoming;
 
 use super::contract::handle_chassis_request;
 use super::failure::{LocalError, invalid_method};
-use super::method::{InvokedMethod, RequestedMethod};
 use super::request::{InvokeRequest, callee_uri};
 use super::{ServiceInvoker, callbacks, headers, identity};
 
@@ -94,7 +96,7 @@ impl AppEndpoint {
 
         internal_headers::strip(request.headers_mut());
         identity::remove_claims(request.headers_mut());
-        headers::filter_request(request.headers_mut());
+        filter_request(request.headers_mut());
 
         let call = InvokeRequest::without_key(app_id);
         if let Some(reason) = app.denial_reason(&request) {
@@ -103,7 +105,7 @@ impl AppEndpoint {
         let http_method = request.method().clone();
         let path = request.uri().path();
         // These are closed to unauthenticated clients even if the app hosts no actors.
-        if callbacks::is_reserved(path, |_| false) {
+        if is_reserved(path, |_| false) {
             return Err(call.failure(&callbacks::refusal(path)).into());
         }
 

@@ -1,6 +1,7 @@
 //! The errors of invocations, and their conversion into responses for the caller.
 
 use callboard_app::Error as AppError;
+use callboard_app::method::MethodError;
 use callboard_base::held::BodyMemoryFull;
 use callboard_http::body;
 use callboard_http::body::Body;
@@ -13,7 +14,6 @@ use http::{Response, StatusCode};
 
 use super::external;
 use super::headers::REFUSED;
-use super::method::MethodError;
 use super::request::InvokeRequest;
 
 /// Why a call to an app or a service inside the cluster failed.

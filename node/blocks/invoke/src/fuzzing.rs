@@ -2,4 +2,4 @@
 //! them from here.
 
 pub use crate::external::{ExternalClient, join_url, resolve};
-pub use crate::headers::{filter_request, filter_response, is_hop_by_hop, wants_events};
+pub use crate::headers::wants_events;

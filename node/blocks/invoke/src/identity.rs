@@ -9,18 +9,15 @@
 
 use std::sync::Arc;
 
+use callboard_app::caller::{CALLER_APP_ID, CALLER_NAMESPACE, INGRESS_APP};
 use callboard_network::mtls::SpiffeId;
 use callboard_network::peer::{self, RequestCaller};
 use callboard_policy::access::{CallerIdentity, DEFAULT_TRUST_DOMAIN};
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request};
 
-use super::headers::{CALLER_APP_ID, CALLER_NAMESPACE};
-
 /// [`INGRESS_APP`] as a header value.
 pub(crate) const INGRESS: HeaderValue = HeaderValue::from_static(INGRESS_APP);
-/// The app id that the HTTP ingress of a node uses when it calls apps.
-pub const INGRESS_APP: &str = "ingress";
 
 const TRUST_DOMAIN: HeaderName = HeaderName::from_static("callboard-trust-domain");
 

@@ -3,7 +3,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use callboard_app::AppChannel;
+use callboard_app::caller::INGRESS_APP;
+use callboard_app::header_filter::filter_request;
+use callboard_app::method::{InvokedMethod, RequestedMethod};
+use callboard_app::{AppChannel, CallShares};
 use callboard_base::clock;
 use callboard_base::shares::FairShares;
 use callboard_base::tasks::Tasks;
@@ -28,14 +31,12 @@ use super::failure::{
     LocalError, UnansweredCall, check_refusal, invalid_method, no_method, no_target,
 };
 use super::local::LocalApp;
-use super::method::{InvokedMethod, RequestedMethod};
 use super::remote::{HASH_KEY, NodeConnection, RemoteApps};
 use super::repeat::RepeatableRequest;
 use super::request::{CallOrigin, InvokeRequest, StartTimeout, callee_uri};
 use super::resolver::{AppResolver, CalleeLocation};
 use super::search::CalleeSearch;
 use super::services::{CalledInstance, ServiceDirectory};
-use super::shares::CallShares;
 use super::target::{self, RequestedTarget};
 use super::{headers, identity};
 use crate::metrics::{CallKind, InvocationMetrics};
@@ -69,7 +70,7 @@ pub(crate) struct ServiceInvokerInner {
     pub client_calls: Arc<OpenCounter>,
     /// Divides the limit of `client_calls` among the clients.
     pub client_shares: Arc<FairShares>,
-    calls: CallShares,
+    calls: Arc<CallShares>,
     tasks: Tasks,
 }
 
@@ -100,7 +101,7 @@ impl ServiceInvoker {
             max_message: config.http.max_body,
             client_calls: OpenCounter::new(config.limits.requests),
             client_shares: FairShares::new(config.limits.requests),
-            calls: CallShares::new(config.limits.requests),
+            calls: Arc::new(CallShares::new(config.limits.requests)),
             tasks: tasks.clone(),
         };
         Self {
@@ -153,7 +154,7 @@ impl ServiceInvoker {
 
     /// The calls of the API in progress. Calls of actors count here, too, because they have the
     /// same limit.
-    pub fn calls(&self) -> &CallShares {
+    pub fn calls(&self) -> &Arc<CallShares> {
         &self.inner.calls
     }
 
@@ -251,7 +252,7 @@ impl ServiceInvoker {
             deadline: None,
             is_opened: request.extensions().get::<OpenedCallback>().is_some(),
         };
-        headers::filter_request(request.headers_mut());
+        filter_request(request.headers_mut());
         let http_method = request.method().clone();
 
         // Resiliency policies do not apply to websockets.
@@ -527,7 +528,7 @@ impl ServiceInvoker {
         let local = &self.inner.local;
         let caller = match self.origin {
             CallOrigin::App => local.app_id.as_str(),
-            CallOrigin::Ingress => identity::INGRESS_APP,
+            CallOrigin::Ingress => INGRESS_APP,
         };
         let redacted = redact_target(target);
         let method = if redacted == target { method } else { "" };

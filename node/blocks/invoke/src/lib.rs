@@ -2,9 +2,10 @@
 //! [`ServiceInvoker`] is the entry point.
 //!
 //! ```text
+//!   api          converts Dapr's gRPC method `InvokeService` to a request for the invoker
 //!   invoker      the path of a call; `proxy` is the same for proxied gRPC calls
-//!     target       finds the callee and the method in the request; `method` checks the method
-//!     headers      drops the headers that must not be passed on
+//!     target       finds the callee and the method in the request
+//!     headers      adds the headers that name caller and callee
 //!     guarded      applies the user's resiliency policies; `timed` their time limit to a body
 //!     search       looks the callee up until it can be reached; `resolver` is one lookup
 //!     repeat       when a failed request goes to another instance; `replay` keeps its data for that
@@ -14,7 +15,6 @@
 //!     remote       apps of other nodes; `app_service` takes their calls
 //!     services     services of the registry that no node serves
 //!     external     URLs outside the cluster
-//!   shares       limits the calls of the API for each callee
 //!   metrics      counts calls between nodes, and the decisions of access control
 //!   endpoint     serves clients that found this node's app in the registry
 //!     contract     lets the registry ask the app for its contract, and serves Java Chassis 3
@@ -26,6 +26,7 @@
 //! Dapr's "Service invocation API reference".
 
 mod access;
+pub mod api;
 mod app_service;
 pub mod callbacks;
 mod contract;
@@ -36,10 +37,9 @@ mod failure;
 pub mod fuzzing;
 mod guarded;
 pub mod headers;
-pub mod identity;
+mod identity;
 mod invoker;
 mod local;
-pub mod method;
 pub mod metrics;
 mod proxy;
 mod redirects;
@@ -50,9 +50,7 @@ mod request;
 mod resolver;
 mod search;
 pub mod services;
-mod shares;
 pub mod target;
 mod timed;
 
 pub use invoker::{EndpointCallError, ServiceInvoker};
-pub use shares::CallShares;

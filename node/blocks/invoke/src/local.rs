@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use callboard_app::caller::CALLER_APP_ID;
 use callboard_app::{AppChannel, Error as AppError, RouteAccess};
 use callboard_config::Config;
 use callboard_http::body::{Body, Error as BodyError};
@@ -332,5 +333,5 @@ pub fn route_access(headers: &HeaderMap) -> RouteAccess {
 }
 
 fn is_from_ingress(headers: &HeaderMap) -> bool {
-    headers.get(headers::CALLER_APP_ID) == Some(&identity::INGRESS)
+    headers.get(CALLER_APP_ID) == Some(&identity::INGRESS)
 }

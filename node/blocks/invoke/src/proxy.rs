@@ -3,7 +3,7 @@
 //! The metadata names the app. All kinds of streams are supported, with headers, trailers and
 //! status. The node does not decode the messages.
 
-use callboard_app::Error as AppError;
+use callboard_app::{Error as AppError, method};
 use callboard_http::body::Body;
 use callboard_http::client::http1::SendError;
 use callboard_http::grpc::{Code, GrpcStatus};
@@ -16,12 +16,12 @@ use callboard_telemetry::stats::response_status;
 use http::header::{HOST, HeaderName};
 use http::{Request, Response, Version};
 
+use super::ServiceInvoker;
 use super::failure::{LocalError, UnansweredCall};
 use super::remote::HASH_KEY;
 use super::request::{InvokeRequest, StartTimeout};
 use super::resolver::CalleeLocation;
 use super::target::APP_ID;
-use super::{ServiceInvoker, method};
 use crate::metrics::CallKind;
 
 const CALLEE: HeaderName = HeaderName::from_static("dapr-callee-app-id");

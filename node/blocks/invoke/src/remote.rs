@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use callboard_app::caller::CALLER_APP_ID;
 use callboard_app::response;
 use callboard_app::response::AppResponse;
 use callboard_base::clock;
@@ -44,7 +45,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use super::app_service::AppService;
-use super::headers::{CALLER_APP_ID, CallerMachine, append_forwarded};
+use super::headers::{CallerMachine, append_forwarded};
 use super::identity;
 
 /// Calls with the same key go to the same instance.

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use callboard_app::APP_START_TIMEOUT;
+use callboard_app::method::InvokedMethod;
 use callboard_http::grpc::headers::timeout;
 use http::header::HeaderValue;
 use http::{HeaderMap, Uri};
-
-use super::method::InvokedMethod;
 
 /// Which part of this node makes a call. Access lists and services may admit one and not the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

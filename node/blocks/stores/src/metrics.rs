@@ -28,8 +28,7 @@ pub struct ComponentCalls {
 }
 
 impl ComponentCalls {
-    /// Creates the metrics for the components of `namespace`. They are exported after
-    /// [`ComponentCalls::register`].
+    /// Creates the metrics for the components of `namespace`. The state API registers them.
     pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
         let histogram = |name| {
             latency_histogram(
@@ -48,7 +47,7 @@ impl ComponentCalls {
     }
 
     /// Registers the metrics for export.
-    pub fn register(&self, metrics: &Metrics) {
+    pub(crate) fn register(&self, metrics: &Metrics) {
         for (latency, count, help) in [
             (
                 &self.state,
@@ -73,7 +72,7 @@ impl ComponentCalls {
 
     /// Counts an operation that began at `started_at` and has ended now. There must be a component
     /// with this name.
-    pub fn record<T, E>(
+    pub(crate) fn record<T, E>(
         &self,
         kind: ComponentKind,
         (component, operation): (&str, &str),

@@ -3,6 +3,8 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use callboard_handler::span_tags::tag_store;
+use callboard_handler::unary;
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
@@ -13,9 +15,6 @@ use callboard_proto::dapr::runtime::{
 use callboard_telemetry::traces::span::Span;
 use http::Response;
 use prost::{Message, Name};
-
-use super::unary;
-use crate::span_tags::tag_store;
 
 /// A request to a store.
 pub trait StoreRequest: Name + Default {

@@ -15,6 +15,8 @@
 //! | [`clocks`] | which nodes own nothing because their wall clock is wrong |
 //! | [`recovery`] | what happens to a group when nodes are lost for good |
 //!
+//! [`OperatorRole`] names what the holder of an operator's token may do.
+//!
 //! # Terms
 //!
 //! - A *seat* is a node's position in a Raft group.
@@ -29,8 +31,11 @@ pub mod balancer;
 pub mod bootstrap;
 pub mod clocks;
 pub mod meta_peers;
+mod operator_role;
 pub mod placement;
 pub mod recovery;
 pub mod restarting;
 pub mod view;
 pub mod voters;
+
+pub use operator_role::OperatorRole;

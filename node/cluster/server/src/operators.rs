@@ -10,13 +10,13 @@
 //! Every member can read the secret. So a node also refuses links of other users of its machine,
 //! unless encrypted links decide who is a member.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use callboard_cluster_core::OperatorRole;
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::mtls::authority::derive_key;
 use callboard_os::discovery::NodeRegistry;
@@ -33,42 +33,11 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_FILE_TIMEOUT: Duration = Duration::from_secs(5);
 const TOKEN_FILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the holder of a token may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OperatorRole {
-    /// Reads everything that the cluster API shows, and changes nothing.
-    Reader,
-    /// May do everything.
-    Operator,
-}
-
-impl OperatorRole {
-    /// Every role.
-    pub const ALL: [Self; 2] = [Self::Reader, Self::Operator];
-
-    /// The role's name: `reader` or `operator`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Reader => "reader",
-            Self::Operator => "operator",
-        }
-    }
-
-    /// The file with its token in the data directory of a storage node. It exists only while the
-    /// cluster requires tokens.
-    pub fn file(self, dir: &Path) -> PathBuf {
-        dir.join(format!("{}-token", self.name()))
-    }
-
-    /// Derives the role's token: `callboard-operator-` or `callboard-reader-`, followed by 256
-    /// bits.
-    pub fn token(self, secret: &OperatorSecret) -> String {
-        let prefix = format!("callboard-{}-", self.name());
-        format!(
-            "{prefix}{}",
-            URL_SAFE_NO_PAD.encode(derive_key(&secret.secret, &prefix))
-        )
-    }
+/// Derives the token of `role`: `callboard-operator-` or `callboard-reader-`, followed by 256 bits.
+pub fn derive_token(role: OperatorRole, secret: &OperatorSecret) -> String {
+    let prefix = format!("callboard-{}-", role.name());
+    let key = derive_key(&secret.secret, &prefix);
+    format!("{prefix}{}", URL_SAFE_NO_PAD.encode(key))
 }
 
 /// Keeps the tokens of a node in sync with its cluster.
@@ -254,7 +223,7 @@ impl OperatorTokens {
         let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);
         let written = OperatorRole::ALL.into_iter().try_for_each(|role| {
             let file = role.file(&local.dir);
-            let line = on_disk.map(|secret| role.token(&secret) + "\n");
+            let line = on_disk.map(|secret| derive_token(role, &secret) + "\n");
             let existing = std::fs::read_to_string(&file).ok();
             let written = match &line {
                 _ if line == existing => Ok(()),

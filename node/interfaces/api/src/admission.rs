@@ -3,17 +3,17 @@
 //!
 //! Requests that wait for others have limits of their own. While an app handles a call, it makes
 //! requests of its own (state, reminders, timers). With a single limit, many calls could use it up,
-//! and the requests that they need would be refused. Likewise, the start of a workflow waits for
-//! the response of a worker.
+//! and the requests that they need would be refused. So each [`RequestPool`] has a limit.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_config::Config;
+use callboard_handler::{RequestClass, RequestPool};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_machine::meta::OperatorSecret;
-use callboard_resources::api::{ApiProtocol, EndpointGroup};
+use callboard_resources::api::ApiProtocol;
 use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::metrics::{Metrics, computed};
 use callboard_telemetry::traces::spec::ApiLoggingSpec;
@@ -22,7 +22,7 @@ use http::header::USER_AGENT;
 use prometheus::proto::MetricType::GAUGE;
 use tokio::sync::watch;
 
-use crate::metrics::{ApiMetrics, Label};
+use crate::metrics::ApiMetrics;
 use crate::rights::AcceptedTokens;
 
 /// The `Retry-After` of a refused request.
@@ -35,15 +35,11 @@ pub struct RequestAdmission {
     logs_calls: Option<bool>,
     pub(crate) metrics: Arc<ApiMetrics>,
     calls: Arc<OpenCounter>,
-    others: Arc<OpenCounter>,
-    /// Counts requests to the registry, which may wait for minutes until a configuration value
-    /// changes.
-    registry: Arc<OpenCounter>,
-    workflows: Arc<OpenCounter>,
-    workflow_workers: Arc<OpenCounter>,
-    /// Counts requests that wait for a workflow. They may last for days, so a node that stops does
-    /// not wait for them.
-    workflow_waits: Arc<OpenCounter>,
+    general: Arc<OpenCounter>,
+    long_polls: Arc<OpenCounter>,
+    work_control: Arc<OpenCounter>,
+    workers: Arc<OpenCounter>,
+    work_waits: Arc<OpenCounter>,
     pub(crate) resources: Arc<LiveResources>,
 }
 
@@ -57,11 +53,11 @@ impl RequestAdmission {
         let counters = [(); 6].map(|()| OpenCounter::new(config.limits.requests));
         let [
             calls,
-            others,
-            registry,
-            workflows,
-            workflow_workers,
-            workflow_waits,
+            general,
+            long_polls,
+            work_control,
+            workers,
+            work_waits,
         ] = counters.clone();
 
         metrics.compute(move || {
@@ -87,69 +83,38 @@ impl RequestAdmission {
             logs_calls: config.api_logging,
             metrics,
             calls,
-            others,
-            registry,
-            workflows,
-            workflow_workers,
-            workflow_waits,
+            general,
+            long_polls,
+            work_control,
+            workers,
+            work_waits,
             resources,
         }
     }
 
-    /// Whether the configuration allows this part of the API over `protocol`.
-    pub(crate) fn offers(&self, protocol: ApiProtocol, label: Label) -> bool {
-        self.offers_group(protocol, endpoint_group(label))
-    }
-
-    /// Whether the configuration allows releasing a lock, which is a separate group in Dapr.
-    pub(crate) fn offers_unlock(&self, protocol: ApiProtocol) -> bool {
-        self.offers_group(
-            protocol,
-            Some(EndpointGroup {
-                name: "unlock",
-                version: "v1alpha1",
-            }),
-        )
-    }
-
-    fn offers_group(&self, protocol: ApiProtocol, group: Option<EndpointGroup>) -> bool {
+    /// Whether the configuration allows requests of this class over `protocol`.
+    pub(crate) fn offers(&self, protocol: ApiProtocol, class: &RequestClass) -> bool {
         let Some(resources) = self.resources.current_with(ResourcePart::Api) else {
             return true;
         };
-        let rules = resources.configuration.api.as_ref().zip(group);
+        let rules = resources.configuration.api.as_ref().zip(class.group);
         rules.is_none_or(|(rules, group)| rules.offers(protocol, group))
     }
 
     /// Counts a request against its limit until the returned value is dropped. Returns `None` if
     /// the limit is reached.
-    pub(crate) fn admit(&self, label: Label) -> Option<OpenCount> {
-        self.counter(label).try_acquire()
+    pub(crate) fn admit(&self, class: &RequestClass) -> Option<OpenCount> {
+        self.counter(class.pool).try_acquire()
     }
 
-    fn counter(&self, label: Label) -> &Arc<OpenCounter> {
-        match label {
-            Label::Invoke | Label::Bindings | Label::ActorMethod => &self.calls,
-            Label::ActorState
-            | Label::ActorReminder
-            | Label::ActorTimer
-            | Label::ActorDelete
-            | Label::ActorEvents
-            | Label::TopicEvents
-            | Label::State
-            | Label::Secrets
-            | Label::Configuration
-            | Label::Lock
-            | Label::Publish
-            | Label::Jobs
-            | Label::Metadata
-            | Label::Health
-            | Label::Shutdown
-            | Label::Admin
-            | Label::Refused => &self.others,
-            Label::Registry => &self.registry,
-            Label::Workflows => &self.workflows,
-            Label::WorkflowWorker => &self.workflow_workers,
-            Label::WorkflowWait => &self.workflow_waits,
+    fn counter(&self, pool: RequestPool) -> &Arc<OpenCounter> {
+        match pool {
+            RequestPool::Calls => &self.calls,
+            RequestPool::General => &self.general,
+            RequestPool::LongPolls => &self.long_polls,
+            RequestPool::WorkControl => &self.work_control,
+            RequestPool::Workers => &self.workers,
+            RequestPool::WorkWaits => &self.work_waits,
         }
     }
 
@@ -159,75 +124,41 @@ impl RequestAdmission {
         self.metrics.served()
     }
 
-    /// Returns the number of requests in progress, without those that wait for a workflow.
+    /// Returns the number of requests in progress, without those in [`RequestPool::WorkWaits`].
     pub fn in_progress(&self) -> usize {
         let counters = [
             &self.calls,
-            &self.others,
-            &self.registry,
-            &self.workflows,
-            &self.workflow_workers,
+            &self.general,
+            &self.long_polls,
+            &self.work_control,
+            &self.workers,
         ];
         counters.iter().map(|counter| counter.count()).sum()
     }
 
     /// Begins an entry for the log of API calls, or returns `None` if the call is not logged.
     ///
-    /// The argument of `method` says whether paths must be obfuscated.
+    /// `method` returns the name of the call, or `None` if the settings omit such calls.
     pub(crate) fn begin_log(
         &self,
-        label: Label,
         headers: &HeaderMap,
-        method: impl FnOnce(bool) -> String,
+        method: impl FnOnce(ApiLoggingSpec) -> Option<String>,
     ) -> Option<ApiLog> {
         let logging = self.resources.current_with(ResourcePart::ApiLogging);
-        let ApiLoggingSpec {
-            enabled,
-            obfuscate_urls,
-            omit_health_checks,
-        } = logging
+        let spec = logging
             .map(|resources| resources.configuration.telemetry.api_logging)
             .unwrap_or_default();
+        if !self.logs_calls.or(spec.enabled).unwrap_or(false) {
+            return None;
+        }
 
-        let is_logged = self.logs_calls.or(enabled).unwrap_or(false)
-            && !(omit_health_checks && label == Label::Health);
-        let user_agent = || {
-            headers
+        Some(ApiLog {
+            method: method(spec)?,
+            user_agent: headers
                 .get(USER_AGENT)
-                .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-        };
-        is_logged.then(|| ApiLog {
-            method: method(obfuscate_urls),
-            user_agent: user_agent(),
+                .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
         })
     }
-}
-
-/// Returns the name that a Configuration uses for a part of the API, or `None` if the part cannot
-/// be switched off.
-fn endpoint_group(label: Label) -> Option<EndpointGroup> {
-    let (name, version) = match label {
-        Label::Invoke => ("invoke", "v1"),
-        Label::ActorMethod
-        | Label::ActorState
-        | Label::ActorReminder
-        | Label::ActorTimer
-        | Label::ActorDelete => ("actors", "v1"),
-        Label::ActorEvents => ("actors", "v1alpha1"),
-        Label::TopicEvents => ("subscribe", "v1alpha1"),
-        Label::State => ("state", "v1"),
-        Label::Secrets => ("secrets", "v1"),
-        Label::Configuration => ("configuration", "v1"),
-        Label::Lock => ("lock", "v1alpha1"),
-        Label::Jobs => ("jobs", "v1alpha1"),
-        Label::Bindings => ("bindings", "v1"),
-        Label::Publish => ("publish", "v1"),
-        Label::Workflows | Label::WorkflowWait | Label::WorkflowWorker => ("workflows", "v1"),
-        Label::Metadata => ("metadata", "v1"),
-        Label::Shutdown => ("shutdown", "v1"),
-        Label::Health | Label::Admin | Label::Registry | Label::Refused => return None,
-    };
-    Some(EndpointGroup { name, version })
 }
 
 pub fn overloaded() -> ApiError {
@@ -269,6 +200,7 @@ mod tests {
     use callboard_config::metrics::MetricsSpec;
 
     use super::*;
+    use crate::grpc::method::CalledMethod;
 
     #[test]
     fn calls_into_apps_and_workflows_do_not_use_up_the_limit_for_other_requests() {
@@ -280,12 +212,15 @@ mod tests {
             Arc::default(),
             watch::channel(None).1,
         );
-        let call = admission.admit(Label::ActorMethod);
-        assert!(call.is_some() && admission.admit(Label::Invoke).is_none());
-        let held = [Label::WorkflowWait, Label::Workflows, Label::WorkflowWorker]
-            .map(|label| admission.admit(label));
-        assert!(held.iter().all(Option::is_some) && admission.admit(Label::WorkflowWait).is_none());
+        let admit = |path: String| admission.admit(CalledMethod::from_path(&path).class());
+        let dapr = |name: &str| admit(format!("/dapr.proto.runtime.v1.Dapr/{name}"));
+        let task_hub = |name: &str| admit(format!("/TaskHubSidecarService/{name}"));
+
+        let call = dapr("InvokeActor");
+        assert!(call.is_some() && dapr("InvokeService").is_none());
+        let held = ["WaitForInstanceStart", "StartInstance", "GetWorkItems"].map(task_hub);
+        assert!(held.iter().all(Option::is_some) && task_hub("WaitForInstanceStart").is_none());
         assert_eq!(admission.in_progress(), 3);
-        assert!(admission.admit(Label::ActorState).is_some());
+        assert!(dapr("GetActorState").is_some());
     }
 }

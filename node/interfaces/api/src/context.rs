@@ -8,10 +8,10 @@ use callboard_app::AppChannel;
 use callboard_backup::capture::ClusterSource;
 use callboard_backup::continuous_backup::ContinuousBackup;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
-use callboard_bindings::OutputBindings;
 use callboard_cluster::ClusterMember;
 use callboard_cluster::shared_store::SharedStore;
 use callboard_config::Config;
+use callboard_handler::{HandlerContext, NodePhase};
 use callboard_ingress_server::Ingress;
 use callboard_os::listeners::BoundPorts;
 use callboard_pubsub_server::broker::Broker;
@@ -21,13 +21,9 @@ use callboard_resources::LiveResources;
 use callboard_workflow_server::Workflows;
 use parking_lot::RwLock;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::logins::LoginTickets;
-use super::subscriptions::ConfigurationSubscriptions;
-use crate::metrics::components::ComponentCalls;
-use crate::metrics::publishes::PublishCounts;
-use crate::metrics::workflows::WorkflowOperationCounts;
-use crate::store_layouts::StoreLayouts;
 
 /// The building blocks that run on every node, including the node of the shared store.
 pub struct BuildingBlocks {
@@ -49,25 +45,14 @@ pub struct BuildingBlocks {
     pub backup_source: ClusterSource,
 }
 
-/// A node that is a member of its cluster. All handlers and the node's own tasks share one.
+/// A node that is a member of its cluster. The node's own handlers and tasks share one.
 pub struct NodeContext {
     /// The settings from flags and environment. They do not change while the node runs.
     pub config: Arc<Config>,
-    app: AppChannel,
-    /// The router of actor calls, state, reminders and timers.
-    pub actors: Actors,
-    /// Publishes events, and delivers those of the partitions that this node owns.
-    pub broker: Broker,
-    /// The subscriptions of the node's app to topics.
-    pub subscriber: Subscriber,
-    /// The instances of workflows, and the workers at this node.
-    pub workflows: Workflows,
-    /// This node's part of the service registry.
-    pub registry: Arc<ServiceRegistry>,
-    /// The continuous backup, if the node has `--backup-to`.
-    pub backup: Option<ContinuousBackup>,
-    /// Reads the whole cluster for a backup.
-    pub backup_source: ClusterSource,
+    /// The building blocks of this node.
+    pub blocks: BuildingBlocks,
+    /// The part of this context that the handlers of the blocks get.
+    pub(crate) handler_context: HandlerContext,
     /// The node in its cluster: its store, its links, membership and placement.
     pub cluster: ClusterMember,
     /// The ports that the node has bound. They may differ from the preferred ones in `config`.
@@ -85,20 +70,8 @@ pub struct NodeContext {
     /// The lifecycle phase, set by the code that starts and stops the node. Health checks and
     /// handlers read it.
     pub phase: watch::Sender<NodePhase>,
-    /// The open subscriptions of apps to configuration items.
-    pub subscriptions: ConfigurationSubscriptions,
-    /// Whether the `partitionBy` of each state store fits its values.
-    pub(crate) store_layouts: StoreLayouts,
-    /// Counts the calls of components, for Dapr's metrics.
-    pub(crate) components: ComponentCalls,
-    /// Counts the publishes, for Dapr's metrics.
-    pub(crate) publishes: PublishCounts,
-    /// Counts the operations on workflows, for Dapr's metrics.
-    pub(crate) workflow_operations: WorkflowOperationCounts,
     /// The links that log in to the console.
     pub(crate) login_tickets: LoginTickets,
-    /// The output bindings. Set when the servers start.
-    pub bindings: OnceLock<Arc<OutputBindings>>,
     /// The HTTP ingress. Set when the servers start.
     pub ingress: OnceLock<Arc<Ingress>>,
 }
@@ -113,53 +86,36 @@ impl NodeContext {
         resources: Arc<LiveResources>,
         ports: BoundPorts,
     ) -> Self {
-        let BuildingBlocks {
-            app,
-            actors,
-            broker,
-            subscriber,
-            workflows,
-            registry,
-            backup,
-            backup_source,
-        } = blocks;
-
         let config = cluster.joined.local.config.clone();
-        let components = ComponentCalls::new(&config.metrics, &config.namespace);
-        let publishes = PublishCounts::new(&config.metrics, &config.namespace);
-        let workflow_operations = WorkflowOperationCounts::new(&config.metrics, &config.namespace);
+        let phase = watch::Sender::new(NodePhase::Starting);
+        let handler_context = HandlerContext {
+            config: config.clone(),
+            resources: resources.clone(),
+            app: blocks.app.clone(),
+            tasks: cluster.joined.tasks().clone(),
+            phase: phase.subscribe(),
+            closing: CancellationToken::new(),
+        };
 
         Self {
             config,
-            app,
-            actors,
-            broker,
-            subscriber,
-            workflows,
-            registry,
-            backup,
-            backup_source,
+            blocks,
+            handler_context,
             cluster,
             ports,
             shared,
             store_blocks,
             resources,
             extended_metadata: RwLock::default(),
-            phase: watch::Sender::new(NodePhase::Starting),
-            subscriptions: ConfigurationSubscriptions::default(),
-            store_layouts: StoreLayouts::default(),
-            components,
-            publishes,
-            workflow_operations,
+            phase,
             login_tickets: LoginTickets::default(),
-            bindings: OnceLock::new(),
             ingress: OnceLock::new(),
         }
     }
 
     /// The connection to the user's app. A node without an app has one, too.
     pub fn app(&self) -> &AppChannel {
-        &self.app
+        &self.blocks.app
     }
 
     /// Returns the spawner of the tasks that the node waits for when it stops.
@@ -172,18 +128,9 @@ impl NodeContext {
     pub fn shutdown(&self) -> &ShutdownSignal {
         &self.cluster.joined.local.process.shutdown
     }
-}
 
-/// The phase of the node between its start and its end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NodePhase {
-    /// The listeners are open, and the node opens its partitions.
-    Starting,
-    /// Apps can use the API: `healthz/outbound` returns 204. This does not depend on this node's
-    /// app.
-    Outbound,
-    /// The app, if there is one, has responded and its types are hosted: `healthz` returns 204.
-    Ready,
-    /// The node is stopping. It finishes running requests and accepts no new ones.
-    Draining,
+    /// Ends the subscriptions of apps and refuses new ones, so that the servers can close.
+    pub fn close_subscriptions(&self) {
+        self.handler_context.closing.cancel();
+    }
 }

@@ -3,53 +3,26 @@
 //! ```text
 //!   method       finds the method of a call
 //!   record       counts and logs a call
-//!   unary        decodes and encodes unary calls and their errors
-//!   streams      calls with many messages
-//!   actors       calls of actors, their state, reminders and timers
-//!   invoke       invocation of apps
 //!   metadata     the node's metadata
-//!   stores       unary calls of stores, with their spans
-//!   state        the state API
-//!   secrets      secrets of the secret stores
-//!   configuration  items of configuration stores, and their changes
-//!   locks        distributed locks
-//!   jobs         jobs of this node's app
-//!   bindings     calls of output bindings
-//!   publish      events for topics
-//!   events       the stream over which an app hosts actors
-//!   topic_streams  the stream over which an app gets the events of a topic
-//!   taskhub      the service for workflow clients and workers
 //!   reflection   the description of the API, for tools
 //! ```
 //!
-//! The [operations] and the [admission](crate::admission) of requests are shared
+//! The [`DaprApis`], the [operations] and the [admission](crate::admission) of requests are shared
 //! with HTTP. Calls of services that the node does not know are passed on to apps.
 
-mod actors;
-mod bindings;
-mod configuration;
-mod events;
-mod invoke;
-mod jobs;
-mod locks;
 mod metadata;
-mod method;
-mod publish;
+pub mod method;
 mod record;
 mod reflection;
-mod secrets;
-mod state;
-mod stores;
-mod streams;
-mod taskhub;
-mod topic_streams;
-mod unary;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_handler::large_requests::begin_in_pool;
+use callboard_handler::span_tags::tag_headers;
+use callboard_handler::{Handling, UnaryCall, streams, unary};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::grpc::headers::{is_grpc, read_trace};
@@ -58,6 +31,7 @@ use callboard_http::server::{RequestHandler, ServedResponse};
 use callboard_http::trace_context;
 use callboard_http::trace_context::InvalidTraceHeaders;
 use callboard_invoke::ServiceInvoker;
+use callboard_invoke::api::CalledService;
 use callboard_resources::api::ApiProtocol;
 use callboard_telemetry::traces::export;
 use callboard_telemetry::traces::span::Span;
@@ -68,17 +42,12 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use super::admission::{RequestAdmission, overloaded};
-use super::context::{NodeContext, NodePhase};
+use super::apis::DaprApis;
+use super::context::NodeContext;
 use super::headers::FORCE_SHUTDOWN;
-use super::large_requests::begin_in_pool;
-use super::operations::locks::LockRequestKind;
-use super::operations::workflows::runtime as workflows;
 use super::operations::{self, ShutdownKind};
 use super::rights::{AccessDenied, RouteRight};
-use super::span_tags::tag_headers;
-use crate::metrics::Label;
-use invoke::CalledService;
-use method::{CalledMethod, DaprMethod, TaskHubMethod};
+use method::{CalledMethod, NodeRpc, ServedMethod};
 use record::RpcRecord;
 use reflection::ReflectionService;
 
@@ -92,6 +61,7 @@ pub struct GrpcApi {
 
 struct GrpcApiInner {
     node: Arc<NodeContext>,
+    apis: Arc<DaprApis>,
     invoker: ServiceInvoker,
     admission: Arc<RequestAdmission>,
     reflection: ReflectionService,
@@ -100,11 +70,13 @@ struct GrpcApiInner {
 impl GrpcApi {
     pub(crate) fn new(
         node: Arc<NodeContext>,
+        apis: Arc<DaprApis>,
         invoker: ServiceInvoker,
         admission: Arc<RequestAdmission>,
     ) -> Self {
         let inner = GrpcApiInner {
             node,
+            apis,
             invoker,
             admission,
             reflection: ReflectionService::new(),
@@ -130,23 +102,20 @@ impl RequestHandler for GrpcApi {
         let started = clock::monotonic();
         let admission = &self.inner.admission;
         let called_method = self.inner.resolve_method(request.uri().path());
-        let label = called_method.label();
+        let class = called_method.class();
         let is_subscription =
-            matches!(called_method, CalledMethod::Dapr(rpc) if rpc.is_subscription());
-        if called_method == CalledMethod::Dapr(DaprMethod::TaskHub(TaskHubMethod::CompleteActivity))
-        {
-            request
-                .extensions_mut()
-                .insert(taskhub::ResultUpload::begin(&self.inner.node, self.client));
+            matches!(called_method, CalledMethod::Dapr(rpc) if rpc.as_dyn().is_subscription());
+        if let CalledMethod::Dapr(ServedMethod::Block(rpc)) = called_method {
+            self.inner
+                .apis
+                .on_arrival(rpc, self.client, request.extensions_mut());
         }
 
-        let slot = admission.admit(label);
-        let log = admission.begin_log(label, request.headers(), |_| {
-            request.uri().path().to_owned()
-        });
+        let slot = admission.admit(class);
+        let log = admission.begin_log(request.headers(), |_| Some(request.uri().path().to_owned()));
         let mut rpc = RpcRecord {
             metrics: admission.metrics.clone(),
-            label,
+            class,
             uri: request.uri().clone(),
             started,
             log,
@@ -160,10 +129,7 @@ impl RequestHandler for GrpcApi {
         let mut request_bytes = 0;
         let response = match &slot {
             Some(_) => {
-                let (mut head, body) = request.into_parts();
-                if let Some(client) = self.client.filter(|_| label == Label::WorkflowWorker) {
-                    head.extensions.insert(client);
-                }
+                let (head, body) = request.into_parts();
                 // No limit here, because the call may stream. Each message is checked when it is
                 // read.
                 let (body, until_response) = Body::received(body, head.version, u64::MAX);
@@ -211,11 +177,10 @@ impl GrpcApiInner {
             return called_method;
         };
 
-        let is_offered = match *rpc == DaprMethod::Unlock {
-            true => self.admission.offers_unlock(ApiProtocol::Grpc),
-            false => self.admission.offers(ApiProtocol::Grpc, rpc.label()),
-        };
-        if is_offered {
+        if self
+            .admission
+            .offers(ApiProtocol::Grpc, rpc.as_dyn().class())
+        {
             called_method
         } else {
             CalledMethod::NotOffered
@@ -238,9 +203,8 @@ impl GrpcApiInner {
         let trace = match accepted {
             Ok(trace) => trace,
             Err(invalid) => {
-                // The token is not checked yet, and behind a proxy an unauthenticated client may
-                // share the connection of a worker.
-                taskhub::settle_upload(request.extensions());
+                // The token is not checked yet.
+                self.on_unauthenticated(&called_method, &request);
                 return unary::status_response(GrpcStatus::new(
                     Code::InvalidArgument,
                     invalid.to_string(),
@@ -257,13 +221,13 @@ impl GrpcApiInner {
 
         let tokens = &self.admission.tokens;
         if let Err(denied) = tokens.authorize(RouteRight::App, request.headers_mut()) {
-            taskhub::settle_upload(request.extensions());
+            self.on_unauthenticated(&called_method, &request);
             return unary::status_response(unauthenticated(denied));
         }
 
         let mut response = match called_method {
             CalledMethod::Dapr(rpc) => {
-                if rpc.label() == Label::Publish || trace.parent.is_some() {
+                if rpc.as_dyn().reads_trace(&trace) {
                     request.extensions_mut().insert(trace.clone());
                 }
                 let mut response = self.handle_dapr_call(rpc, request, span).await;
@@ -278,7 +242,8 @@ impl GrpcApiInner {
             )),
             CalledMethod::Unknown => unary::status_response(unknown_method(request.uri().path())),
             CalledMethod::Reflection(version) => {
-                let request = request.map(|messages| streams::until_draining(&self.node, messages));
+                let request = request
+                    .map(|messages| streams::until_draining(&self.node.handler_context, messages));
                 self.reflection.handle(version, request).await
             }
             CalledMethod::Proxied => Box::pin(self.invoker.proxy(request))
@@ -291,43 +256,37 @@ impl GrpcApiInner {
         response
     }
 
+    /// Tells the block of a method that a call is refused before its caller is authenticated.
+    fn on_unauthenticated(&self, called_method: &CalledMethod, request: &Request<Body>) {
+        if let CalledMethod::Dapr(ServedMethod::Block(rpc)) = called_method {
+            self.apis.on_unauthenticated(*rpc, request.extensions());
+        }
+    }
+
     /// Handles a call of the Dapr API: opens its stream, or reads and dispatches its single
     /// message.
     async fn handle_dapr_call(
         self: &Arc<Self>,
-        rpc: DaprMethod,
+        rpc: ServedMethod,
         request: Request<Body>,
         span: &mut Span,
     ) -> Response<Body> {
-        let node = &self.node;
+        let node = &self.node.handler_context;
         let (head, body) = request.into_parts();
 
-        if rpc == DaprMethod::SubscribeTopicEvents {
-            return Box::pin(topic_streams::subscribe(
-                node,
-                node.config.http.max_body,
-                body,
-            ))
-            .await;
-        }
-        if rpc == DaprMethod::SubscribeActorEvents {
-            // The stream would delay the shutdown like a call.
-            if *node.phase.borrow() == NodePhase::Draining {
-                return unary::status_response(GrpcStatus::new(
-                    Code::Unavailable,
-                    "the node is stopping",
-                ));
-            }
-            return Box::pin(events::subscribe(node, body)).await;
+        if let ServedMethod::Block(rpc) = rpc
+            && rpc.as_dyn().streams_requests()
+        {
+            return self.apis.serve_stream(rpc, body).await;
         }
 
         let limit = node.config.http.max_body;
-        let message = if rpc.is_subscription() {
+        let message = if rpc.as_dyn().is_subscription() {
             Box::pin(streams::first_message(node, frame::read_unary(body, limit))).await
         } else {
             let message = frame::read_unary(body, limit).await;
-            if let (DaprMethod::TaskHub(method), Err(error)) = (rpc, &message) {
-                Box::pin(taskhub::refuse_response(node, method, &head, error)).await;
+            if let (ServedMethod::Block(rpc), Err(error)) = (rpc, &message) {
+                self.apis.on_unreadable(rpc, &head, error).await;
             }
             message.map_err(GrpcStatus::from)
         };
@@ -344,14 +303,14 @@ impl GrpcApiInner {
     /// Dispatches a call with a large message, starting in the compute pool.
     async fn dispatch_large(
         self: &Arc<Self>,
-        rpc: DaprMethod,
+        rpc: ServedMethod,
         head: Parts,
         body: Bytes,
         span: &mut Span,
     ) -> Response<Body> {
         let api = self.clone();
         let mut owned_span = std::mem::replace(span, Span::none());
-        let handling = begin_in_pool(&self.node, move |_| async move {
+        let handling = begin_in_pool(&self.node.handler_context, move |_| async move {
             let response = api.dispatch(rpc, head, body, &mut owned_span).await;
             Ok((response, owned_span))
         });
@@ -364,201 +323,42 @@ impl GrpcApiInner {
             })
     }
 
-    /// Calls the handler of a method whose request is the single message in `body`.
-    async fn dispatch(
-        &self,
-        rpc: DaprMethod,
+    /// Calls the handler of a method whose request is a single `message`.
+    fn dispatch<'a>(
+        &'a self,
+        rpc: ServedMethod,
         head: Parts,
-        body: Bytes,
-        span: &mut Span,
-    ) -> Response<Body> {
+        message: Bytes,
+        span: &'a mut Span,
+    ) -> Handling<'a> {
+        match rpc {
+            ServedMethod::Block(rpc) => {
+                let call = UnaryCall {
+                    head,
+                    message,
+                    span,
+                };
+                self.apis.serve_grpc(rpc, call)
+            }
+            ServedMethod::Node(rpc) => Box::pin(self.dispatch_own(rpc, head.headers, message)),
+        }
+    }
+
+    /// Calls the handler of one of the node's own methods.
+    async fn dispatch_own(&self, rpc: NodeRpc, headers: HeaderMap, body: Bytes) -> Response<Body> {
         let node = &self.node;
         let limit = node.config.http.max_body;
-        let span = (span, head.uri.path());
-        let source = || crate::operations::actors::write_source(&head.headers, &head.extensions);
 
         match rpc {
-            DaprMethod::InvokeActor => {
-                let calls = self.invoker.calls();
-                unary::handle(limit, body, |request| {
-                    actors::invoke(node, calls, &head.headers, request)
-                })
-                .await
-            }
-            DaprMethod::GetActorState => {
-                unary::handle(limit, body, |request| actors::get_state(node, request)).await
-            }
-            DaprMethod::ExecuteActorStateTransaction => {
-                unary::handle(limit, body, |request| {
-                    actors::save_state(node, source(), request)
-                })
-                .await
-            }
-            DaprMethod::RegisterActorReminder => {
-                unary::handle(limit, body, |request| {
-                    actors::put_reminder(node, source(), request)
-                })
-                .await
-            }
-            DaprMethod::UnregisterActorReminder => {
-                unary::handle(limit, body, |request| {
-                    actors::delete_reminder(node, source(), request)
-                })
-                .await
-            }
-            DaprMethod::UnregisterActorRemindersByType => {
-                unary::handle(limit, body, |request| {
-                    actors::delete_reminders(node, source(), request)
-                })
-                .await
-            }
-            DaprMethod::GetActorReminder => {
-                unary::handle(limit, body, |request| actors::get_reminder(node, request)).await
-            }
-            DaprMethod::ListActorReminders => {
-                unary::handle(limit, body, |request| actors::list_reminders(node, request)).await
-            }
-            DaprMethod::RegisterActorTimer => {
-                unary::handle(limit, body, |request| {
-                    actors::put_timer(node, source(), request)
-                })
-                .await
-            }
-            DaprMethod::UnregisterActorTimer => {
-                unary::handle(limit, body, |request| {
-                    actors::delete_timer(node, source(), request)
-                })
-                .await
-            }
-            DaprMethod::GetState => {
-                stores::handle(span, limit, body, |request| state::get(node, request)).await
-            }
-            DaprMethod::GetBulkState => {
-                stores::handle(span, limit, body, |request| state::get_bulk(node, request)).await
-            }
-            DaprMethod::SaveState => {
-                stores::handle(span, limit, body, |request| state::save(node, request)).await
-            }
-            DaprMethod::DeleteState => {
-                stores::handle(span, limit, body, |request| state::delete(node, request)).await
-            }
-            DaprMethod::DeleteBulkState => {
-                stores::handle(span, limit, body, |request| {
-                    state::delete_bulk(node, request)
-                })
-                .await
-            }
-            DaprMethod::ExecuteStateTransaction => {
-                stores::handle(span, limit, body, |request| {
-                    state::transact(node, &head, request)
-                })
-                .await
-            }
-            DaprMethod::QueryState => {
-                stores::handle(span, limit, body, |request| state::query(node, request)).await
-            }
-            DaprMethod::GetSecret => {
-                stores::handle(span, limit, body, |request| secrets::get(node, request)).await
-            }
-            DaprMethod::GetBulkSecret => {
-                stores::handle(span, limit, body, |request| {
-                    secrets::get_bulk(node, request)
-                })
-                .await
-            }
-            DaprMethod::GetConfiguration => {
-                unary::handle(limit, body, |request| configuration::get(node, request)).await
-            }
-            DaprMethod::SubscribeConfiguration => {
-                Box::pin(configuration::subscribe(node, body)).await
-            }
-            DaprMethod::UnsubscribeConfiguration => {
-                unary::handle(limit, body, |request| {
-                    configuration::unsubscribe(node, request)
-                })
-                .await
-            }
-            DaprMethod::TryLock => {
-                Box::pin(locks::lock(node, LockRequestKind::Take, limit, body)).await
-            }
-            DaprMethod::ProlongLock => {
-                Box::pin(locks::lock(node, LockRequestKind::Prolong, limit, body)).await
-            }
-            DaprMethod::Unlock => {
-                unary::handle(limit, body, |request| locks::unlock(node, request)).await
-            }
-            DaprMethod::ScheduleJob => {
-                unary::handle(limit, body, |request| jobs::schedule(node, request)).await
-            }
-            DaprMethod::GetJob => {
-                unary::handle(limit, body, |request| jobs::get(node, request)).await
-            }
-            DaprMethod::DeleteJob => {
-                unary::handle(limit, body, |request| jobs::delete(node, request)).await
-            }
-            DaprMethod::DeleteJobsByPrefix => {
-                unary::handle(limit, body, |request| jobs::delete_by_prefix(node, request)).await
-            }
-            DaprMethod::ListJobs => {
-                unary::handle(limit, body, |request| jobs::list(node, request)).await
-            }
-            DaprMethod::InvokeBinding => {
-                Box::pin(bindings::invoke(node, limit, head.headers, body)).await
-            }
-            DaprMethod::PublishEvent => {
-                Box::pin(unary::handle(limit, body, |request| {
-                    publish::single(node, &head, span.0, request)
-                }))
-                .await
-            }
-            DaprMethod::BulkPublishEvent => {
-                Box::pin(unary::handle(limit, body, |request| {
-                    publish::bulk(node, &head, span.0, request)
-                }))
-                .await
-            }
-            DaprMethod::StartWorkflow => {
-                Box::pin(unary::handle(limit, body, |request| {
-                    workflows::start(node, &head.headers, request)
-                }))
-                .await
-            }
-            DaprMethod::GetWorkflow => {
-                Box::pin(unary::handle(limit, body, |request| {
-                    workflows::get(node, request)
-                }))
-                .await
-            }
-            DaprMethod::RaiseEventWorkflow => {
-                Box::pin(unary::handle(limit, body, |request| {
-                    workflows::raise(node, request)
-                }))
-                .await
-            }
-            DaprMethod::ControlWorkflow(control) => {
-                Box::pin(unary::handle(limit, body, |request| {
-                    workflows::control(node, control, request)
-                }))
-                .await
-            }
-            DaprMethod::TaskHub(method) => taskhub::handle(node, method, &head, body).await,
-            DaprMethod::GetMetadata => {
+            NodeRpc::GetMetadata => {
                 unary::handle(limit, body, |request| metadata::get(node, request)).await
             }
-            DaprMethod::SetMetadata => {
+            NodeRpc::SetMetadata => {
                 unary::handle(limit, body, |request| metadata::set(node, request)).await
             }
-            DaprMethod::Shutdown => {
-                unary::handle(limit, body, |()| shut_down(node, &head.headers)).await
-            }
-            DaprMethod::InvokeService => {
-                Box::pin(invoke::handle(&self.invoker, limit, head.headers, body)).await
-            }
-            DaprMethod::SubscribeActorEvents | DaprMethod::SubscribeTopicEvents => {
-                unary::status_response(GrpcStatus::new(
-                    Code::Internal,
-                    "the method takes a stream of messages",
-                ))
+            NodeRpc::Shutdown => unary::handle(limit, body, |()| shut_down(node, &headers)).await,
+            NodeRpc::InvokeService => {
+                callboard_invoke::api::handle(&self.invoker, limit, headers, body).await
             }
         }
     }

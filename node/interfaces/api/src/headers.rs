@@ -1,7 +1,5 @@
-//! Headers of the Dapr API that several handlers use.
+//! Headers of the node's own routes that both HTTP and gRPC use.
 
 use http::header::HeaderName;
 
-/// The header that says when a value expires.
-pub(crate) const TTL_EXPIRES: HeaderName = HeaderName::from_static("metadata.ttlexpiretime");
 pub const FORCE_SHUTDOWN: HeaderName = HeaderName::from_static("dapr-force-shutdown");

@@ -1,33 +1,23 @@
 //! The HTTP API.
 //!
 //! `middleware` does what all requests have in common, `route` finds the route, and this module
-//! calls the route's handler. A new route needs a variant in [`ApiRoute`] and an arm in
-//! `HttpApiInner::dispatch`.
+//! calls the route's handler. The routes of the building blocks come from [`DaprApis`]. A new route
+//! of the node itself needs a variant in [`ApiRoute`] and an arm in `HttpApiInner::dispatch`.
 //!
 //! The public port (`--dapr-public-port`) serves only health, `ready` and metadata, without a
 //! token.
 
-pub mod actors;
 pub mod admin;
-mod bindings;
-mod configuration;
 pub mod console;
 mod console_gateway;
 mod cors;
 mod health;
-mod jobs;
-mod locks;
 mod metadata;
 mod middleware;
 mod pipeline;
-mod publish;
-pub mod query;
 pub mod registry;
 pub mod route;
-mod secrets;
 pub mod spans;
-pub mod state;
-mod workflows;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -35,26 +25,29 @@ use std::sync::Arc;
 use body::Body;
 use callboard_admin::AdminRoute;
 use callboard_console::ConsoleBackend;
+use callboard_handler::NodePhase;
+use callboard_handler::large_requests::{self, ParsedPart};
+use callboard_handler::path::RouteError;
 use callboard_http::server::{ConnectionTransport, RequestHandler, ServedResponse};
 use callboard_http::sites::SiteRules;
 use callboard_http::{body, error};
 use callboard_invoke::ServiceInvoker;
 use callboard_registry_server::RegistryAudience;
 use callboard_telemetry::metrics::Metrics;
-use error::{ApiError, no_content, text};
+use error::{no_content, text};
 use futures_util::future::{BoxFuture, Either};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use middleware::ApiMiddleware;
 use registry::RegistryApi;
-use route::{ActorRoute, ApiRoute, RouteError};
+use route::ApiRoute;
 
 use super::admission::RequestAdmission;
-use super::context::{NodeContext, NodePhase};
+use super::apis::DaprApis;
+use super::context::NodeContext;
 use super::grpc::GrpcApi;
 use super::headers::FORCE_SHUTDOWN;
-use super::large_requests::{self, ParsedPart};
 use super::operations;
 
 /// The HTTP API of a node; clones share it.
@@ -68,6 +61,7 @@ pub struct HttpApi {
 
 struct HttpApiInner {
     node: Arc<NodeContext>,
+    apis: Arc<DaprApis>,
     invoker: ServiceInvoker,
     middleware: ApiMiddleware,
 }
@@ -77,6 +71,7 @@ impl HttpApi {
     /// its requests.
     pub fn new(
         node: Arc<NodeContext>,
+        apis: Arc<DaprApis>,
         invoker: ServiceInvoker,
         sites: Arc<SiteRules>,
         metrics: Arc<Metrics>,
@@ -90,6 +85,7 @@ impl HttpApi {
         Self {
             inner: Arc::new(HttpApiInner {
                 node,
+                apis,
                 invoker,
                 middleware,
             }),
@@ -103,6 +99,7 @@ impl HttpApi {
         let inner = &self.inner;
         GrpcApi::new(
             inner.node.clone(),
+            inner.apis.clone(),
             inner.invoker.clone(),
             inner.middleware.admission.clone(),
         )
@@ -116,7 +113,11 @@ impl HttpApi {
     /// Returns the handler for the registry's own ports.
     pub fn registry(&self) -> RegistryApi {
         let node = &self.inner.node;
-        RegistryApi::new(node.registry.clone(), &self.inner.middleware, &node.config)
+        RegistryApi::new(
+            node.blocks.registry.clone(),
+            &self.inner.middleware,
+            &node.config,
+        )
     }
 
     /// The cluster API for the console of the same node.
@@ -196,15 +197,7 @@ impl RequestHandler for PublicApi {
                 .await
             }
             Ok(
-                ApiRoute::Actor(_)
-                | ApiRoute::State(_)
-                | ApiRoute::Secret(_)
-                | ApiRoute::Configuration(_)
-                | ApiRoute::Lock(_)
-                | ApiRoute::Job(_)
-                | ApiRoute::Workflow(_)
-                | ApiRoute::Publish(_)
-                | ApiRoute::Binding { .. }
+                ApiRoute::Block(_)
                 | ApiRoute::Unsupported(_)
                 | ApiRoute::MetadataKey { .. }
                 | ApiRoute::Shutdown
@@ -231,7 +224,7 @@ impl HttpApiInner {
     ) -> BoxFuture<'_, Response<Body>> {
         let api = self.clone();
         Box::pin(large_requests::handle(
-            &self.node,
+            &self.node.handler_context,
             parsed,
             request,
             move |request| Box::pin(async move { api.dispatch(routed, client, request).await }),
@@ -240,8 +233,8 @@ impl HttpApiInner {
 
     /// Calls the handler of a route.
     ///
-    /// All handlers but that of actors are boxed, because this future is copied for each request
-    /// and is as large as its largest handler.
+    /// All handlers are boxed, because this future is copied for each request and is as large as
+    /// its largest handler.
     async fn dispatch(
         &self,
         routed: Result<ApiRoute, RouteError>,
@@ -250,31 +243,7 @@ impl HttpApiInner {
     ) -> Response<Body> {
         let node = &self.node;
         match routed {
-            Ok(ApiRoute::Actor(route)) => {
-                actors::handle(node, self.invoker.calls(), route, request)
-                    .await
-                    .unwrap_or_else(ApiError::into_response)
-            }
-            Ok(ApiRoute::State(route)) => Box::pin(state::handle(node, route, request)).await,
-            Ok(ApiRoute::Secret(route)) => {
-                Box::pin(secrets::handle(node, &route, request.uri().query()))
-                    .await
-                    .unwrap_or_else(ApiError::into_response)
-            }
-            Ok(ApiRoute::Configuration(route)) => {
-                Box::pin(configuration::handle(node, route, request.uri().query())).await
-            }
-            Ok(ApiRoute::Lock(route)) => {
-                Box::pin(locks::handle(node, route, request.into_body())).await
-            }
-            Ok(ApiRoute::Job(route)) => {
-                Box::pin(jobs::handle(node, route, request.into_body())).await
-            }
-            Ok(ApiRoute::Workflow(route)) => {
-                Box::pin(workflows::handle(node, route, request)).await
-            }
-            Ok(ApiRoute::Binding { name }) => Box::pin(bindings::handle(node, name, request)).await,
-            Ok(ApiRoute::Publish(route)) => Box::pin(publish::handle(node, route, request)).await,
+            Ok(ApiRoute::Block(route)) => self.apis.serve_http(route, request).await,
             Ok(ApiRoute::Invoke) => Box::pin(self.invoker.handle(request)).await,
             Ok(ApiRoute::Metadata) => self.metadata(),
             Ok(ApiRoute::MetadataKey { key }) => {
@@ -290,10 +259,12 @@ impl HttpApiInner {
             Ok(ApiRoute::HealthzOutbound) => health::outbound(self.phase()),
             Ok(ApiRoute::Unsupported(part)) => part.to_error().into_response(),
             Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
-            Ok(ApiRoute::Admin(path)) => Box::pin(admin::handle(node, path, request)).await,
+            Ok(ApiRoute::Admin(path)) => {
+                Box::pin(admin::handle(node, &self.apis, path, request)).await
+            }
             Ok(ApiRoute::Registry) => {
                 Box::pin(registry::handle(
-                    &node.registry,
+                    &node.blocks.registry,
                     RegistryAudience::OwnApp,
                     None,
                     client,
@@ -333,16 +304,8 @@ impl HttpApiInner {
 /// Returns `None` if the handler parses no body of an app, or has its own budget.
 fn parsed_part(route: &ApiRoute) -> Option<ParsedPart> {
     match route {
-        ApiRoute::Actor(ActorRoute::Method { .. }) => None,
-        ApiRoute::Publish(route) if route.is_bulk => Some(ParsedPart::Outline),
-        ApiRoute::Publish(_) | ApiRoute::Lock(_) | ApiRoute::Workflow(_) => Some(ParsedPart::Few),
-        ApiRoute::Actor(_) | ApiRoute::State(_) | ApiRoute::Binding { .. } => {
-            Some(ParsedPart::Outline)
-        }
-        ApiRoute::Job(_) => Some(ParsedPart::Whole),
-        ApiRoute::Secret(_)
-        | ApiRoute::Configuration(_)
-        | ApiRoute::Invoke
+        ApiRoute::Block(route) => route.as_dyn().parsed_part(),
+        ApiRoute::Invoke
         | ApiRoute::Metadata
         | ApiRoute::MetadataKey { .. }
         | ApiRoute::Healthz

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_machine::meta::OperatorSecret;
 use callboard_network::mtls::authority::derive_key;
 use parking_lot::Mutex;

@@ -1,104 +1,16 @@
-//! The metrics of the API: its responses, operations on stores and workflows, and publishes.
-
-pub mod components;
-pub mod publishes;
-pub mod workflows;
+//! The metrics for the responses of the API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_config::metrics::MetricsSpec;
+use callboard_handler::RequestClass;
 use callboard_http::error::ApiCode;
 use callboard_http::grpc;
 use callboard_telemetry::metrics::calls::{GrpcCalls, HttpCall, HttpCalls};
 use callboard_telemetry::metrics::{Metrics, PortResponses};
 use prometheus::{IntCounterVec, Opts};
-
-/// The part of the API that handles a request, over HTTP or gRPC.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Label {
-    /// A call of another app, or of an external endpoint.
-    Invoke,
-    /// A call of an actor's method.
-    ActorMethod,
-    /// A read or a transaction of an actor's state.
-    ActorState,
-    /// A reminder is set, read or deleted.
-    ActorReminder,
-    /// A timer is set or deleted.
-    ActorTimer,
-    /// An actor is deleted.
-    ActorDelete,
-    /// An app hosts actors over a stream.
-    ActorEvents,
-    /// An app gets the events of a topic over a stream.
-    TopicEvents,
-    /// General state: `/v1.0/state`.
-    State,
-    /// A read of a secret store.
-    Secrets,
-    /// A read of a configuration store, or a subscription to it.
-    Configuration,
-    /// A lock is taken or released.
-    Lock,
-    /// A job is scheduled, read or deleted.
-    Jobs,
-    /// A call of an output binding.
-    Bindings,
-    /// Events are published.
-    Publish,
-    /// An instance of a workflow is started, read or changed.
-    Workflows,
-    /// A client waits for an instance to start or to end.
-    WorkflowWait,
-    /// A worker fetches work items, or completes one.
-    WorkflowWorker,
-    /// The description of the node: `/v1.0/metadata`.
-    Metadata,
-    /// A probe of the node's health.
-    Health,
-    /// A request to end the node.
-    Shutdown,
-    /// The cluster API: `/cluster/v1`.
-    Admin,
-    /// The service registry.
-    Registry,
-    /// Refused before it was routed.
-    Refused,
-}
-
-impl Label {
-    /// Whether apps use this part of the API for their work.
-    const fn is_app_traffic(self) -> bool {
-        match self {
-            Label::Invoke
-            | Label::ActorMethod
-            | Label::ActorState
-            | Label::ActorReminder
-            | Label::ActorTimer
-            | Label::ActorDelete
-            | Label::State
-            | Label::Secrets
-            | Label::Configuration
-            | Label::Lock
-            | Label::Publish
-            | Label::Bindings
-            | Label::Workflows
-            | Label::Jobs => true,
-            Label::ActorEvents
-            | Label::TopicEvents
-            | Label::WorkflowWait
-            | Label::WorkflowWorker
-            | Label::Metadata
-            | Label::Health
-            | Label::Shutdown
-            | Label::Admin
-            | Label::Registry
-            | Label::Refused => false,
-        }
-    }
-}
 
 /// The metrics for the responses of the API.
 pub struct ApiMetrics {
@@ -139,16 +51,16 @@ impl ApiMetrics {
     }
 
     /// Counts one response of the HTTP API.
-    pub fn record_http(&self, label: Label, call: &HttpCall<'_>, code: Option<ApiCode>) {
+    pub fn record_http(&self, class: &RequestClass, call: &HttpCall<'_>, code: Option<ApiCode>) {
         self.http.record(call);
         self.record_error(code);
-        self.record_served(label, call.status.as_u16() < 400);
+        self.record_served(class, call.status.as_u16() < 400);
     }
 
     /// Counts one response of the gRPC API. For `method` and `lengths` see [`GrpcCalls::record`].
     pub fn record_grpc(
         &self,
-        label: Label,
+        class: &RequestClass,
         method: &str,
         status: grpc::Code,
         code: Option<ApiCode>,
@@ -162,7 +74,7 @@ impl ApiMetrics {
             status,
             grpc::Code::Cancelled | grpc::Code::Internal | grpc::Code::Unavailable
         );
-        self.record_served(label, !has_failed);
+        self.record_served(class, !has_failed);
     }
 
     /// Returns the number of app requests that this node has served.
@@ -173,8 +85,8 @@ impl ApiMetrics {
         self.served.load(Ordering::Relaxed)
     }
 
-    fn record_served(&self, label: Label, is_served: bool) {
-        if is_served && label.is_app_traffic() {
+    fn record_served(&self, class: &RequestClass, is_served: bool) {
+        if is_served && class.is_app_traffic {
             self.served.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -193,11 +105,14 @@ mod tests {
     use http::{Method, StatusCode};
 
     use super::*;
+    use crate::http::route::route;
 
     #[test]
     fn errors_and_answers_to_apps_are_counted() {
         let spec = MetricsSpec::default();
         let metrics = ApiMetrics::register(&spec, Metrics::new("shop", &spec));
+        let [state, health] = ["/v1.0/state/mystore/k", "/v1.0/healthz"]
+            .map(|path| route(&Method::GET, path).unwrap().class());
         let call = |status| HttpCall {
             method: &Method::GET,
             path: "/v1.0/state/mystore/k",
@@ -206,16 +121,16 @@ mod tests {
             response_bytes: 0,
             duration: Duration::from_micros(100),
         };
-        metrics.record_http(Label::State, &call(StatusCode::OK), None);
+        metrics.record_http(state, &call(StatusCode::OK), None);
         metrics.record_http(
-            Label::State,
+            state,
             &call(StatusCode::BAD_REQUEST),
             Some(ApiCode::StateStoreNotFound),
         );
-        metrics.record_http(Label::Health, &call(StatusCode::NO_CONTENT), None);
+        metrics.record_http(health, &call(StatusCode::NO_CONTENT), None);
         let path = "/dapr.proto.runtime.v1.Dapr/GetState";
         metrics.record_grpc(
-            Label::State,
+            state,
             path,
             grpc::Code::NotFound,
             Some(ApiCode::StateStoreNotFound),
@@ -223,7 +138,7 @@ mod tests {
             Duration::ZERO,
         );
         metrics.record_grpc(
-            Label::State,
+            state,
             path,
             grpc::Code::Unavailable,
             None,

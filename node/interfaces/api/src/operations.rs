@@ -1,21 +1,11 @@
-//! The operations of the Dapr API, shared by HTTP and gRPC.
+//! The operations of the Dapr API that concern the node itself, shared by HTTP and gRPC.
 //!
 //! The HTTP and the gRPC API decode requests and encode responses. Checks, calls and errors are
 //! here, so that one cause gives the same error over both: an
 //! [`ApiError`](callboard_http::error::ApiError) has the codes of both.
 
-pub mod actors;
-pub mod bindings;
-pub mod configuration;
-pub mod idempotency;
-pub mod jobs;
-pub mod locks;
 pub mod metadata;
-pub mod publish;
-pub mod secrets;
-pub mod state;
 pub mod unsupported;
-pub mod workflows;
 
 use std::sync::Arc;
 use std::time::Duration;

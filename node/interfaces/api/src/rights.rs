@@ -14,7 +14,8 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use callboard_app::API_TOKEN;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster::operators::derive_token;
+use callboard_cluster_core::OperatorRole;
 use callboard_machine::meta::OperatorSecret;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -98,7 +99,7 @@ impl AcceptedTokens {
         let secret = (*self.operator_secret.borrow())?;
         OperatorRole::ALL
             .into_iter()
-            .find(|role| constant_time_eq(token, role.token(&secret).as_bytes()))
+            .find(|role| constant_time_eq(token, derive_token(role, &secret).as_bytes()))
     }
 }
 
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn each_token_gives_its_own_rights() {
         use RouteRight::{Anyone, App, Change, Member, Read};
-        let [reader, operator] = OperatorRole::ALL.map(|role| role.token(&SECRET));
+        let [reader, operator] = OperatorRole::ALL.map(|role| derive_token(role, &SECRET));
         let all = [Anyone, Member, App, Read, Change];
         for (of_app, secret, given, expected) in [
             (None, None, "", &all[..]),
@@ -211,7 +212,7 @@ mod tests {
             app_token: None,
             operator_secret: watch::channel(Some(SECRET)).1,
         };
-        let token = OperatorRole::Operator.token(&SECRET);
+        let token = derive_token(OperatorRole::Operator, &SECRET);
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("alice:{token}")));
         for (value, is_operator) in [
             (format!("bearer {token}"), true),

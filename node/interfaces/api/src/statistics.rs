@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use callboard_actors::live_calls::RunningDeliveriesQuery;
 use callboard_base::tasks::Tasks;
 use callboard_network::meta::MetaClient;
 use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
 use callboard_telemetry::stats::{
-    CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedDeliveries, ReportedSteps,
-    ReportedTurn, TraceNotice,
+    CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedSteps, ReportedTurn, TraceNotice,
 };
 use callboard_types::ActorKey;
 use serde::{Deserialize, Serialize};
@@ -87,18 +87,6 @@ pub struct NotableCallsQuery {
 impl NodeQuery for NotableCallsQuery {
     const NAME: &'static str = "notable-calls";
     type Response = Vec<ReportedCall>;
-}
-
-/// Requests the deliveries to which a node's app has not responded yet.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RunningDeliveriesQuery {
-    /// The maximum number of deliveries that a node lists.
-    pub limit: usize,
-}
-
-impl NodeQuery for RunningDeliveriesQuery {
-    const NAME: &'static str = "running-deliveries";
-    type Response = ReportedDeliveries;
 }
 
 /// Requests the steps of traces.

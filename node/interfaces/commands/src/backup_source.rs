@@ -1,5 +1,5 @@
 //! The source of `callboard backup`: a cluster read through its HTTP API. The server side is in
-//! `node/interfaces/api/src/http/admin/backup.rs`.
+//! `node/blocks/backup/src/admin.rs`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use callboard_admin::EncodedRequest;
 use callboard_admin::client::AdminClient;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_os::data_dir;
 use callboard_os::discovery::{NodeRealm, NodeRegistry, RunningNode};
 use callboard_os::env::ProcessEnv;

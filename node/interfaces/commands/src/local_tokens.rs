@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{ToSocketAddrs, UdpSocket};
 
 use anyhow::{Context, bail};
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_os::data_dir;
 use callboard_os::discovery::{NodeRegistry, RunningNode};
 

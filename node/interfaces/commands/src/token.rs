@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{RotateKeys, RotateTokens};
 use callboard_cluster::keyring;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_network::mtls::token;
 use callboard_os::discovery::RunningNode;
 use clap::Args;

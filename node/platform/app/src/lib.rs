@@ -15,6 +15,10 @@
 //! The channel does not retry; the router does. It does not limit the time of a turn either; the
 //! host does.
 //!
+//! Actor calls and invocations share the rules for what reaches an app: [`method`] checks the
+//! method, [`callback_paths`] recognizes the paths of the node, [`header_filter`] drops headers,
+//! [`caller`] names the caller, and [`CallShares`] limits the calls for each callee.
+//!
 //! # Terms
 //!
 //! - The *health gate* refuses requests while the app is unhealthy.
@@ -23,24 +27,30 @@
 //! # Guarantees
 //!
 //! - No external client reaches a callback of an app, unless a route opens it by name
-//!   (`callback_routes.rs`, `node/blocks/invoke/src/callbacks.rs`).
+//!   (`callback_paths.rs`, `callback_routes.rs`, `node/blocks/invoke/src/callbacks.rs`).
 
 mod app_state;
 pub mod call;
+mod call_shares;
+pub mod callback_paths;
 pub mod callback_routes;
+pub mod caller;
 mod channel;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod grants;
+pub mod header_filter;
 pub mod known_routes;
 mod limits;
+pub mod method;
 pub mod metrics;
 mod outage;
 pub mod path;
 mod shares;
 mod view;
 
+pub use call_shares::CallShares;
 pub use callback_routes::CallbackRefusal;
 pub use channel::{
     API_TOKEN, APP_START_TIMEOUT, AppChannel, AppSlot, RouteAccess, bindings, events, jobs,

@@ -49,10 +49,14 @@ impl<'a> CallerKey<'a> {
         }
     }
 
-    /// Reads the key of a publish request, if it has one. Fails like [`Self::from_call`].
+    /// Reads the key of a publish request, if it has one.
     ///
     /// Most SDKs can only send metadata, so the key, the client and the user may be there. They are
     /// removed, because subscribers get the metadata.
+    ///
+    /// # Errors
+    ///
+    /// The key is empty or too long, or the request has different keys, clients or users.
     pub fn from_publish(
         headers: &'a HeaderMap,
         metadata: &mut EventMetadata,
@@ -144,12 +148,14 @@ pub fn is_idempotency_entry(name: &str) -> bool {
         .any(|header| name.eq_ignore_ascii_case(header.as_str()))
 }
 
+/// Returns the 400 error for a malformed idempotency key.
 pub fn invalid_key() -> ApiError {
     ApiError::bad_request(format!(
         "a request may have one idempotency key, of 1 to {MAX_KEY_BYTES} visible characters"
     ))
 }
 
+/// Returns the error code for a request that is refused because of its key.
 pub fn refusal_code(refusal: KeyRefusal) -> ApiCode {
     match refusal {
         KeyRefusal::Repeated => ApiCode::ResponseNotKept,

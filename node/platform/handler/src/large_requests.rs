@@ -15,7 +15,7 @@ use callboard_util::work::{
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
-use crate::context::NodeContext;
+use crate::context::HandlerContext;
 
 /// The share of the compute pool that the requests of this node's app use.
 pub const API_USER: &str = "api";
@@ -36,8 +36,9 @@ const MAX_COPIED_BYTES: u64 = 16 << 20;
 pub enum ParsedPart {
     /// A fixed number of values. The handler only checks the syntax of the rest.
     Few,
-    /// All but the values of [`PAYLOADS`].
+    /// All but the payloads: the members `value`, `data` and `event`.
     Outline,
+    /// Every value.
     Whole,
 }
 
@@ -64,7 +65,7 @@ pub fn may_be_large(body: &Body) -> bool {
 
 /// Collects the body of a request over HTTP, and runs its handler.
 pub async fn handle(
-    node: &NodeContext,
+    node: &HandlerContext,
     parsed: ParsedPart,
     request: Request<Body>,
     handler: impl FnOnce(Request<Body>) -> BoxFuture<'static, Response<Body>>,
@@ -89,8 +90,12 @@ pub async fn handle(
 }
 
 /// Runs `work` in the compute pool until it first waits.
+///
+/// # Errors
+///
+/// The pool refuses the work, or `work` fails.
 pub async fn begin_in_pool<T, F>(
-    node: &NodeContext,
+    node: &HandlerContext,
     work: impl FnOnce(WorkBudget) -> F + Send + 'static,
 ) -> Result<T, ApiError>
 where
@@ -98,7 +103,7 @@ where
     F: Future<Output = Result<T, ApiError>> + Send,
 {
     let driven = node
-        .tasks()
+        .tasks
         .compute()
         .drive(API_USER, REQUEST_STEPS, |budget| {
             Box::pin(async move {
@@ -111,6 +116,10 @@ where
 
 /// Reserves the memory for giving each of `items` items a copy of the request's metadata. The limit
 /// of the body does not limit this product.
+///
+/// # Errors
+///
+/// The copies are too many or too large, or the node has no memory left for them.
 pub fn hold_copies<'a>(
     metadata: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
     items: usize,

@@ -25,7 +25,11 @@ impl QueryParameters {
     }
 
     /// Returns all values of a parameter that may occur more than once, in their order.
-    pub(crate) fn all_values(text: &str, name: &str) -> Result<Vec<String>, ApiError> {
+    ///
+    /// # Errors
+    ///
+    /// 400 if a name or a value has an invalid escape.
+    pub fn all_values(text: &str, name: &str) -> Result<Vec<String>, ApiError> {
         query_unescape(text).map_err(ApiError::bad_request)?;
         let pairs = form_urlencoded::parse(text.as_bytes()).filter(|(other, _)| other == name);
         Ok(pairs.map(|(_, value)| value.into_owned()).collect())
@@ -36,8 +40,8 @@ impl QueryParameters {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The request metadata from parameters of the form `metadata.<name>=`.
-    pub(crate) fn metadata(&self) -> impl Iterator<Item = (String, String)> {
+    /// Returns the request metadata from parameters of the form `metadata.<name>=`.
+    pub fn metadata(&self) -> impl Iterator<Item = (String, String)> {
         self.0.iter().filter_map(|(name, value)| {
             Some((name.strip_prefix("metadata.")?.to_owned(), value.clone()))
         })

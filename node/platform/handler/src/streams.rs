@@ -17,7 +17,7 @@ use http_body_util::{BodyStream, StreamBody};
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::context::{NodeContext, NodePhase};
+use crate::context::{HandlerContext, NodePhase};
 
 /// How long to wait for the first message of an app.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,13 +26,17 @@ const DRAIN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Waits until `read` yields the first message of a subscription. An idle stream does not delay the
 /// shutdown of the node.
+///
+/// # Errors
+///
+/// The message cannot be read or does not arrive in time, or the node stops.
 pub async fn first_message<M>(
-    node: &NodeContext,
+    node: &HandlerContext,
     read: impl Future<Output = Result<M, frame::Error>>,
 ) -> Result<M, GrpcStatus> {
     let shutdown = async {
-        wait_for_drain(node.phase.subscribe()).await;
-        let closed = node.subscriptions.closed.cancelled();
+        wait_for_drain(node.phase.clone()).await;
+        let closed = node.closing.cancelled();
         let _elapsed = tokio::time::timeout(DRAIN_GRACE_PERIOD, closed).await;
     };
 
@@ -51,9 +55,9 @@ pub async fn first_message<M>(
 
 /// Ends the messages of a client when the node drains. Tools keep their stream open between their
 /// requests.
-pub fn until_draining(node: &NodeContext, messages: Body) -> Body {
+pub fn until_draining(node: &HandlerContext, messages: Body) -> Body {
     Body::stream(StreamBody::new(
-        BodyStream::new(messages).take_until(wait_for_drain(node.phase.subscribe())),
+        BodyStream::new(messages).take_until(wait_for_drain(node.phase.clone())),
     ))
 }
 

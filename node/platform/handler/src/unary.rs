@@ -36,15 +36,24 @@ where
 pub fn ok_response(message: &impl Message, metadata: HeaderMap, limit: u64) -> Response<Body> {
     let length = message.encoded_len() as u64;
     if length > limit {
-        let reason = format!(
-            "grpc: trying to send message larger than max ({length} vs. {limit}); \
-             --max-body-size sets the limit"
-        );
-        return status_response(GrpcStatus::new(Code::ResourceExhausted, reason));
+        return too_large_response(length, limit);
     }
+    framed_response(frame::encode(message), metadata)
+}
 
+// The next two functions are not generic, so they are compiled once and not for each message type.
+
+fn too_large_response(length: u64, limit: u64) -> Response<Body> {
+    let reason = format!(
+        "grpc: trying to send message larger than max ({length} vs. {limit}); \
+         --max-body-size sets the limit"
+    );
+    status_response(GrpcStatus::new(Code::ResourceExhausted, reason))
+}
+
+fn framed_response(framed: Bytes, metadata: HeaderMap) -> Response<Body> {
     let trailers = GrpcStatus::new(Code::Ok, "").into_trailers();
-    let mut response = Response::new(Body::with_trailers(frame::encode(message), trailers));
+    let mut response = Response::new(Body::with_trailers(framed, trailers));
     *response.headers_mut() = metadata;
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
     response

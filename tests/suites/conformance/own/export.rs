@@ -12,7 +12,7 @@ use crate::stage::CAT;
 const ACTORS: usize = 105;
 /// Keys of one actor, written in one transaction. A page has the same number of rows.
 const KEYS: usize = 1_000;
-/// The most rows that one response visits (`node/interfaces/api/src/http/admin/pages.rs`). There
+/// The most rows that one response visits (`node/blocks/actors/server/src/admin/pages.rs`). There
 /// are more rows than that.
 const VISITED: usize = 100_000;
 const _: () = assert!(ACTORS * KEYS > VISITED);

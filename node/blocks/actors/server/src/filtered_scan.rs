@@ -9,15 +9,17 @@
 
 use std::collections::BTreeSet;
 
-use callboard_actors::GatheredRows;
-use callboard_actors::owner::reads::ScanPosition;
-use callboard_actors::protocol::scan::ListedRow;
 use callboard_types::bucket::{self, StateBucket};
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, is_topic_namespace};
+
+use crate::GatheredRows;
+use crate::owner::reads::ScanPosition;
+use crate::protocol::scan::ListedRow;
 
 /// The decision of a filter about one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FilterVerdict {
+    /// The row belongs in the response.
     Match,
     /// The row does not match, and neither does any row up to this position.
     SkipTo(ScanPosition),
@@ -55,6 +57,7 @@ pub struct ResponseBounds {
 /// The rows that match, in order.
 #[derive(Debug)]
 pub struct FilteredRows<R> {
+    /// The rows of this response.
     pub rows: Vec<R>,
     /// Where the next request continues. `None` if there are no more rows.
     pub more: Option<ScanPosition>,
@@ -64,6 +67,10 @@ pub struct FilteredRows<R> {
 ///
 /// `read` returns the rows that follow a position, in order. `position` returns the position of a
 /// row.
+///
+/// # Errors
+///
+/// The first error of `read`.
 pub async fn walk<R, E, F>(
     filter: &impl RowFilter,
     after: Option<ScanPosition>,
@@ -175,6 +182,7 @@ impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<
 
 /// The rows of an export: those of a filter, with workflow instances and their companions.
 pub struct ExportedRows<F, W> {
+    /// Selects the rows of actors and buckets.
     pub filter: F,
     /// Whether the export includes the instance of this key or companion. `None` if it includes no
     /// workflows.
@@ -225,12 +233,16 @@ pub fn evaluate_from_start(filter: &impl RowFilter, actor: &ActorKey, key: &str)
 /// The rows of one namespace, optionally of one type and one id.
 #[derive(Debug)]
 pub struct ActorRows<'a> {
+    /// The namespace to scan.
     pub namespace: &'a str,
+    /// The actor type to match, or `None` for all.
     pub actor_type: Option<&'a str>,
+    /// The actor id to match, or `None` for all.
     pub id: Option<&'a str>,
 }
 
 impl ActorRows<'_> {
+    /// Whether the rows of `actor` match.
     pub fn contains(&self, actor: &ActorKey) -> bool {
         *actor.namespace == *self.namespace
             && self
@@ -277,7 +289,9 @@ impl RowFilter for ActorRows<'_> {
 /// The rows of one namespace whose Dapr key `app||type||id||key` begins with a prefix. The parts
 /// may themselves contain `||`, so the joined text is compared.
 pub struct PrefixRows<'a, A> {
+    /// The namespace to scan.
     pub namespace: &'a str,
+    /// The beginning of the Dapr keys to match.
     pub prefix: &'a str,
     /// All apps that have registered types.
     pub apps: BTreeSet<&'a str>,

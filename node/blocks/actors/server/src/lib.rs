@@ -1,4 +1,4 @@
-//! The actor runtime. [`Actors`] is the handle that the HTTP and gRPC APIs use: it sends each
+//! The actor runtime and its APIs. [`Actors`] is the handle that the APIs use: it sends each
 //! request to the owner of the actor, on this node or on another.
 //!
 //! Actors are virtual: an actor always exists, a call activates it, and the runtime deactivates it
@@ -12,6 +12,10 @@
 //! messages. A module uses only modules below it:
 //!
 //! ```text
+//!   admin/             the handlers of the cluster API for actors, reminders and jobs
+//!   jobs_api/          Dapr's jobs API
+//!   api/               Dapr's actors API: routes, handlers and errors                  <- an actor call starts here
+//!   filtered_scan      pages of the rows that match a filter
 //!   actor_gossip       publishes the app's types and this node's partitions, and learns those of other nodes
 //!   peer_requests      the requests of other nodes, each with its handler
 //!   store_handover     keeps actors active when their whole store moves to another process
@@ -27,7 +31,7 @@
 //!   gather             lists that cover all partitions
 //!   loading            rows of many actors at once, for a restore or an import
 //!   ownership_proof    whether this node can serve, for the readiness check
-//!   router             sends a request to the actor's owner, and retries it            <- an actor call starts here
+//!   router             sends a request to the actor's owner, and retries it            <- and continues here
 //!   owner_cache        the last known owner of each partition
 //!   partition_owners   one owner for each partition whose replica this node holds
 //!   owner/             owns partitions: mailboxes, turns, writes, reads, reminders
@@ -160,6 +164,8 @@
 #![recursion_limit = "256"]
 
 mod actor_gossip;
+pub mod admin;
+pub mod api;
 mod app_watcher;
 mod app_writes;
 mod call_watch;
@@ -168,9 +174,11 @@ mod counters;
 mod drain;
 mod error;
 mod extra_firings;
+pub mod filtered_scan;
 mod gather;
 pub mod host;
 mod host_problems;
+pub mod jobs_api;
 pub mod known_partitions;
 pub mod live_calls;
 mod loading;

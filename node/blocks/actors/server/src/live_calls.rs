@@ -11,6 +11,7 @@ use callboard_actors_core::deadlock::{self, LiveCall, WaitCycle};
 use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_base::clock;
 use callboard_network::queries::{NodeQuery, NodeQueryClient, NodeQueryHandlers};
+use callboard_telemetry::stats::ReportedDeliveries;
 use callboard_types::{ActorKey, NodeId};
 use callboard_util::Instant;
 use futures_util::future::join_all;
@@ -30,6 +31,18 @@ const MAX_LISTED: usize = 1_000;
 /// How many slots of the mailboxes one response scans, and how many under one lock.
 const MAX_SLOTS_SCANNED: usize = 1 << 18;
 const SLOTS_PER_LOCK: usize = 512;
+
+/// Requests the deliveries to which a node's app has not responded yet.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RunningDeliveriesQuery {
+    /// The maximum number of deliveries that a node lists.
+    pub limit: usize,
+}
+
+impl NodeQuery for RunningDeliveriesQuery {
+    const NAME: &'static str = "running-deliveries";
+    type Response = ReportedDeliveries;
+}
 
 /// The calls of all nodes, and the cycles among them.
 #[derive(Debug, Default)]

@@ -669,7 +669,7 @@ impl Actors {
 impl Actors {
     /// Whether this node's app hosts the type; only then may it register reminders and timers. If
     /// the app has not been reached yet, this waits for it, `host_wait` at most.
-    pub async fn hosts_type(&self, actor_type: &str) -> bool {
+    pub(crate) async fn hosts_type(&self, actor_type: &str) -> bool {
         let mut app = self.inner.host.app();
         if self.inner.host.has_app() {
             let _ = tokio::time::timeout(
@@ -682,7 +682,7 @@ impl Actors {
     }
 
     /// Whether any app has registered the actor's type, as far as this node knows now.
-    pub fn knows_type(&self, actor: &ActorKey) -> bool {
+    pub(crate) fn knows_type(&self, actor: &ActorKey) -> bool {
         let (namespace, actor_type) = (&*actor.namespace, &*actor.actor_type);
         let meta = self.meta();
         let is_listed = meta
@@ -698,7 +698,7 @@ impl Actors {
     /// An actor that is active in the app counts as hosted, even if the app shuts down and takes no
     /// more calls. Its instance is then in doubt, but its last turn may still set reminders and
     /// timers.
-    pub async fn hosts_actor(&self, actor: &ActorKey) -> bool {
+    pub(crate) async fn hosts_actor(&self, actor: &ActorKey) -> bool {
         let host = &self.inner.host;
         host.is_active(actor) || host.has_turn(actor) || self.hosts_type(&actor.actor_type).await
     }
@@ -779,7 +779,7 @@ impl Actors {
     /// # Errors
     ///
     /// As for [`reminder`](Self::reminder).
-    pub async fn app_reminder(
+    pub(crate) async fn app_reminder(
         &self,
         actor: &ActorKey,
         name: &str,
@@ -823,7 +823,7 @@ impl Actors {
     /// # Errors
     ///
     /// As for [`reminders`](Self::reminders).
-    pub async fn app_reminders(
+    pub(crate) async fn app_reminders(
         &self,
         actor: &ActorKey,
         limit: usize,
@@ -842,7 +842,7 @@ impl Actors {
     /// # Errors
     ///
     /// As for [`reminders`](Self::reminders) and [`check_source`](Self::check_source).
-    pub async fn deletable_reminders(
+    pub(crate) async fn deletable_reminders(
         &self,
         actor: &ActorKey,
         source: WriteSource,
@@ -870,7 +870,7 @@ impl Actors {
     }
 
     /// The namespaces in which an app with this id runs and is healthy.
-    pub fn app_namespaces(&self, app_id: &str) -> Vec<String> {
+    pub(crate) fn app_namespaces(&self, app_id: &str) -> Vec<String> {
         self.inner.router.catalog.namespaces_of_app(app_id)
     }
 
@@ -889,7 +889,7 @@ impl Actors {
     ///
     /// The timer table refuses the request: its times are not valid, or the node has as many timers
     /// as it may.
-    pub fn put_timer(
+    pub(crate) fn put_timer(
         &self,
         actor: &ActorKey,
         name: &str,
@@ -899,7 +899,7 @@ impl Actors {
     }
 
     /// Deletes a timer, even if another node has it. A tick that already runs continues.
-    pub fn delete_timer(&self, actor: &ActorKey, name: &str) {
+    pub(crate) fn delete_timer(&self, actor: &ActorKey, name: &str) {
         self.inner.host.timers().delete(actor, name);
     }
 
@@ -958,7 +958,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
-    pub async fn scan_actors(
+    pub(crate) async fn scan_actors(
         &self,
         filter: ActorFilter,
         after: Option<ActorKey>,
@@ -1005,7 +1005,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
-    pub async fn scan_due(
+    pub(crate) async fn scan_due(
         &self,
         after: Option<DueCursor>,
         limit: usize,
@@ -1029,7 +1029,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] if the owner of any partition does not respond in time, or cannot read its
     /// store.
-    pub async fn scan_dropped(
+    pub(crate) async fn scan_dropped(
         &self,
         filter: impl Fn(&DroppedFiring) -> bool,
         limit: usize,

@@ -1,23 +1,18 @@
 //! Output bindings over gRPC.
 
 use bytes::Bytes;
-use callboard_bindings::BindingRequest;
+use callboard_handler::unary;
 use callboard_http::body::Body;
 use callboard_http::grpc::frame;
 use callboard_proto::dapr::runtime::{InvokeBindingRequest, InvokeBindingResponse};
 use http::{HeaderMap, Response};
 
-use super::unary;
-use crate::context::NodeContext;
-use crate::operations::bindings as api;
+use super::context::BindingApi;
+use super::operations;
+use crate::call::BindingRequest;
 
-/// Handles `InvokeBinding`. Both messages may have `limit` bytes at most.
-pub async fn invoke(
-    node: &NodeContext,
-    limit: u64,
-    headers: HeaderMap,
-    body: Bytes,
-) -> Response<Body> {
+/// Handles `InvokeBinding`.
+pub async fn invoke(api: &BindingApi, headers: HeaderMap, body: Bytes) -> Response<Body> {
     let (message, _memory) = match frame::decode::<InvokeBindingRequest>(body) {
         Ok(message) => message,
         Err(error) => return unary::status_response(error.into()),
@@ -36,10 +31,11 @@ pub async fn invoke(
         headers,
     };
 
-    match api::invoke(node, &name, &request).await {
+    match operations::invoke(api, &name, &request).await {
         (Ok(response), headers) => {
             let data = response.data.unwrap_or_default();
             let metadata = response.metadata.into_iter().collect();
+            let limit = api.node.config.http.max_body;
             unary::ok_response(&InvokeBindingResponse { data, metadata }, headers, limit)
         }
         (Err(error), headers) => {

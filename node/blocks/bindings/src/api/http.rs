@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_bindings::BindingRequest;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json, no_content};
 use http::{Request, Response};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::context::NodeContext;
-use crate::operations::bindings as api;
+use super::context::BindingApi;
+use super::operations;
+use crate::call::BindingRequest;
 
 /// The body of a call. Some clients write the names with a capital.
 #[derive(Deserialize)]
@@ -25,13 +25,13 @@ struct BindingBody<'a> {
 }
 
 /// Handles `POST|PUT bindings/{name}`.
-pub async fn handle(node: &NodeContext, name: String, request: Request<Body>) -> Response<Body> {
-    let request = match read_request(request, node.config.http.max_body).await {
+pub async fn handle(api: &BindingApi, name: String, request: Request<Body>) -> Response<Body> {
+    let request = match read_request(request, api.node.config.http.max_body).await {
         Ok(request) => request,
         Err(error) => return error.into_response(),
     };
 
-    let (result, metadata) = api::invoke(node, &name, &request).await;
+    let (result, metadata) = operations::invoke(api, &name, &request).await;
     let mut response = match result {
         Ok(output) => output.data.map_or_else(no_content, json),
         Err(error) => error.into_response(),

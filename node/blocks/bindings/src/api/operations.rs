@@ -1,29 +1,22 @@
-//! Calls of output bindings. The crate `callboard-bindings` runs them.
+//! Calls of output bindings, for both protocols.
 
 use std::collections::BTreeMap;
 
-use callboard_bindings::{BindingRequest, BindingResponse};
 use callboard_http::error::{ApiCode, ApiError};
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 
-use crate::context::NodeContext;
+use super::context::BindingApi;
+use crate::call::{BindingRequest, BindingResponse};
 
 /// Calls an output binding, and returns the result and its metadata as headers `metadata.<key>`. A
 /// failure may have metadata, too.
 pub async fn invoke(
-    node: &NodeContext,
+    api: &BindingApi,
     name: &str,
     request: &BindingRequest,
 ) -> (Result<BindingResponse, ApiError>, HeaderMap) {
-    let Some(bindings) = node.bindings.get() else {
-        return (
-            Err(ApiError::new(ApiCode::Unavailable, "the node is starting")),
-            HeaderMap::new(),
-        );
-    };
-
-    match bindings.invoke(name, request).await {
+    match api.bindings.invoke(name, request).await {
         Ok(response) => {
             let headers = metadata_headers(&response.metadata);
             (Ok(response), headers)

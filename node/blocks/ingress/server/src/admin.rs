@@ -1,6 +1,5 @@
 //! The HTTP ingress for operators: what this node serves, and what a request does there.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,27 +7,29 @@ use callboard_admin::cluster::{
     DeployedProxyRow, ProxiesAnswer, ProxyTraceAnswer, ProxyTraceStep, ProxyTraceVariable,
 };
 use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_ingress_server::Ingress;
-use callboard_ingress_server::deployments::DEFAULT_ENVIRONMENT;
-use callboard_ingress_server::management::ManagementError;
-use callboard_ingress_server::traces::RequestTrace;
 
-use crate::context::NodeContext;
+use crate::deployments::DEFAULT_ENVIRONMENT;
+use crate::ingress::Ingress;
+use crate::management::ManagementError;
+use crate::traces::RequestTrace;
 
 /// The default time that a caller waits for a request to trace.
 const DEFAULT_WAIT_SECS: u64 = 30;
 const MAX_WAIT_SECS: u64 = 300;
 
-fn ingress(node: &NodeContext) -> Result<&Arc<Ingress>, ApiError> {
-    node.ingress
-        .get()
-        .ok_or_else(|| ApiError::new(ApiCode::NotFound, "the node is still starting"))
-}
-
-pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer, ApiError> {
-    let served = ingress(node)?.served();
+/// Lists what is deployed at this node. `port` is the bound port of the ingress, if it has one.
+///
+/// # Errors
+///
+/// Never fails. All handlers of the cluster API return a `Result`.
+pub async fn proxies(
+    ingress: &Ingress,
+    _: ListProxies,
+    port: Option<u16>,
+) -> Result<ProxiesAnswer, ApiError> {
+    let served = ingress.served();
     let deployed = served.deployed.iter().map(|bundle| {
         let endpoints = served
             .table
@@ -56,7 +57,7 @@ pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer
     };
 
     Ok(ProxiesAnswer {
-        port: node.ports.ingress,
+        port,
         environment: environment.to_owned(),
         proxies: deployed.collect(),
     })
@@ -64,13 +65,16 @@ pub async fn proxies(node: &NodeContext, _: ListProxies) -> Result<ProxiesAnswer
 
 /// Waits for the next request to a proxy, and returns its trace. A reader gets no values: any of
 /// them may come from a map, also through a cache, a script or an encoding.
+///
+/// # Errors
+///
+/// This node serves no such proxy, too many callers wait, or no request arrives in time.
 pub async fn trace(
-    node: &NodeContext,
+    ingress: &Ingress,
     request: TraceProxy,
     role: Option<OperatorRole>,
 ) -> Result<ProxyTraceAnswer, ApiError> {
     let name = request.name.as_str();
-    let ingress = ingress(node)?;
     if ingress.served().table.proxy(name).is_none() {
         return Err(ApiError::new(
             ApiCode::NotFound,
@@ -141,13 +145,15 @@ fn trace_response(
     }
 }
 
-/// Replaces the cluster's environment file. Errors have the format of the management API.
+/// Replaces the cluster's environment file.
+///
+/// # Errors
+///
+/// The file is invalid or cannot be stored. The error has the format of the management API.
 pub async fn set_environment(
-    node: &NodeContext,
+    ingress: &Ingress,
     _: SetEnvironment,
     text: Bytes,
 ) -> Result<(), ManagementError> {
-    let ingress =
-        ingress(node).map_err(|error| ManagementError(error.status, error.message.into_owned()))?;
     ingress.set_environment(text).await
 }

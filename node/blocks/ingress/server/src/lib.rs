@@ -30,6 +30,7 @@
 //!   deployments  compiles them, and checks them before a deployment
 //!   follow       watches them, and replaces what is served
 //!   management   bundles, products, developers, apps, target servers and maps, in the shape of the vendor's API
+//!   admin        the handlers of the cluster API
 //! ```
 //!
 //! Bundles are rows of the registry group. Their files and the environment file are large rows of
@@ -87,6 +88,7 @@
 // default limit.
 #![recursion_limit = "256"]
 
+pub mod admin;
 mod background;
 mod bundle;
 mod caches;

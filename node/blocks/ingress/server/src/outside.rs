@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_app::call::REENTRANCY_ID;
+use callboard_app::callback_paths;
+use callboard_app::method::{InvokedMethod, RequestedMethod};
 use callboard_app::response;
 use callboard_app::response::AppResponse;
 use callboard_base::clock;
@@ -40,7 +42,6 @@ use callboard_ingress_core::routing::RoutedEndpoint;
 use callboard_ingress_core::variable::FlowValue;
 use callboard_ingress_core::variable::context::ClientFacts;
 use callboard_invoke::callbacks;
-use callboard_invoke::method::{InvokedMethod, RequestedMethod};
 use callboard_policy::path_readings::AmbiguousPath;
 use callboard_util::work::WorkMemory;
 use futures_util::future::BoxFuture;
@@ -344,7 +345,7 @@ impl RequestOutside {
             CallDestination::Http { .. } => self.call_server(call).await,
             CallDestination::App(_) | CallDestination::Service(_) => self.call_cluster(call).await,
             CallDestination::Actor { .. }
-                if callbacks::fires_reminder_or_timer(&call.message.path) =>
+                if callback_paths::fires_reminder_or_timer(&call.message.path) =>
             {
                 Ok(closed_path_response())
             }
@@ -454,13 +455,13 @@ impl RequestOutside {
         let mut request = self.build_request(&mut call.message)?;
         // An app that no node serves may have these paths, too. The node of an app knows its other
         // callbacks.
-        let is_notice = callbacks::is_notification(
+        let is_notice = callback_paths::is_notification(
             request.method(),
             request.uri(),
             request.headers(),
             request.body().known_length(),
         );
-        if callbacks::is_reserved(&call.message.path, |_| true)
+        if callback_paths::is_reserved(&call.message.path, |_| true)
             || (is_notice && !call.opens_callback)
         {
             return Ok(closed_path_response());

@@ -1,6 +1,8 @@
 //! Pub/sub for operators: finds the topic, and calls the broker.
 
 use callboard_actors::Error;
+use callboard_actors::admin::errors::read_failed;
+use callboard_actors::admin::namespaces::choose_namespace;
 use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked,
     RemoveConsumerGroup, SeekConsumerGroup, SendBackLetters,
@@ -8,22 +10,23 @@ use callboard_admin::requests::{
 use callboard_admin::topics::{EventContent, EventPage, SeekCounts, TopicChange, TopicList};
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_pubsub_server::broker::{
-    DelayedAddress, EventAddress, GroupSeek, SeekTime, TopicEdit, TopicFilter,
-};
 use callboard_types::TopicKey;
 
-use super::errors::read_failed;
-use super::namespaces::choose_namespace;
-use crate::context::NodeContext;
+use crate::api::PubsubApi;
+use crate::broker::{DelayedAddress, EventAddress, GroupSeek, SeekTime, TopicEdit, TopicFilter};
 
-pub async fn list(node: &NodeContext, request: ListTopics) -> Result<TopicList, ApiError> {
+/// Lists the topics that match the request, with their consumer groups.
+///
+/// # Errors
+///
+/// A parameter is invalid, or an owner does not respond.
+pub async fn list(api: &PubsubApi, request: ListTopics) -> Result<TopicList, ApiError> {
     let ListTopics {
         namespace,
         pubsub,
         topic,
     } = request;
-    node.broker
+    api.broker
         .topics(TopicFilter {
             namespace,
             pubsub,
@@ -34,9 +37,14 @@ pub async fn list(node: &NodeContext, request: ListTopics) -> Result<TopicList, 
         .map_err(read_failed)
 }
 
-pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
+/// Lists one page of the stored or the delayed events of a topic.
+///
+/// # Errors
+///
+/// A parameter is invalid, the topic does not exist, or an owner does not respond.
+pub async fn events(api: &PubsubApi, request: ListEvents) -> Result<EventPage, ApiError> {
     if request.delayed {
-        return delayed(node, request).await;
+        return delayed(api, request).await;
     }
 
     let after = request
@@ -44,7 +52,7 @@ pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage
         .map(|text| parse_address("after", &text))
         .transpose()?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -52,20 +60,20 @@ pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage
     )
     .await?;
 
-    node.broker
+    api.broker
         .events(&topic, None, after, request.limit.0)
         .await
         .map_err(read_failed)
 }
 
-async fn delayed(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
+async fn delayed(api: &PubsubApi, request: ListEvents) -> Result<EventPage, ApiError> {
     let invalid = || ApiError::bad_request("after names a delayed event as its list does");
     let after = request
         .after
         .map(|text| DelayedAddress::parse(&text).ok_or_else(invalid))
         .transpose()?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -73,19 +81,24 @@ async fn delayed(node: &NodeContext, request: ListEvents) -> Result<EventPage, A
     )
     .await?;
 
-    node.broker
+    api.broker
         .delayed_events(&topic, after, request.limit.0)
         .await
         .map_err(read_failed)
 }
 
-pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage, ApiError> {
+/// Lists one page of the events that a consumer group has parked.
+///
+/// # Errors
+///
+/// A parameter is invalid, the group does not exist, or an owner does not respond.
+pub async fn parked(api: &PubsubApi, request: ListParked) -> Result<EventPage, ApiError> {
     let after = request
         .after
         .map(|text| parse_address("after", &text))
         .transpose()?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -93,23 +106,28 @@ pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage
     )
     .await?;
 
-    node.broker
+    api.broker
         .events(&topic, Some(&request.group), after, request.limit.0)
         .await
         .map_err(read_failed)
 }
 
-pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent, ApiError> {
+/// Returns one event with its data.
+///
+/// # Errors
+///
+/// A parameter is invalid, the event does not exist, or an owner does not respond.
+pub async fn event(api: &PubsubApi, request: GetEvent) -> Result<EventContent, ApiError> {
     if let Some(event) = DelayedAddress::parse(&request.event).filter(|_| request.group.is_none()) {
         let topic = resolve_topic(
-            node,
+            api,
             request.namespace,
             &request.pubsub,
             &request.topic,
             None,
         )
         .await?;
-        return node
+        return api
             .broker
             .delayed_event(&topic, event)
             .await
@@ -120,7 +138,7 @@ pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent
     let event = parse_address("event", &request.event)?;
     let group = request.group.as_deref();
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -128,23 +146,25 @@ pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent
     )
     .await?;
 
-    node.broker
+    api.broker
         .event(&topic, group, event)
         .await
         .map_err(read_failed)?
         .ok_or_else(no_event)
 }
 
-pub async fn redeliver(
-    node: &NodeContext,
-    request: RedeliverParked,
-) -> Result<TopicChange, ApiError> {
+/// Redelivers one or all parked events of a consumer group.
+///
+/// # Errors
+///
+/// A parameter is invalid, the group or the event does not exist, or an owner does not respond.
+pub async fn redeliver(api: &PubsubApi, request: RedeliverParked) -> Result<TopicChange, ApiError> {
     let event = request
         .event
         .map(|text| parse_address("event", &text))
         .transpose()?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -153,7 +173,7 @@ pub async fn redeliver(
     .await?;
 
     let changed = change(
-        node,
+        api,
         &topic,
         TopicEdit::Redeliver {
             group: request.group,
@@ -168,16 +188,19 @@ pub async fn redeliver(
     }
 }
 
-pub async fn send_back(
-    node: &NodeContext,
-    request: SendBackLetters,
-) -> Result<TopicChange, ApiError> {
+/// Sends dead letters back to the consumer groups that gave up on them.
+///
+/// # Errors
+///
+/// A parameter is invalid, the topic does not exist, the named event cannot be sent back, or an
+/// owner does not respond.
+pub async fn send_back(api: &PubsubApi, request: SendBackLetters) -> Result<TopicChange, ApiError> {
     let event = request
         .event
         .map(|text| parse_address("event", &text))
         .transpose()?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -186,7 +209,7 @@ pub async fn send_back(
     .await?;
 
     let changed = change(
-        node,
+        api,
         &topic,
         TopicEdit::SendBack {
             group: request.group.clone(),
@@ -199,7 +222,7 @@ pub async fn send_back(
     };
 
     // The requested event was not sent back, so find out why.
-    let found = node
+    let found = api
         .broker
         .event(&topic, None, event)
         .await
@@ -226,13 +249,19 @@ pub async fn send_back(
     Err(ApiError::new(ApiCode::Conflict, reason))
 }
 
-pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<SeekCounts, ApiError> {
+/// Moves a consumer group to a point in time.
+///
+/// # Errors
+///
+/// A parameter is invalid, the group does not exist or cannot be moved, or an owner does not
+/// respond.
+pub async fn seek(api: &PubsubApi, request: SeekConsumerGroup) -> Result<SeekCounts, ApiError> {
     let usage = "to is oldest, now, a past time such as 2025-01-31T08:00:00Z, or a duration \
                  before now such as 90m";
     let to =
         SeekTime::parse(&request.to, clock::wall()).ok_or_else(|| ApiError::bad_request(usage))?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -245,16 +274,21 @@ pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<Seek
         to,
         applies_again: request.apply_again,
     };
-    node.broker.seek(&topic, seek).await.map_err(change_failed)
+    api.broker.seek(&topic, seek).await.map_err(change_failed)
 }
 
-pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<TopicChange, ApiError> {
+/// Discards one or all parked events of a consumer group.
+///
+/// # Errors
+///
+/// A parameter is invalid, the group or the event does not exist, or an owner does not respond.
+pub async fn discard(api: &PubsubApi, request: DiscardParked) -> Result<TopicChange, ApiError> {
     let event = request
         .event
         .map(|text| parse_address("event", &text))
         .transpose()?;
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -263,7 +297,7 @@ pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<Topic
     .await?;
 
     let changed = change(
-        node,
+        api,
         &topic,
         TopicEdit::Discard {
             group: request.group,
@@ -278,24 +312,31 @@ pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<Topic
     }
 }
 
-pub async fn purge(node: &NodeContext, request: PurgeTopic) -> Result<TopicChange, ApiError> {
+/// Deletes the events of a topic.
+///
+/// # Errors
+///
+/// A parameter is invalid, the topic does not exist, or an owner does not respond.
+pub async fn purge(api: &PubsubApi, request: PurgeTopic) -> Result<TopicChange, ApiError> {
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
         None,
     )
     .await?;
-    change(node, &topic, TopicEdit::Purge).await
+    change(api, &topic, TopicEdit::Purge).await
 }
 
-pub async fn remove_group(
-    node: &NodeContext,
-    request: RemoveConsumerGroup,
-) -> Result<(), ApiError> {
+/// Removes a consumer group from a topic.
+///
+/// # Errors
+///
+/// The group does not exist or cannot be removed, or an owner does not respond.
+pub async fn remove_group(api: &PubsubApi, request: RemoveConsumerGroup) -> Result<(), ApiError> {
     let topic = resolve_topic(
-        node,
+        api,
         request.namespace,
         &request.pubsub,
         &request.topic,
@@ -304,7 +345,7 @@ pub async fn remove_group(
     .await?;
 
     change(
-        node,
+        api,
         &topic,
         TopicEdit::RemoveGroup {
             group: request.group,
@@ -319,7 +360,7 @@ pub async fn remove_group(
 /// The topic must exist and have the request's `group`, so that a misspelled name yields an error
 /// rather than an empty response.
 async fn resolve_topic(
-    node: &NodeContext,
+    api: &PubsubApi,
     namespace: Option<String>,
     pubsub: &str,
     name: &str,
@@ -331,10 +372,10 @@ async fn resolve_topic(
         topic: Some(name.to_owned()),
         pattern: None,
     };
-    let TopicList { topics, .. } = node.broker.topics(filter).await.map_err(read_failed)?;
+    let TopicList { topics, .. } = api.broker.topics(filter).await.map_err(read_failed)?;
 
     let namespace = choose_namespace(
-        node,
+        &api.actors,
         namespace.as_deref(),
         topics.iter().map(|line| line.namespace.as_str()).collect(),
     )?;
@@ -358,11 +399,11 @@ async fn resolve_topic(
 }
 
 async fn change(
-    node: &NodeContext,
+    api: &PubsubApi,
     topic: &TopicKey,
     edit: TopicEdit,
 ) -> Result<TopicChange, ApiError> {
-    node.broker.change(topic, edit).await.map_err(change_failed)
+    api.broker.change(topic, edit).await.map_err(change_failed)
 }
 
 fn change_failed(error: Error) -> ApiError {

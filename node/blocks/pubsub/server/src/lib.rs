@@ -1,6 +1,8 @@
 //! Pub/sub on a node. The log of the partitions is the broker: there is no second store.
 //!
 //! ```text
+//!   api            the Dapr API: publishes, streaming subscriptions, and their metrics
+//!   admin          the handlers of the cluster API for topics
 //!   subscriber_sync  which nodes serve which subscriptions
 //!   group_claims   which consumer groups the app may use, and how many subscriptions
 //!   group_problems lists groups that are absent, fall behind, or have given up events
@@ -20,7 +22,8 @@
 //! The owner finds the actor of an event apart from the shard's task
 //! (`node/blocks/pubsub/core/src/shard/classifier.rs`). That, routing and the registry's handlers
 //! are first tried on their worker with a small budget, and run again in the compute pool if they
-//! need more. Large requests of the API begin there (`node/interfaces/api/src/large_requests.rs`).
+//! need more. Large requests of the API begin there
+//! (`node/platform/handler/src/large_requests.rs`).
 //!
 //! # Terms
 //!
@@ -35,7 +38,7 @@
 //!
 //! From `POST /v1.0/publish/pubsub/orders` to the subscriber's `POST /orders`:
 //!
-//! 1. `node/interfaces/api/src/operations/publish.rs`: checks component and scopes;
+//! 1. `api/publish.rs`: checks component and scopes;
 //!    `node/platform/dapr/src/pubsub/envelope.rs` makes the CloudEvent.
 //! 2. `broker/handle.rs`: the key chooses a shard. The event takes the path of a state write to its
 //!    partition.
@@ -56,7 +59,7 @@
 //! tried alone (`subscriber/isolation.rs`).
 //!
 //! The events of an **outbox** join the command of their state
-//! (`node/interfaces/api/src/operations/state/outbox.rs`). An **event for an actor** is a turn
+//! (`node/blocks/stores/src/state/operations/outbox.rs`). An **event for an actor** is a turn
 //! behind an output gate: its mark, its writes and its publishes are one commit (`actor_turns.rs`).
 //! Groups that call the same actors and method share their cursor and marks
 //! (`raft/machine/src/partition/topic_draft/bindings.rs`).
@@ -68,7 +71,9 @@
 #![recursion_limit = "256"]
 
 pub mod actor_turns;
+pub mod admin;
 pub mod alias_resolver;
+pub mod api;
 pub mod broker;
 mod dropped;
 pub mod group_claims;

@@ -205,7 +205,7 @@ impl Subscriber {
 
     /// How many events of `pubsub.in-memory` are gone although their subscription has not handled
     /// them.
-    pub fn dropped_in_memory(&self) -> u64 {
+    pub(crate) fn dropped_in_memory(&self) -> u64 {
         self.0.parts.dropped_in_memory.load(Ordering::Relaxed)
     }
 

@@ -5,6 +5,8 @@
 //! its state, and uses only parts below it:
 //!
 //! ```text
+//!   admin          the handlers of the cluster API
+//!   metrics        counts services, instances and contracts
 //!   restore_watch  lists a restore that has not ended as a problem
 //!   nacos          connections of clients of Nacos
 //!   sockets        websockets: clients watch instances, or prove that one is alive
@@ -79,6 +81,7 @@
 //! - No instance expires without a quorum, or because the leader has changed (`leader.rs`,
 //!   `LeaderDuties::poll_expired`).
 
+pub mod admin;
 mod committer;
 mod context;
 mod disk_copy;
@@ -92,6 +95,7 @@ mod large;
 mod leader;
 mod leader_client;
 mod learner;
+mod metrics;
 mod nacos;
 mod names;
 mod peers;
@@ -111,7 +115,6 @@ mod subscribers;
 mod watchers;
 mod wire;
 
-pub use callboard_registry_core::accounts::root_password::RootPasswordError;
 pub use context::{RegistryAudience, RegistryContext};
 pub use learner::{DescribedApp, OwnAppCall};
 pub use nacos::NacosConnection;

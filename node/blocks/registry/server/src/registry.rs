@@ -22,6 +22,7 @@ use callboard_registry_core::{
 };
 use http::{HeaderMap, Request, Response};
 use parking_lot::RwLockReadGuard;
+use prometheus::proto::MetricFamily;
 use tokio::sync::watch;
 
 use crate::committer::RequestCommitter;
@@ -33,6 +34,7 @@ use crate::large::LargeRowReader;
 use crate::leader::RegistryLeader;
 use crate::leader_client::LeaderClient;
 use crate::learner::{ContractLearner, DescribedApp};
+use crate::metrics::table_sizes;
 use crate::nacos::{NacosConnection, NacosSessions, SessionParts};
 use crate::names::NameKeeper;
 use crate::peers::RegistryPeerService;
@@ -223,7 +225,10 @@ impl ServiceRegistry {
     ///
     /// The password is too weak, accounts have never been on, or the registry has not confirmed the
     /// change.
-    pub async fn reset_root_password(&self, password: &str) -> Result<(), RootPasswordError> {
+    pub(crate) async fn reset_root_password(
+        &self,
+        password: &str,
+    ) -> Result<(), RootPasswordError> {
         let request = reset_request(password, callboard_base::clock::wall().as_secs())?;
         reset_result(&self.router.dispatch(request).await)
     }
@@ -293,6 +298,11 @@ impl ServiceRegistry {
     /// Locks the rows of this node for reading. They are empty until the node has received them.
     pub fn rows(&self) -> RwLockReadGuard<'_, RowStore> {
         self.rows.read()
+    }
+
+    /// Returns the numbers of services, instances and contracts in each domain.
+    pub fn computed_metrics(&self) -> Vec<MetricFamily> {
+        table_sizes(&self.rows())
     }
 
     /// Waits for the rows of this node and calls `read` on them. Returns `None` if they do not

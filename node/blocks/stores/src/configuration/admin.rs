@@ -13,6 +13,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_actors::Error;
+use callboard_actors::admin::errors::read_failed;
+use callboard_actors::admin::namespaces::choose_namespace;
+use callboard_actors::api::errors::common_error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::data::{
     SettingHistory, SettingLine, SettingPage, SettingStore, SettingStores, SettingVersion,
@@ -21,7 +24,9 @@ use callboard_admin::requests::{
     DeleteSetting, GetSettingHistory, ListSettingStores, ListSettings, SetSetting,
 };
 use callboard_base::clock;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
+use callboard_handler::cursor::{decode_cursor, encode_cursor};
+use callboard_handler::texts::preview;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, CommandRejection, StateValue, check_actor};
 use callboard_resources::StateComponent;
@@ -30,13 +35,8 @@ use callboard_types::bucket::{HISTORY_BUCKET, StateBucket};
 use callboard_util::human::rfc3339;
 use callboard_util::parse::json::quoted;
 
-use super::errors::read_failed;
-use super::namespaces::choose_namespace;
-use super::pages::{decode_cursor, encode_cursor};
-use super::texts::preview;
-use crate::configuration_stores::{DefinedStore, DefinedStoresQuery};
-use crate::context::NodeContext;
-use crate::operations::actors::errors::common_error;
+use super::context::ConfigurationApi;
+use super::inventory::{DefinedStore, DefinedStoresQuery};
 
 /// The maximum number of versions in the history of one item.
 const MAX_HISTORY_VERSIONS: usize = 100;
@@ -56,10 +56,10 @@ struct ItemStore {
 }
 
 impl ItemStore {
-    fn new(node: &NodeContext, defined: DefinedStore, role: Option<OperatorRole>) -> Self {
+    fn new(api: &ConfigurationApi, defined: DefinedStore, role: Option<OperatorRole>) -> Self {
         let may_decrypt =
-            defined.namespace == node.actors.namespace() && role != Some(OperatorRole::Reader);
-        let resources = node.resources.current();
+            defined.namespace == api.state.actors.namespace() && role != Some(OperatorRole::Reader);
+        let resources = api.node.resources.current();
         let component = resources
             .configurations
             .iter()
@@ -74,12 +74,12 @@ impl ItemStore {
     /// Resolves the store of a request about one item. It need not be defined yet: items may be set
     /// before their app starts.
     async fn resolve(
-        node: &NodeContext,
+        api: &ConfigurationApi,
         namespace: Option<&str>,
         name: Option<&str>,
         role: Option<OperatorRole>,
     ) -> Result<Self, ApiError> {
-        let stores = defined_stores(node, namespace, name).await;
+        let stores = defined_stores(api, namespace, name).await;
         let names: BTreeSet<&str> = stores.iter().map(|store| store.name.as_str()).collect();
         let name = match (name, Vec::from_iter(names).as_slice()) {
             (Some(name), _) => name.to_owned(),
@@ -98,7 +98,7 @@ impl ItemStore {
         };
 
         let namespace = choose_namespace(
-            node,
+            &api.state.actors,
             namespace,
             stores
                 .iter()
@@ -110,7 +110,7 @@ impl ItemStore {
             .any(|store| store.namespace == namespace && store.is_encrypted);
 
         let store = Self::new(
-            node,
+            api,
             DefinedStore {
                 namespace,
                 name,
@@ -189,8 +189,13 @@ impl ItemStore {
         }
     }
 
-    async fn current_value(&self, node: &NodeContext, key: &str) -> Result<Option<String>, Error> {
-        Ok(node
+    async fn current_value(
+        &self,
+        api: &ConfigurationApi,
+        key: &str,
+    ) -> Result<Option<String>, Error> {
+        Ok(api
+            .state
             .actors
             .state(&self.bucket(""), key)
             .await?
@@ -200,10 +205,14 @@ impl ItemStore {
     /// Reads the recorded versions of an item, and the revision of their row.
     async fn read_history(
         &self,
-        node: &NodeContext,
+        api: &ConfigurationApi,
         key: &str,
     ) -> Result<(Vec<SettingVersion>, Option<u64>), Error> {
-        let row = node.actors.state(&self.bucket(HISTORY_BUCKET), key).await?;
+        let row = api
+            .state
+            .actors
+            .state(&self.bucket(HISTORY_BUCKET), key)
+            .await?;
         let versions = row
             .as_ref()
             .and_then(|row| serde_json::from_slice(&self.open(row)?).ok());
@@ -213,11 +222,11 @@ impl ItemStore {
     /// Sets or deletes an item, and then records that. The two rows may be in different partitions.
     async fn change(
         &self,
-        node: &NodeContext,
+        api: &ConfigurationApi,
         key: &str,
         value: Option<String>,
     ) -> Result<(), ApiError> {
-        let previous = self.current_value(node, key).await.map_err(read_failed)?;
+        let previous = self.current_value(api, key).await.map_err(read_failed)?;
 
         let name = key.to_owned();
         let now = clock::wall();
@@ -230,14 +239,14 @@ impl ItemStore {
             None if previous.is_none() => return Err(no_item()),
             None => ActorOp::Delete { key: name },
         };
-        let written = Box::pin(node.actors.write(&self.bucket(""), vec![op], now)).await;
+        let written = Box::pin(api.state.actors.write(&self.bucket(""), vec![op], now)).await;
         written.map_err(|error| common_error(&error).unwrap_or_else(|| read_failed(error)))?;
 
         let version = SettingVersion {
             value,
             at: Some(rfc3339(now)),
         };
-        if let Err(error) = Box::pin(self.record(node, key, previous, version)).await {
+        if let Err(error) = Box::pin(self.record(api, key, previous, version)).await {
             tracing::warn!(
                 key,
                 %error,
@@ -250,7 +259,7 @@ impl ItemStore {
     /// Adds `version` to the history of an item, retrying if the history changes concurrently.
     async fn record(
         &self,
-        node: &NodeContext,
+        api: &ConfigurationApi,
         key: &str,
         previous: Option<String>,
         version: SettingVersion,
@@ -259,7 +268,7 @@ impl ItemStore {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let (recorded, revision) = self.read_history(node, key).await?;
+            let (recorded, revision) = self.read_history(api, key).await?;
             let versions = with_version(with_current(recorded, previous.clone()), version.clone());
             let value = self.seal(serde_json::to_vec(&versions).unwrap_or_default());
 
@@ -274,7 +283,7 @@ impl ItemStore {
                     expires_at: None,
                 },
             ];
-            match node.actors.write(&bucket, ops, clock::wall()).await {
+            match api.state.actors.write(&bucket, ops, clock::wall()).await {
                 Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected {
                     ..
                 }))) if attempts < MAX_ATTEMPTS => {}
@@ -284,33 +293,43 @@ impl ItemStore {
     }
 }
 
+/// Lists the configuration stores of the running nodes.
+///
+/// # Errors
+///
+/// None: nodes that do not respond are left out.
 pub async fn stores(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     request: ListSettingStores,
 ) -> Result<SettingStores, ApiError> {
     let to_setting_store =
         |DefinedStore {
              namespace, name, ..
          }: DefinedStore| SettingStore { namespace, name };
-    let stores = defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
+    let stores = defined_stores(api, request.namespace.as_deref(), request.store.as_deref()).await;
     Ok(SettingStores {
         stores: stores.into_iter().map(to_setting_store).collect(),
     })
 }
 
+/// Returns one page of the items of the selected stores.
+///
+/// # Errors
+///
+/// The cursor or the name of the store is invalid, or an owner does not respond.
 pub async fn items(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     request: ListSettings,
     role: Option<OperatorRole>,
 ) -> Result<SettingPage, ApiError> {
     let limit = request.limit.0;
     let after = decode_cursor::<3>(request.after.as_deref())?;
     let mut stores =
-        defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
+        defined_stores(api, request.namespace.as_deref(), request.store.as_deref()).await;
     if stores.is_empty() && request.store.is_some() {
         stores.push(
             ItemStore::resolve(
-                node,
+                api,
                 request.namespace.as_deref(),
                 request.store.as_deref(),
                 role,
@@ -338,10 +357,15 @@ pub async fn items(
             break;
         }
 
-        let store = ItemStore::new(node, defined.clone(), role);
+        let store = ItemStore::new(api, defined.clone(), role);
         let bucket = store.bucket("");
         if let Some(key) = request.key.as_deref() {
-            let found = node.actors.state(&bucket, key).await.map_err(read_failed)?;
+            let found = api
+                .state
+                .actors
+                .state(&bucket, key)
+                .await
+                .map_err(read_failed)?;
             page.items
                 .extend(found.map(|stored| store.line(key, &stored)));
             continue;
@@ -351,7 +375,8 @@ pub async fn items(
             .as_ref()
             .filter(|after| after[0] == defined.namespace && after[1] == defined.name);
         let after_key = store_cursor.map(|after| after[2].as_str());
-        let (mut rows, more) = node
+        let (mut rows, more) = api
+            .state
             .actors
             .state_page(&bucket, after_key)
             .await
@@ -373,24 +398,30 @@ pub async fn items(
     Ok(page)
 }
 
+/// Returns the versions of an item, newest first.
+///
+/// # Errors
+///
+/// The store is ambiguous or cannot be decrypted, the item has no versions, or an owner does not
+/// respond.
 pub async fn history(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     request: GetSettingHistory,
     role: Option<OperatorRole>,
 ) -> Result<SettingHistory, ApiError> {
     let key = request.key.as_str();
     let store = ItemStore::resolve(
-        node,
+        api,
         request.namespace.as_deref(),
         request.store.as_deref(),
         role,
     )
     .await?;
 
-    let (recorded, _) = store.read_history(node, key).await.map_err(read_failed)?;
+    let (recorded, _) = store.read_history(api, key).await.map_err(read_failed)?;
     let versions = with_current(
         recorded,
-        store.current_value(node, key).await.map_err(read_failed)?,
+        store.current_value(api, key).await.map_err(read_failed)?,
     );
     if versions.is_empty() {
         Err(no_item())
@@ -399,7 +430,16 @@ pub async fn history(
     }
 }
 
-pub async fn set(node: &NodeContext, request: SetSetting, text: String) -> Result<(), ApiError> {
+/// Sets an item, and records the change in its history.
+///
+/// # Errors
+///
+/// The store is ambiguous or cannot be decrypted, the key is invalid, or the write fails.
+pub async fn set(
+    api: &ConfigurationApi,
+    request: SetSetting,
+    text: String,
+) -> Result<(), ApiError> {
     let key = request.key.as_str();
     // The state API refuses such a key, so no app could ask for it.
     if key.contains("||") {
@@ -407,40 +447,40 @@ pub async fn set(node: &NodeContext, request: SetSetting, text: String) -> Resul
     }
 
     let store = ItemStore::resolve(
-        node,
+        api,
         request.namespace.as_deref(),
         request.store.as_deref(),
         None,
     )
     .await?;
-    store.change(node, key, Some(text)).await
+    store.change(api, key, Some(text)).await
 }
 
-pub async fn delete(node: &NodeContext, request: DeleteSetting) -> Result<(), ApiError> {
+/// Deletes an item, and records the change in its history.
+///
+/// # Errors
+///
+/// The store is ambiguous or cannot be decrypted, there is no such item, or the write fails.
+pub async fn delete(api: &ConfigurationApi, request: DeleteSetting) -> Result<(), ApiError> {
     let key = request.key.as_str();
     let store = ItemStore::resolve(
-        node,
+        api,
         request.namespace.as_deref(),
         request.store.as_deref(),
         None,
     )
     .await?;
-    store.change(node, key, None).await
+    store.change(api, key, None).await
 }
 
 /// Returns the stores of running nodes that the request selects, in order. A store is encrypted if
 /// one node says so.
 async fn defined_stores(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     namespace: Option<&str>,
     name: Option<&str>,
 ) -> Vec<DefinedStore> {
-    let responses = node
-        .cluster
-        .queries
-        .query_all(&DefinedStoresQuery)
-        .await
-        .responses;
+    let responses = api.queries.query_all(&DefinedStoresQuery).await.responses;
     let mut stores: Vec<DefinedStore> = responses.into_values().flatten().collect();
     stores.retain(|store| {
         namespace.is_none_or(|only| only == store.namespace)

@@ -1,10 +1,10 @@
 //! The configuration API over gRPC.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::tasks::TaskKind;
+use callboard_handler::{UnaryCall, streams, unary};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
@@ -17,33 +17,52 @@ use http::Response;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{streams, unary};
-use crate::context::NodeContext;
-use crate::operations::configuration::{self, ConfigurationWatch};
+use super::context::ConfigurationApi;
+use super::operations::{self, ConfigurationWatch};
+use super::route::ConfigurationRpc;
 
 /// The maximum number of unread changes that a subscription buffers.
 const MAX_BUFFERED_CHANGES: usize = 8;
 
-pub async fn get(
-    node: &NodeContext,
+/// Calls the handler of `method`.
+pub async fn dispatch(
+    api: &ConfigurationApi,
+    method: ConfigurationRpc,
+    call: UnaryCall<'_>,
+) -> Response<Body> {
+    let limit = api.node.config.http.max_body;
+
+    match method {
+        ConfigurationRpc::GetConfiguration => {
+            unary::handle(limit, call.message, |request| get(api, request)).await
+        }
+        ConfigurationRpc::SubscribeConfiguration => subscribe(api, call.message).await,
+        ConfigurationRpc::UnsubscribeConfiguration => {
+            unary::handle(limit, call.message, |request| unsubscribe(api, request)).await
+        }
+    }
+}
+
+async fn get(
+    api: &ConfigurationApi,
     request: GetConfigurationRequest,
 ) -> Result<GetConfigurationResponse, ApiError> {
     let GetConfigurationRequest {
         store_name, keys, ..
     } = request;
     Ok(GetConfigurationResponse {
-        items: configuration::get(node, &store_name, keys).await?,
+        items: operations::get(api, &store_name, keys).await?,
     })
 }
 
 /// Responds with a stream of changes, which lasts until the app ends the subscription or
 /// disconnects, or the node closes its servers.
-pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
+async fn subscribe(api: &ConfigurationApi, body: Bytes) -> Response<Body> {
     let (request, _memory) = match frame::decode::<SubscribeConfigurationRequest>(body) {
         Ok(request) => request,
         Err(error) => return unary::status_response(error.into()),
     };
-    let mut watch = match ConfigurationWatch::open(node, request.store_name, request.keys).await {
+    let mut watch = match ConfigurationWatch::open(api, request.store_name, request.keys).await {
         Ok(watch) => watch,
         Err(error) => return unary::error_response(error),
     };
@@ -54,7 +73,8 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
         ..SubscribeConfigurationResponse::default()
     };
 
-    node.tasks()
+    api.node
+        .tasks
         .spawn(TaskKind::Work, "configuration", async move {
             loop {
                 let next = tokio::select! {
@@ -82,12 +102,12 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
     streams::response(Some(first), ReceiverStream::new(receiver))
 }
 
-pub async fn unsubscribe(
-    node: &NodeContext,
+async fn unsubscribe(
+    api: &ConfigurationApi,
     request: UnsubscribeConfigurationRequest,
 ) -> Result<UnsubscribeConfigurationResponse, ApiError> {
     let UnsubscribeConfigurationRequest { store_name, id } = request;
-    let ok = configuration::unsubscribe(node, &store_name, &id);
+    let ok = operations::unsubscribe(api, &store_name, &id);
     let message = if ok {
         String::new()
     } else {

@@ -1,39 +1,37 @@
 //! The configuration API over HTTP.
 
-use std::sync::Arc;
-
+use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json as json_answer, no_content};
-use http::{Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use serde_json::{Map, json};
 
-use super::query::QueryParameters;
+use super::context::ConfigurationApi;
+use super::operations;
 use super::route::{ConfigurationCall, ConfigurationRoute};
-use crate::context::NodeContext;
-use crate::operations::configuration;
 
 pub async fn handle(
-    node: &Arc<NodeContext>,
+    api: &ConfigurationApi,
     route: ConfigurationRoute,
-    query: Option<&str>,
+    request: Request<Body>,
 ) -> Response<Body> {
-    try_handle(node, route, query)
+    try_handle(api, route, request.uri().query())
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
 async fn try_handle(
-    node: &Arc<NodeContext>,
+    api: &ConfigurationApi,
     ConfigurationRoute { store, call }: ConfigurationRoute,
     query: Option<&str>,
 ) -> Result<Response<Body>, ApiError> {
     let keys = QueryParameters::all_values(query.unwrap_or_default(), "key")?;
     Ok(match call {
         ConfigurationCall::Get => {
-            let items = configuration::get(node, &store, keys).await?;
+            let items = operations::get(api, &store, keys).await?;
             let items: Map<_, _> = items
                 .iter()
-                .map(|(key, item)| (key.clone(), configuration::to_json(item)))
+                .map(|(key, item)| (key.clone(), operations::to_json(item)))
                 .collect();
             if items.is_empty() {
                 no_content()
@@ -42,11 +40,11 @@ async fn try_handle(
             }
         }
         ConfigurationCall::Subscribe => {
-            let id = configuration::subscribe_app(node, store, keys).await?;
+            let id = operations::subscribe_app(api, store, keys).await?;
             json_answer(json!({ "id": id }).to_string())
         }
         ConfigurationCall::Unsubscribe { id } => {
-            if configuration::unsubscribe(node, &store, &id) {
+            if operations::unsubscribe(api, &store, &id) {
                 return Ok(json_answer(json!({"ok": true}).to_string()));
             }
 

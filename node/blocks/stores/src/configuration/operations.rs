@@ -14,9 +14,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_app::path;
+use callboard_app::{AppChannel, path};
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
+use callboard_handler::NodePhase;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
@@ -29,10 +30,10 @@ use http::{Method, Request};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::state::{self, BulkItem, FoundValue, RequestMetadata};
-use crate::context::{NodeContext, NodePhase};
-use crate::metrics::components::ComponentKind;
-use crate::subscriptions::OpenSubscription;
+use super::context::ConfigurationApi;
+use super::subscriptions::OpenSubscription;
+use crate::metrics::ComponentKind;
+use crate::state::operations::{self as state, BulkItem, FoundValue, RequestMetadata};
 
 /// The interval between two comparisons of a subscription's items.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -78,15 +79,15 @@ impl ItemPage {
 ///
 /// There is no such store, it has too many items to return them all, or its owner does not respond.
 pub async fn get(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     store: &str,
     keys: Vec<String>,
 ) -> Result<ConfigurationItems, ApiError> {
-    let component = find_store(node, store)?;
+    let component = find_store(api, store)?;
 
     let started_at = clock::monotonic();
-    let items = read_all(node, &component, &keys).await;
-    node.components.record(
+    let items = read_all(api, &component, &keys).await;
+    api.state.components.record(
         ComponentKind::Configuration,
         (store, "get"),
         started_at,
@@ -94,7 +95,7 @@ pub async fn get(
     );
 
     if items.as_ref().is_ok_and(HashMap::is_empty) {
-        Box::pin(warn_if_empty(node, &component)).await;
+        Box::pin(warn_if_empty(api, &component)).await;
     }
     items
 }
@@ -102,15 +103,15 @@ pub async fn get(
 /// Logs a warning if the store is empty, once per store.
 ///
 /// Guides for Dapr put the items into Redis, which this node never reads.
-async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
-    let is_first = node
+async fn warn_if_empty(api: &ConfigurationApi, store: &StateComponent) {
+    let is_first = api
         .subscriptions
         .checked_stores
         .lock()
         .insert(store.name.clone());
 
     if is_first
-        && state::read_page(node, store, None)
+        && state::read_page(&api.state, store, None)
             .await
             .is_ok_and(|(items, _)| items.is_empty())
     {
@@ -125,7 +126,7 @@ async fn warn_if_empty(node: &NodeContext, store: &StateComponent) {
 
 /// Reads page after page, and fails if the items exceed the limits.
 async fn read_all(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     component: &StateComponent,
     keys: &[String],
 ) -> Result<ConfigurationItems, ApiError> {
@@ -133,7 +134,7 @@ async fn read_all(
     let mut bytes = 0;
     let mut after: Option<String> = None;
     loop {
-        let page = read_page(node, component, keys, after.as_deref()).await?;
+        let page = read_page(api, component, keys, after.as_deref()).await?;
         after = page.next_cursor().cloned();
 
         bytes += page
@@ -166,7 +167,7 @@ fn too_many_items_error(store: &StateComponent) -> ApiError {
 /// Reads the items with these keys. If `keys` is empty, reads the page that follows the key
 /// `after`.
 async fn read_page(
-    node: &NodeContext,
+    api: &ConfigurationApi,
     component: &StateComponent,
     keys: &[String],
     after: Option<&str>,
@@ -180,9 +181,10 @@ async fn read_page(
     };
 
     let values = if keys.is_empty() {
-        state::read_page(node, component, after).await
+        state::read_page(&api.state, component, after).await
     } else {
-        let result = state::get_bulk(node, store, keys.to_vec(), 0, &RequestMetadata::new()).await;
+        let result =
+            state::get_bulk(&api.state, store, keys.to_vec(), 0, &RequestMetadata::new()).await;
         result.map(|values| (values, false))
     };
     let (values, has_more) = values.map_err(|error| {
@@ -227,8 +229,8 @@ fn parse_item(stored: FoundValue, is_redis: bool) -> StoredItem {
     }
 }
 
-fn find_store(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, ApiError> {
-    let resources = node.resources.current();
+fn find_store(api: &ConfigurationApi, store: &str) -> Result<Arc<StateComponent>, ApiError> {
+    let resources = api.node.resources.current();
     let found = resources
         .configurations
         .iter()
@@ -254,7 +256,7 @@ fn find_store(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, Ap
 
 /// A subscription. It ends when this is dropped.
 pub struct ConfigurationWatch {
-    node: Arc<NodeContext>,
+    api: ConfigurationApi,
     pub id: String,
     store: String,
     keys: Vec<String>,
@@ -277,15 +279,15 @@ impl ConfigurationWatch {
     ///
     /// As for [`get`]; or there are too many subscriptions, or the node is stopping.
     pub async fn open(
-        node: &Arc<NodeContext>,
+        api: &ConfigurationApi,
         store: String,
         keys: Vec<String>,
     ) -> Result<Self, ApiError> {
-        let component = find_store(node, &store)?;
+        let component = find_store(api, &store)?;
         let id = uuid::Uuid::new_v4().to_string();
         let started_at = clock::monotonic();
         let mut watch = Self {
-            node: node.clone(),
+            api: api.clone(),
             id,
             store,
             keys,
@@ -297,7 +299,7 @@ impl ConfigurationWatch {
         };
 
         let result = watch.load_etags().await;
-        node.components.record(
+        api.state.components.record(
             ComponentKind::Configuration,
             (&watch.store, "get"),
             started_at,
@@ -305,14 +307,14 @@ impl ConfigurationWatch {
         );
         result?;
         if watch.known_etags.is_empty() {
-            Box::pin(warn_if_empty(node, &component)).await;
+            Box::pin(warn_if_empty(api, &component)).await;
         }
 
         let subscription = OpenSubscription {
             store: watch.store.clone(),
             ended: watch.ended.clone(),
         };
-        node.subscriptions.add(watch.id.clone(), subscription)?;
+        api.subscriptions.add(watch.id.clone(), subscription)?;
         Ok(watch)
     }
 
@@ -331,11 +333,12 @@ impl ConfigurationWatch {
     /// neither value nor version. Returns `None` if the app has unsubscribed, the node closes its
     /// servers, or the store has too many items.
     pub async fn next(&mut self) -> Option<(String, ConfigurationItem)> {
-        let (node, ended) = (self.node.clone(), self.ended.clone());
+        let closing = self.api.node.closing.clone();
+        let ended = self.ended.clone();
         tokio::select! {
             biased;
             () = ended.cancelled() => None,
-            () = node.subscriptions.closed.cancelled() => None,
+            () = closing.cancelled() => None,
             changed = self.next_change() => changed,
         }
     }
@@ -374,10 +377,10 @@ impl ConfigurationWatch {
 
     /// Compares one page of items with those that the app knows.
     async fn compare_page(&mut self) -> Result<(), ApiError> {
-        let store = find_store(&self.node, &self.store)?;
+        let store = find_store(&self.api, &self.store)?;
         // Boxed, because the future is large.
         let page = Box::pin(read_page(
-            &self.node,
+            &self.api,
             &store,
             &self.keys,
             self.cursor.as_deref(),
@@ -402,7 +405,7 @@ impl ConfigurationWatch {
 
 impl Drop for ConfigurationWatch {
     fn drop(&mut self) {
-        self.node.subscriptions.open.lock().remove(&self.id);
+        self.api.subscriptions.open.lock().remove(&self.id);
     }
 }
 
@@ -475,8 +478,8 @@ fn diff_page(
 }
 
 /// Ends a subscription. Returns whether there was one.
-pub fn unsubscribe(node: &NodeContext, store: &str, id: &str) -> bool {
-    let mut open = node.subscriptions.open.lock();
+pub fn unsubscribe(api: &ConfigurationApi, store: &str, id: &str) -> bool {
+    let mut open = api.subscriptions.open.lock();
     let is_known = open
         .get(id)
         .is_some_and(|subscription| subscription.store == store);
@@ -493,31 +496,32 @@ pub fn unsubscribe(node: &NodeContext, store: &str, id: &str) -> bool {
 ///
 /// As for [`ConfigurationWatch::open`]; or the node cannot call an app.
 pub async fn subscribe_app(
-    node: &Arc<NodeContext>,
+    api: &ConfigurationApi,
     store: String,
     keys: Vec<String>,
 ) -> Result<String, ApiError> {
-    find_store(node, &store)?;
-    if !node.app().is_initialized() {
+    find_store(api, &store)?;
+    if !api.node.app.is_initialized() {
         let message = "app channel is not initialized. cannot subscribe to configuration updates";
         return Err(ApiError::new(ApiCode::AppChannelNil, message));
     }
 
-    let mut watch = ConfigurationWatch::open(node, store, keys).await?;
-    let (id, node) = (watch.id.clone(), node.clone());
-    node.clone()
-        .tasks()
+    let mut watch = ConfigurationWatch::open(api, store, keys).await?;
+    let id = watch.id.clone();
+    let node = api.node.clone();
+    api.node
+        .tasks
         .spawn(TaskKind::Work, "configuration", async move {
-            let mut phase = node.phase.subscribe();
+            let mut phase = node.phase.clone();
             loop {
                 let next = tokio::select! {
                     biased;
-                    () = node.tasks().stopping() => None,
+                    () = node.tasks.stopping() => None,
                     _ = phase.wait_for(|phase| *phase == NodePhase::Draining) => None,
                     next = watch.next() => next,
                 };
                 let Some((key, item)) = next else { return };
-                notify_app(&node, &mut watch, &key, &item).await;
+                notify_app(&node.app, &mut watch, &key, &item).await;
             }
         });
     Ok(id)
@@ -526,7 +530,7 @@ pub async fn subscribe_app(
 /// Sends one change to the app. If the app does not accept it, the subscription finds the item
 /// again later.
 async fn notify_app(
-    node: &NodeContext,
+    app: &AppChannel,
     watch: &mut ConfigurationWatch,
     key: &str,
     item: &ConfigurationItem,
@@ -539,7 +543,7 @@ async fn notify_app(
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
 
-    let why = match node.app().forward(request).await {
+    let why = match app.forward(request).await {
         Ok(response) if response.status().is_success() => return watch.refused.remove(key),
         Ok(response) => response.status().to_string(),
         Err(error) => error.to_string(),

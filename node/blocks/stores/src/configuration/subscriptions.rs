@@ -10,12 +10,11 @@ use tokio_util::sync::CancellationToken;
 const MAX_SUBSCRIPTIONS: usize = 1_000;
 
 /// The subscriptions of this node's app.
-#[derive(Default)]
 pub struct ConfigurationSubscriptions {
     /// The open subscriptions, by id.
     pub(crate) open: Mutex<HashMap<String, OpenSubscription>>,
-    /// Cancelled when all of them end.
-    pub(crate) closed: CancellationToken,
+    /// Cancelled when the node closes its servers. New subscriptions are then refused.
+    closing: CancellationToken,
     /// The stores in which the app has found nothing. Only stores from the resource files have an
     /// entry.
     pub(crate) checked_stores: Mutex<BTreeSet<String>>,
@@ -27,15 +26,16 @@ pub(crate) struct OpenSubscription {
 }
 
 impl ConfigurationSubscriptions {
-    /// Ends all subscriptions, and refuses new ones. Called when the node closes its servers, and
-    /// not before: the provider of Dapr's SDK for .NET subscribes again at once when its stream
-    /// ends.
-    pub fn close(&self) {
-        self.closed.cancel();
+    pub(crate) fn new(closing: CancellationToken) -> Self {
+        Self {
+            open: Mutex::default(),
+            closing,
+            checked_stores: Mutex::default(),
+        }
     }
 
     pub(crate) fn add(&self, id: String, subscription: OpenSubscription) -> Result<(), ApiError> {
-        if self.closed.is_cancelled() {
+        if self.closing.is_cancelled() {
             return Err(ApiError::new(ApiCode::Unavailable, "the node is stopping"));
         }
 

@@ -7,9 +7,9 @@ use http::Response;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::context::LockApi;
+use super::operations::{self, LockRequestKind};
 use super::route::LockRoute;
-use crate::context::NodeContext;
-use crate::operations::locks::{self, LockRequestKind};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -19,18 +19,18 @@ struct LockBody {
     expiry_in_seconds: i32,
 }
 
-pub async fn handle(node: &NodeContext, route: LockRoute, body: Body) -> Response<Body> {
-    try_handle(node, route, body)
+pub async fn handle(api: &LockApi, route: LockRoute, body: Body) -> Response<Body> {
+    try_handle(api, route, body)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
 async fn try_handle(
-    node: &NodeContext,
+    api: &LockApi,
     route: LockRoute,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let body = body.collect(node.config.http.max_body).await;
+    let body = body.collect(api.node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
     let LockBody {
         resource_id,
@@ -47,7 +47,7 @@ async fn try_handle(
                 resource_id,
                 lock_owner,
             };
-            let status = i32::from(locks::unlock(node, &request).await?);
+            let status = i32::from(operations::unlock(api, &request).await?);
             return Ok(json_answer(json!({ "status": status }).to_string()));
         }
     };
@@ -58,7 +58,7 @@ async fn try_handle(
         lock_owner,
         expiry_in_seconds,
     };
-    let outcome = locks::lock(node, kind, &request).await?;
+    let outcome = operations::lock(api, kind, &request).await?;
     let mut response = json_answer(json!({ "success": outcome.is_granted() }).to_string());
     response.headers_mut().extend(outcome.headers());
     Ok(response)

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::Error;
+use callboard_actors::api::errors::common_error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
@@ -22,9 +23,8 @@ use callboard_types::ActorKey;
 use callboard_types::bucket::LOCK_BUCKET;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::actors::errors::common_error;
-use super::state::bucket_key_unchecked;
-use crate::context::NodeContext;
+use super::context::LockApi;
+use crate::bucket::bucket_key_unchecked;
 
 /// How often `unlock` reads a lock again if it has changed meanwhile.
 const MAX_UNLOCK_ATTEMPTS: usize = 8;
@@ -73,7 +73,7 @@ impl LockResponse {
 /// There is no such lock store, the request is incomplete, or the store does not respond before the
 /// lock expires.
 pub async fn lock(
-    node: &NodeContext,
+    api: &LockApi,
     kind: LockRequestKind,
     request: &TryLockRequest,
 ) -> Result<LockResponse, ApiError> {
@@ -83,7 +83,7 @@ pub async fn lock(
         lock_owner,
         expiry_in_seconds,
     } = request;
-    let bucket = resolve_bucket(node, store_name, resource_id, lock_owner)?;
+    let bucket = resolve_bucket(api, store_name, resource_id, lock_owner)?;
     let ttl = u64::try_from(*expiry_in_seconds)
         .ok()
         .filter(|seconds| *seconds > 0)
@@ -94,7 +94,7 @@ pub async fn lock(
         ))
     })?;
     let lock = RequestedLock {
-        node,
+        api,
         bucket,
         resource: resource_id,
         owner: lock_owner,
@@ -168,7 +168,7 @@ fn acquire_error(writes: usize, error: &Error) -> ApiError {
 
 /// A lock that an app requests.
 struct RequestedLock<'a> {
-    node: &'a NodeContext,
+    api: &'a LockApi,
     bucket: ActorKey,
     resource: &'a str,
     owner: &'a str,
@@ -179,7 +179,7 @@ impl RequestedLock<'_> {
     /// Reads the revision of the stored lock. Returns `None` if the lock is free or has another
     /// owner.
     async fn revision(&self) -> Result<Option<u64>, Error> {
-        let stored = self.node.actors.state(&self.bucket, self.resource).await?;
+        let stored = self.api.actors.state(&self.bucket, self.resource).await?;
         Ok(stored
             .filter(|lock| lock.value == self.owner.as_bytes())
             .map(|lock| lock.revision))
@@ -194,7 +194,7 @@ impl RequestedLock<'_> {
             value: Bytes::copy_from_slice(self.owner.as_bytes()),
             expires_at: Some(now.saturating_add(self.ttl)),
         };
-        self.node
+        self.api
             .actors
             .write(
                 &self.bucket,
@@ -210,17 +210,17 @@ impl RequestedLock<'_> {
 /// # Errors
 ///
 /// There is no such lock store, or the request is incomplete.
-pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Status, ApiError> {
+pub async fn unlock(api: &LockApi, request: &UnlockRequest) -> Result<Status, ApiError> {
     let UnlockRequest {
         store_name,
         resource_id,
         lock_owner,
     } = request;
-    let bucket = resolve_bucket(node, store_name, resource_id, lock_owner)?;
+    let bucket = resolve_bucket(api, store_name, resource_id, lock_owner)?;
     let to_error = |error: &Error| to_api_error(ApiCode::Unlock, "failed to release lock", error);
 
     for _ in 0..MAX_UNLOCK_ATTEMPTS {
-        let stored = node.actors.state(&bucket, resource_id).await;
+        let stored = api.actors.state(&bucket, resource_id).await;
         let Some(lock) = stored.map_err(|error| to_error(&error))? else {
             return Ok(Status::LockDoesNotExist);
         };
@@ -234,7 +234,7 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
             revision: Some(lock.revision),
         };
         let ops = vec![expect_unchanged, ActorOp::Delete { key }];
-        match node.actors.write(&bucket, ops, clock::wall()).await {
+        match api.actors.write(&bucket, ops, clock::wall()).await {
             Ok(()) => return Ok(Status::Success),
             Err(error) if is_conflict(&error) => {}
             Err(error) => return Err(to_error(&error)),
@@ -246,12 +246,12 @@ pub async fn unlock(node: &NodeContext, request: &UnlockRequest) -> Result<Statu
 
 /// Validates the fields of a request, and returns the bucket that holds the store's locks.
 fn resolve_bucket(
-    node: &NodeContext,
+    api: &LockApi,
     store: &str,
     resource: &str,
     owner: &str,
 ) -> Result<ActorKey, ApiError> {
-    let resources = node.resources.current();
+    let resources = api.node.resources.current();
     let Some(component) = resources.locks.iter().find(|lock| lock.name == store) else {
         return Err(match resources.locks.is_empty() {
             true => ApiError::new(
@@ -272,7 +272,7 @@ fn resolve_bucket(
             )));
         }
     }
-    Ok(bucket_key_unchecked(node, component, LOCK_BUCKET))
+    Ok(bucket_key_unchecked(&api.actors, component, LOCK_BUCKET))
 }
 
 fn malformed_request(message: String) -> ApiError {

@@ -2,28 +2,34 @@
 
 use std::collections::BTreeMap;
 
+use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json};
-use http::Response;
+use http::{Request, Response};
 use serde::Serialize;
 
-use super::query::QueryParameters;
+use super::context::SecretApi;
+use super::operations;
 use super::route::SecretRoute;
-use crate::context::NodeContext;
-use crate::operations::secrets;
 
-pub async fn handle(
-    node: &NodeContext,
+pub async fn handle(api: &SecretApi, route: SecretRoute, request: Request<Body>) -> Response<Body> {
+    try_handle(api, &route, request.uri().query())
+        .await
+        .unwrap_or_else(ApiError::into_response)
+}
+
+async fn try_handle(
+    api: &SecretApi,
     route: &SecretRoute,
     query: Option<&str>,
 ) -> Result<Response<Body>, ApiError> {
     let query = QueryParameters::parse(query.unwrap_or_default())?;
     let namespace = query.get("metadata.namespace");
     match &route.name {
-        Some(name) => secrets::get(node, &route.store, name, namespace)
+        Some(name) => operations::get(api, &route.store, name, namespace)
             .await
             .map(|secret| json_response(&secret)),
-        None => secrets::get_all(node, &route.store, namespace)
+        None => operations::get_all(api, &route.store, namespace)
             .await
             .map(|all| json_response(&BTreeMap::from_iter(all))),
     }

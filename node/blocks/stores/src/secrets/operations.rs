@@ -4,8 +4,8 @@ use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_resources::{Resources, SecretTexts};
 
-use crate::context::NodeContext;
-use crate::metrics::components::ComponentKind;
+use super::context::SecretApi;
+use crate::metrics::ComponentKind;
 
 /// Returns the values of one secret, by key. `namespace` comes from the request's metadata, and
 /// applies to Kubernetes.
@@ -14,17 +14,17 @@ use crate::metrics::components::ComponentKind;
 ///
 /// There is no such store or secret, or a Configuration does not allow it.
 pub async fn get(
-    node: &NodeContext,
+    api: &SecretApi,
     store: &str,
     name: &str,
     namespace: Option<&str>,
 ) -> Result<SecretTexts, ApiError> {
-    let resources = node.resources.current();
+    let resources = api.node.resources.current();
     let started_at = clock::monotonic();
     check_store(&resources, store)?;
 
     let result = read(&resources, store, name, namespace).await;
-    node.components
+    api.components
         .record(ComponentKind::Secret, (store, "get"), started_at, &result);
     result
 }
@@ -63,11 +63,11 @@ async fn read(
 ///
 /// There is no such store, or it cannot list its secrets.
 pub async fn get_all(
-    node: &NodeContext,
+    api: &SecretApi,
     store: &str,
     namespace: Option<&str>,
 ) -> Result<Vec<(String, SecretTexts)>, ApiError> {
-    let resources = node.resources.current();
+    let resources = api.node.resources.current();
     let started_at = clock::monotonic();
     check_store(&resources, store)?;
 
@@ -84,7 +84,7 @@ pub async fn get_all(
                 format!("failed getting secrets from secret store {store}: {message}"),
             )
         });
-    node.components.record(
+    api.components.record(
         ComponentKind::Secret,
         (store, "bulk_get"),
         started_at,

@@ -1,5 +1,7 @@
-//! The state API over gRPC. The [operations](crate::operations::state) use its messages directly.
+//! The state API over gRPC. The [operations] use its messages directly.
 
+use callboard_handler::UnaryCall;
+use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::{
@@ -7,17 +9,54 @@ use callboard_proto::dapr::runtime::{
     GetBulkStateRequest, GetBulkStateResponse, GetStateRequest, GetStateResponse,
     QueryStateRequest, QueryStateResponse, SaveStateRequest,
 };
+use http::Response;
 use http::request::Parts;
 
-use crate::context::NodeContext;
-use crate::operations::state as api;
-use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
+use super::context::StateApi;
+use super::operations::{self, BulkItem, FoundValue, RequestMetadata};
+use super::route::StateRpc;
+use crate::store_call;
 
-pub async fn get(
-    node: &NodeContext,
-    request: GetStateRequest,
-) -> Result<GetStateResponse, ApiError> {
-    let found = api::get(node, &request.store_name, &request.key, &request.metadata).await?;
+/// Calls the handler of `method`.
+pub async fn dispatch(api: &StateApi, method: StateRpc, call: UnaryCall<'_>) -> Response<Body> {
+    let UnaryCall {
+        head,
+        message,
+        span,
+    } = call;
+    let limit = api.node.config.http.max_body;
+    let span = (span, head.uri.path());
+
+    match method {
+        StateRpc::GetState => {
+            store_call::handle(span, limit, message, |request| get(api, request)).await
+        }
+        StateRpc::GetBulkState => {
+            store_call::handle(span, limit, message, |request| get_bulk(api, request)).await
+        }
+        StateRpc::SaveState => {
+            store_call::handle(span, limit, message, |request| save(api, request)).await
+        }
+        StateRpc::DeleteState => {
+            store_call::handle(span, limit, message, |request| delete(api, request)).await
+        }
+        StateRpc::DeleteBulkState => {
+            store_call::handle(span, limit, message, |request| delete_bulk(api, request)).await
+        }
+        StateRpc::ExecuteStateTransaction => {
+            store_call::handle(span, limit, message, |request| {
+                transact(api, &head, request)
+            })
+            .await
+        }
+        StateRpc::QueryState => {
+            store_call::handle(span, limit, message, |request| query(api, request)).await
+        }
+    }
+}
+
+async fn get(api: &StateApi, request: GetStateRequest) -> Result<GetStateResponse, ApiError> {
+    let found = operations::get(api, &request.store_name, &request.key, &request.metadata).await?;
     Ok(found.map_or_else(GetStateResponse::default, |found| {
         let metadata = expiry_metadata(&found);
         GetStateResponse {
@@ -28,8 +67,8 @@ pub async fn get(
     }))
 }
 
-pub async fn get_bulk(
-    node: &NodeContext,
+async fn get_bulk(
+    api: &StateApi,
     request: GetBulkStateRequest,
 ) -> Result<GetBulkStateResponse, ApiError> {
     let GetBulkStateRequest {
@@ -39,7 +78,7 @@ pub async fn get_bulk(
         metadata,
     } = request;
 
-    let items = api::get_bulk(node, &store_name, keys, parallelism.into(), &metadata).await?;
+    let items = operations::get_bulk(api, &store_name, keys, parallelism.into(), &metadata).await?;
     Ok(GetBulkStateResponse {
         items: items.into_iter().map(bulk_state_item).collect(),
     })
@@ -77,11 +116,11 @@ fn expiry_metadata(found: &FoundValue) -> RequestMetadata {
         .collect()
 }
 
-pub async fn save(node: &NodeContext, request: SaveStateRequest) -> Result<(), ApiError> {
-    api::save(node, &request.store_name, request.states).await
+async fn save(api: &StateApi, request: SaveStateRequest) -> Result<(), ApiError> {
+    operations::save(api, &request.store_name, request.states).await
 }
 
-pub async fn delete(node: &NodeContext, request: DeleteStateRequest) -> Result<(), ApiError> {
+async fn delete(api: &StateApi, request: DeleteStateRequest) -> Result<(), ApiError> {
     let DeleteStateRequest {
         store_name,
         key,
@@ -97,34 +136,28 @@ pub async fn delete(node: &NodeContext, request: DeleteStateRequest) -> Result<(
         ..StateItem::default()
     };
 
-    api::delete(node, &store_name, item).await
+    operations::delete(api, &store_name, item).await
 }
 
-pub async fn delete_bulk(
-    node: &NodeContext,
-    request: DeleteBulkStateRequest,
-) -> Result<(), ApiError> {
-    api::delete_bulk(node, &request.store_name, request.states).await
+async fn delete_bulk(api: &StateApi, request: DeleteBulkStateRequest) -> Result<(), ApiError> {
+    operations::delete_bulk(api, &request.store_name, request.states).await
 }
 
-pub async fn transact(
-    node: &NodeContext,
+async fn transact(
+    api: &StateApi,
     head: &Parts,
     request: ExecuteStateTransactionRequest,
 ) -> Result<(), ApiError> {
-    api::transact(
-        node,
+    operations::transact(
+        api,
         &request.store_name,
         request.operations,
         &request.metadata,
-        (head, api::StateValueForm::Bytes),
+        (head, operations::StateValueForm::Bytes),
     )
     .await
 }
 
-pub async fn query(
-    node: &NodeContext,
-    request: QueryStateRequest,
-) -> Result<QueryStateResponse, ApiError> {
-    Err(api::query(node, &request.store_name))
+async fn query(api: &StateApi, request: QueryStateRequest) -> Result<QueryStateResponse, ApiError> {
+    Err(operations::query(api, &request.store_name))
 }

@@ -1,10 +1,10 @@
-//! The state API over HTTP: decodes JSON for the [operations](crate::operations::state), and
-//! encodes the responses.
-
-use std::sync::Arc;
+//! The state API over HTTP: decodes JSON for the [operations], and encodes the responses.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use callboard_handler::headers::TTL_EXPIRES;
+use callboard_handler::large_requests::{begin_in_pool, hold_copies};
+use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_proto::dapr::common::{Etag, StateItem};
@@ -15,36 +15,28 @@ use http::{HeaderMap, Request, Response};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::query::QueryParameters;
+use super::context::StateApi;
+use super::operations::{self, BulkItem, FoundValue, RequestMetadata};
 use super::route::{StateCall, StateRoute};
-use crate::context::NodeContext;
-use crate::headers::TTL_EXPIRES;
-use crate::large_requests::{begin_in_pool, hold_copies};
-use crate::operations::state as api;
-use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
 
 pub mod items;
 
 /// Handles one call of the state API.
-pub async fn handle(
-    node: &Arc<NodeContext>,
-    route: StateRoute,
-    request: Request<Body>,
-) -> Response<Body> {
-    try_handle(node, route, request)
+pub async fn handle(api: &StateApi, route: StateRoute, request: Request<Body>) -> Response<Body> {
+    try_handle(api, route, request)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
 async fn try_handle(
-    node: &NodeContext,
+    api: &StateApi,
     route: StateRoute,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let StateRoute { store, call } = route;
     let query = QueryParameters::parse(request.uri().query().unwrap_or_default())?;
     let (head, body) = request.into_parts();
-    let body = body.collect(node.config.http.max_body).await;
+    let body = body.collect(api.node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
 
     // Metadata in the query replaces that in the body.
@@ -62,29 +54,30 @@ async fn try_handle(
 
     match call {
         StateCall::Get { key } => {
-            let found = api::get(node, &store, &key, &with_query(RequestMetadata::new())).await?;
+            let found =
+                operations::get(api, &store, &key, &with_query(RequestMetadata::new())).await?;
             return Ok(found.map_or_else(no_content, value_response));
         }
         StateCall::GetBulk => {
-            api::check_store_exists(node, &store)?;
+            operations::check_store_exists(api, &store)?;
             let items::BulkGet {
                 keys,
                 parallelism,
                 metadata,
             } = items::parse_bulk_get(&body).map_err(ApiError::malformed)?;
             let items =
-                api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?;
-            return bulk_response(node, items).await;
+                operations::get_bulk(api, &store, keys, parallelism, &with_query(metadata)).await?;
+            return bulk_response(api, items).await;
         }
         StateCall::Save => {
-            api::check_store_exists(node, &store)?;
+            operations::check_store_exists(api, &store)?;
             let mut items = items::parse_items(&body).map_err(ApiError::malformed)?;
 
             let _copies = hold_for(items.len())?;
             items
                 .iter_mut()
                 .for_each(|item| item.metadata = with_query(std::mem::take(&mut item.metadata)));
-            api::save(node, &store, items).await?;
+            operations::save(api, &store, items).await?;
         }
         StateCall::Delete { key } => {
             let options = items::parse_options(query.get("concurrency"), query.get("consistency"));
@@ -96,10 +89,10 @@ async fn try_handle(
                 options,
                 ..StateItem::default()
             };
-            api::delete(node, &store, item).await?;
+            operations::delete(api, &store, item).await?;
         }
         StateCall::Transact => {
-            api::check_store_exists(node, &store)?;
+            operations::check_store_exists(api, &store)?;
             let items::StateTransaction {
                 mut operations,
                 metadata,
@@ -113,30 +106,27 @@ async fn try_handle(
                 item.metadata = with_query(std::mem::take(&mut item.metadata));
             }
 
-            api::transact(
-                node,
+            operations::transact(
+                api,
                 &store,
                 operations,
                 &with_query(metadata),
-                (&head, api::StateValueForm::Json),
+                (&head, operations::StateValueForm::Json),
             )
             .await?;
         }
-        StateCall::Query => return Err(api::query(node, &store)),
+        StateCall::Query => return Err(operations::query(api, &store)),
     }
     Ok(no_content())
 }
 
 /// Builds the response to a bulk read, in the compute pool if the values are large.
-async fn bulk_response(
-    node: &NodeContext,
-    items: Vec<BulkItem>,
-) -> Result<Response<Body>, ApiError> {
+async fn bulk_response(api: &StateApi, items: Vec<BulkItem>) -> Result<Response<Body>, ApiError> {
     let values = items
         .iter()
         .filter_map(|item| item.result.as_ref().ok()?.as_ref());
     if values.map(|value| value.data.len()).sum::<usize>() > LARGE_BODY {
-        return begin_in_pool(node, |_| async { encode_bulk_items(items) }).await;
+        return begin_in_pool(&api.node, |_| async { encode_bulk_items(items) }).await;
     }
     encode_bulk_items(items)
 }

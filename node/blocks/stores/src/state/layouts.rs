@@ -1,5 +1,5 @@
 //! A cache of the layout that this node last read from the common bucket of each state store.
-//! `operations/state/layout.rs` has the rule.
+//! `operations/layout.rs` has the rule.
 
 use std::collections::BTreeMap;
 

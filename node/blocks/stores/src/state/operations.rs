@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use callboard_actors::Error;
+use callboard_actors::api::expiry;
 use callboard_base::clock;
+use callboard_handler::large_requests::hold_copies;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::limits;
 use callboard_machine::partition::StateValue;
@@ -25,14 +27,13 @@ use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
 use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
-use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, StateBucket, is_reserved};
+use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, is_reserved};
 use futures_util::future::join_all;
 use http::request::Parts;
 
-use super::actors::state::expiry;
-use crate::context::NodeContext;
-use crate::large_requests::hold_copies;
-use crate::metrics::components::ComponentKind;
+use super::context::StateApi;
+use crate::bucket::bucket_key_unchecked;
+use crate::metrics::ComponentKind;
 use changes::{StateChange, StateChanges};
 use errors::StoreOperation;
 use outbox::OutboxEvents;
@@ -66,22 +67,22 @@ pub struct BulkItem {
 }
 
 /// Checks that there is a store of this name. The HTTP API does this before it parses a request.
-pub fn check_store_exists(node: &NodeContext, store: &str) -> Result<(), ApiError> {
-    errors::find_store(node, store).map(|_| ())
+pub fn check_store_exists(api: &StateApi, store: &str) -> Result<(), ApiError> {
+    errors::find_store(api, store).map(|_| ())
 }
 
 /// Returns the value of a key, or `None` if it has none.
 pub async fn get(
-    node: &NodeContext,
+    api: &StateApi,
     store: &str,
     key: &str,
     metadata: &RequestMetadata,
 ) -> Result<Option<FoundValue>, ApiError> {
-    let store = &errors::find_store(node, store)?;
+    let store = &errors::find_store(api, store)?;
 
     let started_at = clock::monotonic();
-    let result = read(node, store, key, metadata).await;
-    node.components.record(
+    let result = read(api, store, key, metadata).await;
+    api.components.record(
         ComponentKind::State,
         (&store.name, "get"),
         started_at,
@@ -91,7 +92,7 @@ pub async fn get(
 }
 
 async fn read(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     key: &str,
     metadata: &RequestMetadata,
@@ -99,15 +100,15 @@ async fn read(
     errors::check_key(store, key)?;
 
     let operation = StoreOperation::Get(key);
-    let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
-    let value = node
+    let bucket = bucket_key(api, store, &partition_key(store, key, metadata))?;
+    let value = api
         .actors
         .state(&bucket, key)
         .await
         .map_err(|error| operation.to_api_error(store, &error))?;
 
     if value.is_none() && explicit_partition_key(metadata).is_none() {
-        Box::pin(layout::check_missing(node, store, operation)).await?;
+        Box::pin(layout::check_missing(api, store, operation)).await?;
     }
     decode_value(store, value).map_err(|reason| operation.error(store, reason))
 }
@@ -115,17 +116,17 @@ async fn read(
 /// Returns the values in the order of the keys. If one value cannot be decrypted or does not fit,
 /// only its item has an error.
 pub async fn get_bulk(
-    node: &NodeContext,
+    api: &StateApi,
     store: &str,
     keys: Vec<String>,
     parallelism: i64,
     metadata: &RequestMetadata,
 ) -> Result<Vec<BulkItem>, ApiError> {
-    let store = &errors::find_store(node, store)?;
+    let store = &errors::find_store(api, store)?;
 
     let started_at = clock::monotonic();
-    let result = read_bulk(node, store, keys, parallelism, metadata).await;
-    node.components.record(
+    let result = read_bulk(api, store, keys, parallelism, metadata).await;
+    api.components.record(
         ComponentKind::State,
         (&store.name, "bulk_get"),
         started_at,
@@ -135,7 +136,7 @@ pub async fn get_bulk(
 }
 
 async fn read_bulk(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     keys: Vec<String>,
     parallelism: i64,
@@ -152,8 +153,8 @@ async fn read_bulk(
     }
 
     let read = async |key: &String| {
-        let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
-        node.actors
+        let bucket = bucket_key(api, store, &partition_key(store, key, metadata))?;
+        api.actors
             .state(&bucket, key)
             .await
             .map_err(|error| StoreOperation::GetBulk.to_api_error(store, &error))
@@ -189,7 +190,7 @@ async fn read_bulk(
     if results.iter().any(|result| matches!(result, Ok(None)))
         && explicit_partition_key(metadata).is_none()
     {
-        Box::pin(layout::check_missing(node, store, StoreOperation::GetBulk)).await?;
+        Box::pin(layout::check_missing(api, store, StoreOperation::GetBulk)).await?;
     }
 
     results.resize_with(keys.len(), left_out);
@@ -203,12 +204,12 @@ async fn read_bulk(
 /// Reads one page of a store's values: those after the key `after`, in key order. Also returns
 /// whether there may be more.
 pub async fn read_page(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     after: Option<&str>,
 ) -> Result<(Vec<BulkItem>, bool), ApiError> {
-    let bucket = bucket_key(node, store, "")?;
-    let (rows, has_more) = node
+    let bucket = bucket_key(api, store, "")?;
+    let (rows, has_more) = api
         .actors
         .state_page(&bucket, after)
         .await
@@ -221,9 +222,9 @@ pub async fn read_page(
     Ok((items.collect(), has_more))
 }
 
-pub async fn save(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Result<(), ApiError> {
+pub async fn save(api: &StateApi, store: &str, items: Vec<StateItem>) -> Result<(), ApiError> {
     commit_changes(
-        node,
+        api,
         store,
         StoreOperation::Save,
         items.into_iter().map(StateChange::Set),
@@ -232,18 +233,14 @@ pub async fn save(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Res
     .await
 }
 
-pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<(), ApiError> {
+pub async fn delete(api: &StateApi, store: &str, item: StateItem) -> Result<(), ApiError> {
     let key = item.key.clone();
     if key == BY_KEY_MARK {
-        return Box::pin(layout::delete_mark(
-            node,
-            &*errors::find_store(node, store)?,
-        ))
-        .await;
+        return Box::pin(layout::delete_mark(api, &*errors::find_store(api, store)?)).await;
     }
 
     commit_changes(
-        node,
+        api,
         store,
         StoreOperation::Delete(&key),
         [StateChange::Delete(item)],
@@ -253,12 +250,12 @@ pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<
 }
 
 pub async fn delete_bulk(
-    node: &NodeContext,
+    api: &StateApi,
     store: &str,
     items: Vec<StateItem>,
 ) -> Result<(), ApiError> {
     commit_changes(
-        node,
+        api,
         store,
         StoreOperation::DeleteBulk,
         items.into_iter().map(StateChange::Delete),
@@ -272,13 +269,13 @@ pub async fn delete_bulk(
 /// `metadata` applies to each operation that does not have the same entry itself. `request` is for
 /// the outbox: the head of the request, and how its values are encoded.
 pub async fn transact(
-    node: &NodeContext,
+    api: &StateApi,
     store: &str,
     mut operations: Vec<TransactionalStateOperation>,
     metadata: &RequestMetadata,
     request: (&Parts, StateValueForm),
 ) -> Result<(), ApiError> {
-    let component = &errors::find_store(node, store)?;
+    let component = &errors::find_store(api, store)?;
     if operations.len() > limits::MAX_OPS {
         return Err(errors::too_many_operations(component, operations.len()));
     }
@@ -289,7 +286,7 @@ pub async fn transact(
     let events = match &component.outbox {
         Some(settings) => Some(Box::new(
             Box::pin(OutboxEvents::new(
-                node,
+                api,
                 (&**component, settings),
                 request,
                 &operations,
@@ -301,7 +298,7 @@ pub async fn transact(
     let changes = transaction_changes(component, store, operations)?;
 
     commit_changes(
-        node,
+        api,
         store,
         StoreOperation::Transact,
         changes,
@@ -367,26 +364,26 @@ fn transaction_changes(
 }
 
 /// Returns the error for queries, which no store supports.
-pub fn query(node: &NodeContext, store: &str) -> ApiError {
-    errors::find_store(node, store)
+pub fn query(api: &StateApi, store: &str) -> ApiError {
+    errors::find_store(api, store)
         .map_or_else(|unknown| unknown, |store| errors::query_unsupported(&store))
 }
 
 /// Commits the changes with one command per bucket. Most requests have only one bucket, and those
 /// with `events` always do.
 async fn commit_changes(
-    node: &NodeContext,
+    api: &StateApi,
     store: &str,
     operation: StoreOperation<'_>,
     changes: impl IntoIterator<Item = StateChange>,
     events: Option<&OutboxEvents<'_>>,
 ) -> Result<(), ApiError> {
-    let store = &errors::find_store(node, store)?;
+    let store = &errors::find_store(api, store)?;
 
     let started_at = clock::monotonic();
     // Boxed, because the future is large.
-    let result = Box::pin(write(node, store, operation, changes, events)).await;
-    node.components.record(
+    let result = Box::pin(write(api, store, operation, changes, events)).await;
+    api.components.record(
         ComponentKind::State,
         (&store.name, operation.label()),
         started_at,
@@ -396,7 +393,7 @@ async fn commit_changes(
 }
 
 async fn write(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     operation: StoreOperation<'_>,
     changes: impl IntoIterator<Item = StateChange>,
@@ -419,26 +416,26 @@ async fn write(
 
     let mut commands = Vec::with_capacity(buckets.len());
     for (partition_key, changes) in buckets {
-        let bucket = bucket_key(node, store, &partition_key)?;
+        let bucket = bucket_key(api, store, &partition_key)?;
         let mut ops = changes.into_ops();
         ops.extend(events.and_then(|events| events.publish_op(&bucket)));
         callboard_machine::partition::check_ops(&ops)
             .map_err(|exceeded| operation.to_api_error(store, &Error::Owner(exceeded.into())))?;
         if partition_key.is_empty() {
-            layout::guard_write(node, store, operation, &mut ops).await?;
+            layout::guard_write(api, store, operation, &mut ops).await?;
         }
         commands.push((bucket, ops));
     }
 
     if uses_partition_by && store.partition_by == PartitionBy::Key {
-        Box::pin(layout::mark_by_key(node, store, operation)).await?;
+        Box::pin(layout::mark_by_key(api, store, operation)).await?;
     }
 
-    let commit = async |(bucket, ops): (ActorKey, _)| node.actors.write(&bucket, ops, now).await;
+    let commit = async |(bucket, ops): (ActorKey, _)| api.actors.write(&bucket, ops, now).await;
     let mut commands = commands.into_iter().peekable();
     while commands.peek().is_some() {
         for written in join_all(commands.by_ref().take(MAX_CONCURRENT_WRITES).map(&commit)).await {
-            written.map_err(|error| layout::write_error(node, store, operation, &error))?;
+            written.map_err(|error| layout::write_error(api, store, operation, &error))?;
         }
     }
     Ok(())
@@ -457,26 +454,10 @@ fn partition_key(store: &StateComponent, key: &str, metadata: &RequestMetadata) 
         .unwrap_or_else(|| store.partition_by.partition_key(key))
 }
 
-/// Returns the bucket with this app's keys in a store. `partition_key` is not checked, so it must
-/// not come from a request.
-pub fn bucket_key_unchecked(
-    node: &NodeContext,
-    store: &StateComponent,
-    partition_key: &str,
-) -> ActorKey {
-    StateBucket {
-        namespace: node.actors.namespace().to_owned(),
-        store: store.name.clone(),
-        prefix: store.prefix.clone(),
-        partition_key: partition_key.to_owned(),
-    }
-    .storage_key()
-}
-
 /// Validates a request's partition key, and returns its bucket. All reads and writes of the state
 /// API find their bucket here.
 fn bucket_key(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     partition_key: &str,
 ) -> Result<ActorKey, ApiError> {
@@ -486,7 +467,7 @@ fn bucket_key(
         )));
     }
 
-    let key = bucket_key_unchecked(node, store, partition_key);
+    let key = bucket_key_unchecked(&api.actors, store, partition_key);
     // The names of store and prefix were checked when the resources were read, so only the
     // partition key can be too long.
     callboard_machine::partition::check_actor(&key)

@@ -1,6 +1,8 @@
 //! Workflows for operators. No access policy applies to an operator, who may also terminate a
 //! stalled instance.
 
+use callboard_actors::admin::errors::read_failed;
+use callboard_actors::admin::namespaces::choose_namespace;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{
     GetWorkflow, ListWorkflows, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RerunWorkflow,
@@ -10,22 +12,21 @@ use callboard_admin::workflows::{
     PurgedWorkflows, WorkflowAddress, WorkflowDetails, WorkflowPage, WorkflowPhase,
 };
 use callboard_base::clock;
+use callboard_handler::cursor::invalid_cursor;
+use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::taskhub::{CreateInstanceRequest, RerunWorkflowFromEventRequest};
 use callboard_workflow_core::events::{to_wire, uuid};
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
 use callboard_workflow_core::requests::{Insistence, Payloads, TreeReach};
-use callboard_workflow_server::Error;
-use callboard_workflow_server::search::{FoundInstance, InstanceQuery, SearchError, SearchPage};
 use futures_util::{StreamExt, stream};
 use serde::de::IgnoredAny;
 
-use super::errors::{read_failed, try_later};
-use super::namespaces::choose_namespace;
-use super::pages::invalid_cursor;
-use crate::context::NodeContext;
-use crate::operations::workflows::instance::check_name;
+use crate::api::WorkflowApi;
+use crate::api::operations::instance::check_name;
+use crate::error::Error;
+use crate::search::{FoundInstance, InstanceQuery, SearchError, SearchPage};
 
 mod timeline;
 mod times;
@@ -34,12 +35,17 @@ mod waiting;
 /// How many instances of a page are read or purged at a time.
 const MAX_CONCURRENT: usize = 16;
 
-pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<WorkflowPage, ApiError> {
+/// Lists one page of the instances that match the request.
+///
+/// # Errors
+///
+/// A parameter is invalid, or an owner does not respond.
+pub async fn list(api: &WorkflowApi, request: ListWorkflows) -> Result<WorkflowPage, ApiError> {
     let statuses = Vec::from_iter(request.status);
-    let SearchPage { items, next } = search(node, request, statuses).await?;
+    let SearchPage { items, next } = search(api, request, statuses).await?;
 
     let line = |found: FoundInstance| async move {
-        timeline::found_line(&found, node.workflows.get(&found.key, Payloads::With).await)
+        timeline::found_line(&found, api.workflows.get(&found.key, Payloads::With).await)
     };
     let lines: Vec<_> = stream::iter(items)
         .map(line)
@@ -54,8 +60,12 @@ pub async fn list(node: &NodeContext, request: ListWorkflows) -> Result<Workflow
 }
 
 /// Purges one page of the instances that match the request.
+///
+/// # Errors
+///
+/// A parameter is invalid, or the search fails. The response lists the purges that have failed.
 pub async fn purge_all(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: PurgeWorkflows,
 ) -> Result<PurgedWorkflows, ApiError> {
     let PurgeWorkflows {
@@ -82,7 +92,7 @@ pub async fn purge_all(
         limit,
         after,
     };
-    let SearchPage { items, next } = search(node, filter, statuses).await?;
+    let SearchPage { items, next } = search(api, filter, statuses).await?;
 
     let insistence = if force {
         Insistence::Forced
@@ -90,7 +100,7 @@ pub async fn purge_all(
         Insistence::Normal
     };
     let purge = |found: FoundInstance| async move {
-        let workflows = node
+        let workflows = api
             .workflows
             .for_operator()
             .with_precondition(Some(found.precondition()));
@@ -143,18 +153,20 @@ fn statuses_to_purge(
     }
 }
 
-pub async fn details(
-    node: &NodeContext,
-    request: GetWorkflow,
-) -> Result<WorkflowDetails, ApiError> {
-    let key = instance_key(node, request.namespace, request.app, request.id)?;
+/// Describes an instance, with one page of its timeline.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance does not exist, or its owner does not respond.
+pub async fn details(api: &WorkflowApi, request: GetWorkflow) -> Result<WorkflowDetails, ApiError> {
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
     let first: usize = request
         .after
         .map_or(Ok(0), |text| text.parse())
         .map_err(|_| invalid_cursor())?;
-    let description = node.workflows.describe(&key).await.map_err(api_error)?;
+    let description = api.workflows.describe(&key).await.map_err(api_error)?;
 
-    let workers = node.workflows.workers().directory().borrow().clone();
+    let workers = api.workflows.workers().directory().borrow().clone();
     let absence = |app: &str, since| {
         let absent_since = workers.absent_since(&key.namespace, app).unwrap_or(since);
         (!workers.has_workers(&key.namespace, app)).then_some(absent_since)
@@ -175,14 +187,19 @@ pub async fn details(
     })
 }
 
+/// Starts an instance with the JSON `input`.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance already exists, or its owner does not respond.
 pub async fn run(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: RunWorkflow,
     input: String,
 ) -> Result<WorkflowAddress, ApiError> {
     check_name(&request.name).map_err(|error| ApiError::bad_request(error.message))?;
     let id = request.id.unwrap_or_else(|| uuid(rand::random()));
-    let key = instance_key(node, request.namespace, request.app.clone(), id.clone())?;
+    let key = instance_key(api, request.namespace, request.app.clone(), id.clone())?;
     let start_time = request
         .at
         .map(|text| times::parse_future("at", &text, clock::wall()))
@@ -194,78 +211,104 @@ pub async fn run(
         scheduled_start_timestamp: start_time.map(to_wire),
         ..Default::default()
     };
-    node.workflows.start(&key, start).await.map_err(api_error)?;
+    api.workflows.start(&key, start).await.map_err(api_error)?;
     Ok(WorkflowAddress {
         app: request.app,
         id,
     })
 }
 
+/// Sends an event with the JSON `input` to an instance.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance does not exist or has ended, or its owner does not respond.
 pub async fn raise(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: RaiseWorkflowEvent,
     input: String,
 ) -> Result<(), ApiError> {
-    let key = instance_key(node, request.namespace, request.app, request.id)?;
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
     let input = json_payload(input)?;
-    check_not_ended(node, &key).await?;
-    node.workflows
+    check_not_ended(api, &key).await?;
+    api.workflows
         .raise(&key, request.event, input)
         .await
         .map_err(api_error)
 }
 
+/// Suspends an instance.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance does not exist or has ended, or its owner does not respond.
 pub async fn suspend(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: SuspendWorkflow,
     reason: String,
 ) -> Result<(), ApiError> {
-    let key = instance_key(node, request.namespace, request.app, request.id)?;
-    check_not_ended(node, &key).await?;
-    node.workflows
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
+    check_not_ended(api, &key).await?;
+    api.workflows
         .suspend(&key, non_blank(reason))
         .await
         .map_err(api_error)
 }
 
+/// Resumes a suspended instance.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance does not exist or has ended, or its owner does not respond.
 pub async fn resume(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: ResumeWorkflow,
     reason: String,
 ) -> Result<(), ApiError> {
-    let key = instance_key(node, request.namespace, request.app, request.id)?;
-    check_not_ended(node, &key).await?;
-    node.workflows
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
+    check_not_ended(api, &key).await?;
+    api.workflows
         .resume(&key, non_blank(reason))
         .await
         .map_err(api_error)
 }
 
+/// Terminates an instance and its children, with the JSON `output`.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance does not exist, or its owner does not respond.
 pub async fn terminate(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: TerminateWorkflow,
     output: String,
 ) -> Result<(), ApiError> {
-    let key = instance_key(node, request.namespace, request.app, request.id)?;
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
     let output = json_payload(output)?;
-    node.workflows
+    api.workflows
         .for_operator()
         .terminate(&key, output, TreeReach::Recursive, Insistence::Forced)
         .await
         .map_err(api_error)
 }
 
+/// Starts a new instance from a step of another one.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance cannot be rerun from that step, or an owner does not
+/// respond.
 pub async fn rerun(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: RerunWorkflow,
     input: String,
 ) -> Result<WorkflowAddress, ApiError> {
-    let key = instance_key(node, request.namespace, request.app.clone(), request.id)?;
+    let key = instance_key(api, request.namespace, request.app.clone(), request.id)?;
     let input = json_payload(input)?;
     let event_id = match request.step {
         Some(step) => step,
         // Some SDKs count from 0, and some from 1.
-        None => timeline::first_step(&node.workflows.history(&key).await.map_err(api_error)?)
+        None => timeline::first_step(&api.workflows.history(&key).await.map_err(api_error)?)
             .unwrap_or_default(),
     };
 
@@ -278,18 +321,24 @@ pub async fn rerun(
     };
     Ok(WorkflowAddress {
         app: request.app,
-        id: node.workflows.rerun(&key, rerun).await.map_err(api_error)?,
+        id: api.workflows.rerun(&key, rerun).await.map_err(api_error)?,
     })
 }
 
-pub async fn purge(node: &NodeContext, request: PurgeWorkflow) -> Result<(), ApiError> {
-    let key = instance_key(node, request.namespace, request.app, request.id)?;
+/// Deletes an instance and its children.
+///
+/// # Errors
+///
+/// A parameter is invalid, the instance does not exist or cannot be purged yet, or its owner does
+/// not respond.
+pub async fn purge(api: &WorkflowApi, request: PurgeWorkflow) -> Result<(), ApiError> {
+    let key = instance_key(api, request.namespace, request.app, request.id)?;
     let insistence = if request.force {
         Insistence::Forced
     } else {
         Insistence::Normal
     };
-    node.workflows
+    api.workflows
         .for_operator()
         .purge(&key, TreeReach::Recursive, insistence)
         .await
@@ -300,7 +349,7 @@ pub async fn purge(node: &NodeContext, request: PurgeWorkflow) -> Result<(), Api
 /// Finds one page of instances. `statuses` replaces the status of the filter. If it is empty, all
 /// match.
 async fn search(
-    node: &NodeContext,
+    api: &WorkflowApi,
     filter: ListWorkflows,
     statuses: Vec<WorkflowPhase>,
 ) -> Result<SearchPage<FoundInstance>, ApiError> {
@@ -309,7 +358,7 @@ async fn search(
     let default_namespace = filter
         .app
         .is_some()
-        .then(|| node.actors.namespace().to_owned());
+        .then(|| api.actors.namespace().to_owned());
     let query = InstanceQuery {
         namespace: filter.namespace.or(default_namespace),
         app: filter.app,
@@ -331,7 +380,7 @@ async fn search(
         id_prefix: filter.id_prefix.unwrap_or_default(),
     };
 
-    node.workflows
+    api.workflows
         .search()
         .find(&query)
         .await
@@ -342,13 +391,13 @@ async fn search(
 }
 
 fn instance_key(
-    node: &NodeContext,
+    api: &WorkflowApi,
     namespace: Option<String>,
     app: String,
     id: String,
 ) -> Result<InstanceKey, ApiError> {
     let key = InstanceKey::new(
-        choose_namespace(node, namespace.as_deref(), [].into())?,
+        choose_namespace(&api.actors, namespace.as_deref(), [].into())?,
         app,
         id,
     );
@@ -357,8 +406,8 @@ fn instance_key(
 }
 
 /// Fails if the instance has ended, because it would silently ignore the operator's request.
-async fn check_not_ended(node: &NodeContext, key: &InstanceKey) -> Result<(), ApiError> {
-    let state = node
+async fn check_not_ended(api: &WorkflowApi, key: &InstanceKey) -> Result<(), ApiError> {
+    let state = api
         .workflows
         .get(key, Payloads::Without)
         .await

@@ -10,7 +10,7 @@ use callboard_base::tasks::Tasks;
 use callboard_network::queries::NodeQueryClient;
 use callboard_proto::taskhub::{self as wire, HistoryEvent, WorkflowState};
 use callboard_resources::LiveResources;
-use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::metrics::{Metrics, computed};
 use callboard_types::ErrorClass;
 use callboard_workflow_core::description::InstanceDescription;
 use callboard_workflow_core::events::{truncate_causes, uuid};
@@ -22,6 +22,7 @@ use callboard_workflow_core::requests::{
     InstanceStart, Payloads, TaskResult, TreeReach,
 };
 use callboard_workflow_core::rerun;
+use prometheus::proto::{MetricFamily, MetricType};
 
 use crate::access::WorkflowAccess;
 use crate::client::InstanceClient;
@@ -134,14 +135,19 @@ impl Workflows {
     }
 
     /// Adds the metrics of the instances and activities of this node's app to the page.
-    pub fn register_metrics(&self, metrics: &Metrics) {
+    pub(crate) fn register_metrics(&self, metrics: &Metrics) {
         self.context.telemetry.register(metrics);
         self.context.workers.register_metrics(metrics);
     }
 
-    /// The number of steps that the owners of this node have committed.
-    pub fn commits(&self) -> u64 {
-        self.context.commits.load(Ordering::Relaxed)
+    /// Returns the metrics of the owners on this node.
+    pub fn computed_metrics(&self) -> Vec<MetricFamily> {
+        vec![computed(
+            MetricType::COUNTER,
+            "callboard_workflow_commits_total",
+            "Steps of workflows that this node has committed.",
+            self.context.commits.load(Ordering::Relaxed) as f64,
+        )]
     }
 
     /// The access policies of other apps.

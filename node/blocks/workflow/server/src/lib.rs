@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! client ── StartInstance, RaiseEvent, ...
+//!   api               decodes the request, and checks namespace and access policy
 //!   handle            Workflows: one method for each operation
 //!   client            sends a request to the owner of the instance, and walks trees of children
 //!   owner/partition   serves a read from the rows, and gives a change to the instance's task
@@ -12,7 +13,7 @@
 //!
 //! The rules are in `callboard-workflow-core`. The owner is often not a node of the instance's app,
 //! so it uses none of its own settings: `access` queries a node of the app, and `telemetry` reports
-//! to one.
+//! to one. `admin` has the handlers of the cluster API, to which no access policy applies.
 //!
 //! # Terms
 //!
@@ -34,7 +35,7 @@
 //!
 //! From a worker's `CompleteActivityTask` to the next activity on its `GetWorkItems`:
 //!
-//! 1. `node/interfaces/api/src/grpc/taskhub.rs`: reads the result.
+//! 1. `api/taskhub.rs`: reads the result.
 //! 2. `results.rs`: finds its task, and sends it through the router to the owner of the instance.
 //! 3. `owner/runner.rs`: the instance's task puts it into the inbox, in memory, and begins a turn.
 //! 4. `workers/dispatch.rs`: chooses a stream, here or on another node. Its worker replays, and
@@ -55,6 +56,9 @@
 //!
 //! # Guarantees
 //!
+//! - An app reaches only instances of its namespace, and only as their app's policy allows
+//!   (`api/operations/instance.rs`; `node/blocks/workflow/core/src/actions.rs`, `resolve_address`;
+//!   `access.rs`; `workers/intake.rs`).
 //! - No activity, message or response of a workflow leaves before its step is committed
 //!   (`owner/runner.rs`, `act`).
 //! - An instance is corrupt only if its rows say so, never because a scan has given up; corruption
@@ -62,6 +66,8 @@
 //! - An activity on a living stream does not begin again (`workers/{claims,dispatch}.rs`).
 
 pub mod access;
+pub mod admin;
+pub mod api;
 mod client;
 mod error;
 mod handle;

@@ -3,17 +3,18 @@
 //! Methods of the Dapr service that this runtime does not have are known, too, so that the error
 //! can name the missing part.
 
-use crate::metrics::Label;
+use callboard_handler::{DaprMethod, MethodLookup, RequestClass};
+
+use crate::apis::BlockMethod;
+use crate::classes;
 use crate::operations::unsupported::UnsupportedApi;
-use crate::operations::workflows::runtime::WorkflowControl;
 
 const SERVICE: &str = "/dapr.proto.runtime.v1.Dapr/";
-const TASK_HUB: &str = "/TaskHubSidecarService/";
 
 /// The method that a call names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CalledMethod {
-    Dapr(DaprMethod),
+    Dapr(ServedMethod),
     /// A method of the Dapr service that this runtime does not have.
     Unsupported(UnsupportedApi),
     /// A method that the Configuration has switched off.
@@ -25,76 +26,20 @@ pub enum CalledMethod {
     Proxied,
 }
 
-/// The methods of the Dapr service.
+/// A method of the Dapr API that has a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DaprMethod {
+pub enum ServedMethod {
+    Block(BlockMethod),
+    Node(NodeRpc),
+}
+
+/// The methods of the Dapr service that the node itself dispatches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeRpc {
     InvokeService,
-    InvokeActor,
-    GetActorState,
-    ExecuteActorStateTransaction,
-    RegisterActorReminder,
-    UnregisterActorReminder,
-    UnregisterActorRemindersByType,
-    GetActorReminder,
-    ListActorReminders,
-    RegisterActorTimer,
-    UnregisterActorTimer,
-    SubscribeActorEvents,
-    SubscribeTopicEvents,
-    GetState,
-    GetBulkState,
-    SaveState,
-    DeleteState,
-    DeleteBulkState,
-    ExecuteStateTransaction,
-    QueryState,
-    GetSecret,
-    GetBulkSecret,
-    GetConfiguration,
-    SubscribeConfiguration,
-    UnsubscribeConfiguration,
-    TryLock,
-    /// Prolongs a lock, with the messages of `TryLock`. Dapr has no such method, so it is in a
-    /// separate service.
-    ProlongLock,
-    Unlock,
-    ScheduleJob,
-    GetJob,
-    DeleteJob,
-    DeleteJobsByPrefix,
-    ListJobs,
-    InvokeBinding,
-    PublishEvent,
-    BulkPublishEvent,
     GetMetadata,
     SetMetadata,
     Shutdown,
-    StartWorkflow,
-    GetWorkflow,
-    RaiseEventWorkflow,
-    ControlWorkflow(WorkflowControl),
-    TaskHub(TaskHubMethod),
-}
-
-/// The methods of the separate service for workflow clients and workers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TaskHubMethod {
-    Hello,
-    Start,
-    Get,
-    WaitForStart,
-    WaitForCompletion,
-    RaiseEvent,
-    Suspend,
-    Resume,
-    Terminate,
-    Purge,
-    Rerun,
-    List,
-    GetHistory,
-    GetWorkItems,
-    CompleteTurn,
-    CompleteActivity,
 }
 
 /// The versions of the reflection service. They differ only in their names.
@@ -111,17 +56,16 @@ impl CalledMethod {
                 UnsupportedApi::from_grpc_method(name)
                     .map_or(CalledMethod::Unknown, CalledMethod::Unsupported)
             };
-            return DaprMethod::from_name(name).map_or_else(missing, CalledMethod::Dapr);
+            return ServedMethod::find(name).map_or_else(missing, CalledMethod::Dapr);
         }
 
-        if let Some(name) = path.strip_prefix(TASK_HUB) {
-            return TaskHubMethod::from_name(name)
-                .map(DaprMethod::TaskHub)
-                .map_or(CalledMethod::Unknown, CalledMethod::Dapr);
+        match BlockMethod::find_in_own_service(path) {
+            MethodLookup::Found(rpc) => return CalledMethod::Dapr(ServedMethod::Block(rpc)),
+            MethodLookup::UnknownMethod => return CalledMethod::Unknown,
+            MethodLookup::OtherService => {}
         }
 
         match path {
-            "/callboard.v1.Locks/Prolong" => CalledMethod::Dapr(DaprMethod::ProlongLock),
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo" => {
                 CalledMethod::Reflection(ReflectionVersion::V1)
             }
@@ -132,192 +76,76 @@ impl CalledMethod {
         }
     }
 
-    pub fn label(&self) -> Label {
+    /// Returns the admission rules.
+    pub fn class(&self) -> &'static RequestClass {
         match self {
-            CalledMethod::Dapr(rpc) => rpc.label(),
+            CalledMethod::Dapr(rpc) => rpc.as_dyn().class(),
             CalledMethod::Unsupported(_) | CalledMethod::NotOffered | CalledMethod::Unknown => {
-                Label::Refused
+                &classes::ALWAYS_OFFERED
             }
-            CalledMethod::Reflection(_) => Label::Metadata,
-            CalledMethod::Proxied => Label::Invoke,
+            CalledMethod::Reflection(_) => &classes::METADATA,
+            CalledMethod::Proxied => &callboard_invoke::api::CLASS,
         }
     }
 }
 
-impl DaprMethod {
-    fn from_name(name: &str) -> Option<Self> {
-        Some(match name {
-            "InvokeService" => DaprMethod::InvokeService,
-            "InvokeActor" => DaprMethod::InvokeActor,
-            "GetActorState" => DaprMethod::GetActorState,
-            "ExecuteActorStateTransaction" => DaprMethod::ExecuteActorStateTransaction,
-            "RegisterActorReminder" => DaprMethod::RegisterActorReminder,
-            "UnregisterActorReminder" => DaprMethod::UnregisterActorReminder,
-            "UnregisterActorRemindersByType" => DaprMethod::UnregisterActorRemindersByType,
-            "GetActorReminder" => DaprMethod::GetActorReminder,
-            "ListActorReminders" => DaprMethod::ListActorReminders,
-            "RegisterActorTimer" => DaprMethod::RegisterActorTimer,
-            "UnregisterActorTimer" => DaprMethod::UnregisterActorTimer,
-            "SubscribeActorEventsAlpha1" => DaprMethod::SubscribeActorEvents,
-            "SubscribeTopicEventsAlpha1" => DaprMethod::SubscribeTopicEvents,
-            "GetState" => DaprMethod::GetState,
-            "GetBulkState" => DaprMethod::GetBulkState,
-            "SaveState" => DaprMethod::SaveState,
-            "DeleteState" => DaprMethod::DeleteState,
-            "DeleteBulkState" => DaprMethod::DeleteBulkState,
-            "ExecuteStateTransaction" => DaprMethod::ExecuteStateTransaction,
-            "QueryStateAlpha1" => DaprMethod::QueryState,
-            "GetSecret" => DaprMethod::GetSecret,
-            "GetBulkSecret" => DaprMethod::GetBulkSecret,
-            "GetConfiguration" | "GetConfigurationAlpha1" => DaprMethod::GetConfiguration,
-            "SubscribeConfiguration" | "SubscribeConfigurationAlpha1" => {
-                DaprMethod::SubscribeConfiguration
-            }
-            "UnsubscribeConfiguration" | "UnsubscribeConfigurationAlpha1" => {
-                DaprMethod::UnsubscribeConfiguration
-            }
-            "TryLockAlpha1" => DaprMethod::TryLock,
-            "UnlockAlpha1" => DaprMethod::Unlock,
-            "ScheduleJob" | "ScheduleJobAlpha1" => DaprMethod::ScheduleJob,
-            "GetJob" | "GetJobAlpha1" => DaprMethod::GetJob,
-            "DeleteJob" | "DeleteJobAlpha1" => DaprMethod::DeleteJob,
-            "DeleteJobsByPrefix" | "DeleteJobsByPrefixAlpha1" => DaprMethod::DeleteJobsByPrefix,
-            "ListJobs" | "ListJobsAlpha1" => DaprMethod::ListJobs,
-            "InvokeBinding" => DaprMethod::InvokeBinding,
-            "PublishEvent" => DaprMethod::PublishEvent,
-            "BulkPublishEvent" | "BulkPublishEventAlpha1" => DaprMethod::BulkPublishEvent,
-            "GetMetadata" => DaprMethod::GetMetadata,
-            "SetMetadata" => DaprMethod::SetMetadata,
-            "Shutdown" => DaprMethod::Shutdown,
-            "StartWorkflowAlpha1" | "StartWorkflowBeta1" => DaprMethod::StartWorkflow,
-            "GetWorkflowAlpha1" | "GetWorkflowBeta1" => DaprMethod::GetWorkflow,
-            "RaiseEventWorkflowAlpha1" | "RaiseEventWorkflowBeta1" => {
-                DaprMethod::RaiseEventWorkflow
-            }
-            "PauseWorkflowAlpha1" | "PauseWorkflowBeta1" => {
-                DaprMethod::ControlWorkflow(WorkflowControl::Pause)
-            }
-            "ResumeWorkflowAlpha1" | "ResumeWorkflowBeta1" => {
-                DaprMethod::ControlWorkflow(WorkflowControl::Resume)
-            }
-            "TerminateWorkflowAlpha1" | "TerminateWorkflowBeta1" => {
-                DaprMethod::ControlWorkflow(WorkflowControl::Terminate)
-            }
-            "PurgeWorkflowAlpha1" | "PurgeWorkflowBeta1" => {
-                DaprMethod::ControlWorkflow(WorkflowControl::Purge)
-            }
-            _ => return None,
-        })
+impl ServedMethod {
+    fn find(name: &str) -> Option<Self> {
+        BlockMethod::find(name)
+            .map(Self::Block)
+            .or_else(|| NodeRpc::find(name).map(Self::Node))
     }
 
-    pub fn label(self) -> Label {
+    pub fn as_dyn(&self) -> &dyn DaprMethod {
         match self {
-            DaprMethod::InvokeService => Label::Invoke,
-            DaprMethod::InvokeActor => Label::ActorMethod,
-            DaprMethod::GetActorState | DaprMethod::ExecuteActorStateTransaction => {
-                Label::ActorState
-            }
-            DaprMethod::RegisterActorReminder
-            | DaprMethod::UnregisterActorReminder
-            | DaprMethod::UnregisterActorRemindersByType
-            | DaprMethod::GetActorReminder
-            | DaprMethod::ListActorReminders => Label::ActorReminder,
-            DaprMethod::RegisterActorTimer | DaprMethod::UnregisterActorTimer => Label::ActorTimer,
-            DaprMethod::SubscribeActorEvents => Label::ActorEvents,
-            DaprMethod::SubscribeTopicEvents => Label::TopicEvents,
-            DaprMethod::GetState
-            | DaprMethod::GetBulkState
-            | DaprMethod::SaveState
-            | DaprMethod::DeleteState
-            | DaprMethod::DeleteBulkState
-            | DaprMethod::ExecuteStateTransaction
-            | DaprMethod::QueryState => Label::State,
-            DaprMethod::GetSecret | DaprMethod::GetBulkSecret => Label::Secrets,
-            DaprMethod::GetConfiguration
-            | DaprMethod::SubscribeConfiguration
-            | DaprMethod::UnsubscribeConfiguration => Label::Configuration,
-            DaprMethod::TryLock | DaprMethod::ProlongLock | DaprMethod::Unlock => Label::Lock,
-            DaprMethod::ScheduleJob
-            | DaprMethod::GetJob
-            | DaprMethod::DeleteJob
-            | DaprMethod::DeleteJobsByPrefix
-            | DaprMethod::ListJobs => Label::Jobs,
-            DaprMethod::InvokeBinding => Label::Bindings,
-            DaprMethod::PublishEvent | DaprMethod::BulkPublishEvent => Label::Publish,
-            DaprMethod::GetMetadata | DaprMethod::SetMetadata => Label::Metadata,
-            DaprMethod::Shutdown => Label::Shutdown,
-            DaprMethod::TaskHub(TaskHubMethod::WaitForStart | TaskHubMethod::WaitForCompletion) => {
-                Label::WorkflowWait
-            }
-            // A worker reads a history that it has dropped from its cache.
-            DaprMethod::TaskHub(
-                TaskHubMethod::Hello
-                | TaskHubMethod::GetWorkItems
-                | TaskHubMethod::GetHistory
-                | TaskHubMethod::CompleteTurn
-                | TaskHubMethod::CompleteActivity,
-            ) => Label::WorkflowWorker,
-            DaprMethod::StartWorkflow
-            | DaprMethod::GetWorkflow
-            | DaprMethod::RaiseEventWorkflow
-            | DaprMethod::ControlWorkflow(_)
-            | DaprMethod::TaskHub(_) => Label::Workflows,
+            Self::Block(rpc) => rpc.as_dyn(),
+            Self::Node(rpc) => rpc,
         }
-    }
-
-    /// Whether the response is a stream that lasts until the node closes its servers.
-    pub fn is_subscription(self) -> bool {
-        [
-            Self::SubscribeConfiguration,
-            Self::SubscribeTopicEvents,
-            Self::TaskHub(TaskHubMethod::GetWorkItems),
-        ]
-        .contains(&self)
     }
 }
 
-impl TaskHubMethod {
-    fn from_name(name: &str) -> Option<Self> {
+impl DaprMethod for NodeRpc {
+    fn find(name: &str) -> Option<Self> {
         Some(match name {
-            "Hello" => Self::Hello,
-            "StartInstance" => Self::Start,
-            "GetInstance" => Self::Get,
-            "WaitForInstanceStart" => Self::WaitForStart,
-            "WaitForInstanceCompletion" => Self::WaitForCompletion,
-            "RaiseEvent" => Self::RaiseEvent,
-            "SuspendInstance" => Self::Suspend,
-            "ResumeInstance" => Self::Resume,
-            "TerminateInstance" => Self::Terminate,
-            "PurgeInstances" => Self::Purge,
-            "RerunWorkflowFromEvent" => Self::Rerun,
-            "ListInstanceIDs" => Self::List,
-            "GetInstanceHistory" => Self::GetHistory,
-            "GetWorkItems" => Self::GetWorkItems,
-            "CompleteWorkflowTask" | "CompleteOrchestratorTask" => Self::CompleteTurn,
-            "CompleteActivityTask" => Self::CompleteActivity,
+            "InvokeService" => Self::InvokeService,
+            "GetMetadata" => Self::GetMetadata,
+            "SetMetadata" => Self::SetMetadata,
+            "Shutdown" => Self::Shutdown,
             _ => return None,
         })
+    }
+
+    fn class(&self) -> &'static RequestClass {
+        match self {
+            Self::InvokeService => &callboard_invoke::api::CLASS,
+            Self::GetMetadata | Self::SetMetadata => &classes::METADATA,
+            Self::Shutdown => &classes::SHUTDOWN,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use callboard_actors::api::ActorRpc;
+    use callboard_pubsub_server::api::PubsubRpc;
+
     use super::*;
 
     #[test]
     fn methods_of_the_dapr_service_are_found_or_refused_by_name() {
         let of = |name: &str| CalledMethod::from_path(&format!("{SERVICE}{name}"));
+        let served = |rpc| CalledMethod::Dapr(ServedMethod::Block(rpc));
         assert_eq!(
             of("InvokeActor"),
-            CalledMethod::Dapr(DaprMethod::InvokeActor)
+            served(BlockMethod::Actor(ActorRpc::InvokeActor))
         );
         assert_eq!(
             of("SubscribeActorEventsAlpha1"),
-            CalledMethod::Dapr(DaprMethod::SubscribeActorEvents)
+            served(BlockMethod::Actor(ActorRpc::SubscribeActorEvents))
         );
         assert_eq!(
             of("BulkPublishEventAlpha1"),
-            CalledMethod::Dapr(DaprMethod::BulkPublishEvent)
+            served(BlockMethod::Pubsub(PubsubRpc::BulkPublishEvent))
         );
         for (name, part) in [
             ("SubtleSignAlpha1", UnsupportedApi::Cryptography),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use callboard_base::clock;
+use callboard_handler::RequestClass;
 use callboard_http::error::ApiCode;
 use callboard_http::grpc::{Code, status};
 use callboard_http::observed::ReadFrame;
@@ -11,13 +12,13 @@ use callboard_util::Instant;
 use http::Uri;
 
 use crate::admission::ApiLog;
-use crate::metrics::{ApiMetrics, Label};
+use crate::metrics::ApiMetrics;
 
 /// The record of a gRPC call. It is written on drop: when the response has ended, or when the
 /// caller has disconnected.
 pub struct RpcRecord {
     pub metrics: Arc<ApiMetrics>,
-    pub label: Label,
+    pub class: &'static RequestClass,
     pub uri: Uri,
     pub started: Instant,
     pub log: Option<ApiLog>,
@@ -42,7 +43,7 @@ impl Drop for RpcRecord {
         let elapsed = clock::monotonic().saturating_since(self.started);
 
         self.metrics.record_grpc(
-            self.label,
+            self.class,
             self.uri.path(),
             status,
             self.code,

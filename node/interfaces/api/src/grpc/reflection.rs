@@ -4,6 +4,7 @@
 
 use std::convert::Infallible;
 
+use callboard_handler::unary;
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::grpc::{Code, GrpcStatus};
@@ -15,7 +16,6 @@ use tonic::codegen::Service;
 use tonic_reflection::server::Builder;
 
 use super::method::ReflectionVersion;
-use super::unary;
 
 type ServeReflection =
     Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<tonic::body::Body>> + Send + Sync>;

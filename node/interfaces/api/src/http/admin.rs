@@ -3,18 +3,28 @@
 //! A handler takes the request type of its route, and returns the response type. This module
 //! applies the rules of the route, decodes the request, calls the handler, and encodes the
 //! response. The middleware has checked the right.
+//!
+//! A handler that concerns one building block is in the module `admin` of that block. The others
+//! are below this module.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors::admin::{ActorAdmin, calls, lists, schedules, stored};
 use callboard_admin::body::{InvalidBody, RawJson};
 use callboard_admin::requests::{CheckReady, GetOpenapi};
 use callboard_admin::{AdminRequest, AdminRoute, EncodedResponse, NoAdminRoute, OPENAPI};
+use callboard_backup::admin as backup;
 use callboard_base::clock;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
+use callboard_handler::errors::unencodable;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, no_content};
+use callboard_pubsub_server::admin as topics;
+use callboard_registry_server::admin::{kie, services};
+use callboard_stores::configuration::admin as settings;
 use callboard_util::Instant;
+use callboard_workflow_server::admin as workflows;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
@@ -24,39 +34,31 @@ use tokio::sync::Mutex;
 
 use super::console;
 use super::route::AdminPath;
+use crate::apis::DaprApis;
 use crate::context::NodeContext;
 
 mod apps;
-mod backup;
-mod calls;
-mod errors;
 mod import;
-mod ingress;
-mod kie;
-mod lists;
 mod names;
-mod namespaces;
 mod operate;
-pub mod pages;
-mod registry;
+mod proxies;
 mod restore;
 mod rows;
-mod schedules;
-mod settings;
 mod stats;
-mod stored;
-mod texts;
-mod topics;
 mod upgrade;
-mod workflows;
 
 /// How long the public port reuses the result of a readiness check.
 const READINESS_TTL: Duration = Duration::from_millis(250);
 
 /// Handles one request of the cluster API.
-pub async fn handle(node: &NodeContext, path: AdminPath, request: Request<Body>) -> Response<Body> {
+pub async fn handle(
+    node: &NodeContext,
+    apis: &DaprApis,
+    path: AdminPath,
+    request: Request<Body>,
+) -> Response<Body> {
     match path.route {
-        Ok(route) => serve(node, route, &path.segments, request)
+        Ok(route) => serve(node, apis, route, &path.segments, request)
             .await
             .unwrap_or_else(ApiError::into_response),
         Err(missing) => no_route(&missing),
@@ -65,6 +67,7 @@ pub async fn handle(node: &NodeContext, path: AdminPath, request: Request<Body>)
 
 async fn serve(
     node: &NodeContext,
+    apis: &DaprApis,
     route: AdminRoute,
     segments: &[String],
     request: Request<Body>,
@@ -82,13 +85,18 @@ async fn serve(
         .map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
 
     let segments = segments.iter().map(String::as_str).collect();
-    let response = dispatch(RoutedAdminCall {
-        node,
+    let call = RoutedAdminCall {
         route,
         segments,
         head: &head,
         body,
-    })?;
+    };
+    let actors = ActorAdmin::new(
+        apis.actors.clone(),
+        node.cluster.queries.clone(),
+        node.cluster.gossip.view(),
+    );
+    let response = dispatch(call, node, apis, &actors)?;
     Ok(response.await)
 }
 
@@ -96,121 +104,130 @@ async fn serve(
 /// because some are large.
 type StartedHandler<'a> = Result<BoxFuture<'a, Response<Body>>, ApiError>;
 
-fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
+fn dispatch<'a>(
+    call: RoutedAdminCall<'a>,
+    node: &'a NodeContext,
+    apis: &'a DaprApis,
+    actors: &'a ActorAdmin,
+) -> StartedHandler<'a> {
     let role = call.head.extensions.get::<OperatorRole>().copied();
     let headers = &call.head.headers;
+    let registry = &*node.blocks.registry;
+    let source = &node.blocks.backup_source;
 
     match call.route {
-        AdminRoute::GetStatus => call.run(operate::status),
-        AdminRoute::ListNodes => call.run(operate::nodes),
-        AdminRoute::ListPartitions => call.run(operate::partitions),
-        AdminRoute::ListMoves => call.run(operate::moves),
-        AdminRoute::CheckReady => call.run(operate::ready),
-        AdminRoute::DrainNode => call.run(operate::drain),
-        AdminRoute::LeaveCluster => call.run(operate::leave),
-        AdminRoute::RemoveNode => call.run(operate::remove),
-        AdminRoute::GetReplicas => call.run(operate::replicas),
-        AdminRoute::SplitPartitions => call.run(operate::split_partitions),
-        AdminRoute::SetReplicas => call.run(operate::set_replicas),
-        AdminRoute::RecoverCluster => call.run(operate::recover),
-        AdminRoute::GetUpgrade => call.run(upgrade::progress),
-        AdminRoute::FinishUpgrade => call.run(upgrade::finish),
-        AdminRoute::RotateKeys => call.run(operate::rotate_keys),
-        AdminRoute::RotateTokens => call.run(operate::rotate_tokens),
-        AdminRoute::GetConsole => {
-            call.run(move |node, request| console::entry(node, request, role))
+        AdminRoute::GetStatus => call.run(node, operate::status),
+        AdminRoute::ListNodes => call.run(node, operate::nodes),
+        AdminRoute::ListPartitions => call.run(node, operate::partitions),
+        AdminRoute::ListMoves => call.run(node, operate::moves),
+        AdminRoute::CheckReady => call.run(node, operate::ready),
+        AdminRoute::DrainNode => call.run(node, operate::drain),
+        AdminRoute::LeaveCluster => call.run(node, operate::leave),
+        AdminRoute::RemoveNode => call.run(node, operate::remove),
+        AdminRoute::GetReplicas => call.run(node, operate::replicas),
+        AdminRoute::SplitPartitions => call.run(node, operate::split_partitions),
+        AdminRoute::SetReplicas => call.run(node, operate::set_replicas),
+        AdminRoute::RecoverCluster => call.run(node, operate::recover),
+        AdminRoute::GetUpgrade => call.run(node, upgrade::progress),
+        AdminRoute::FinishUpgrade => call.run(node, upgrade::finish),
+        AdminRoute::RotateKeys => call.run(node, operate::rotate_keys),
+        AdminRoute::RotateTokens => call.run(node, operate::rotate_tokens),
+        AdminRoute::GetConsole => call.run(node, move |node, request| {
+            console::entry(node, request, role)
+        }),
+        AdminRoute::GetOpenapi => call.run(node, openapi),
+        AdminRoute::ListActors => call.run(actors, lists::actors),
+        AdminRoute::GetActor => call.run(actors, stored::actor),
+        AdminRoute::DeleteActor => call.run(actors, stored::delete),
+        AdminRoute::CallActor => call.run_with_body(actors, move |actors, request, body| {
+            stored::call(actors, request, body, headers)
+        }),
+        AdminRoute::SetActorValue => call.run_with_body(actors, stored::set_value),
+        AdminRoute::DeleteActorValue => call.run(actors, stored::delete_value),
+        AdminRoute::GetState => {
+            call.run(node, move |node, request| rows::state(node, request, role))
         }
-        AdminRoute::GetOpenapi => call.run(openapi),
-        AdminRoute::ListActors => call.run(lists::actors),
-        AdminRoute::GetActor => call.run(stored::actor),
-        AdminRoute::DeleteActor => call.run(stored::delete),
-        AdminRoute::CallActor => call
-            .run_with_body(move |node, request, body| stored::call(node, request, body, headers)),
-        AdminRoute::SetActorValue => call.run_with_body(stored::set_value),
-        AdminRoute::DeleteActorValue => call.run(stored::delete_value),
-        AdminRoute::GetState => call.run(move |node, request| rows::state(node, request, role)),
-        AdminRoute::ListApps => call.run(apps::list),
-        AdminRoute::GetApp => call.run(apps::details),
-        AdminRoute::ListStoreValues => call.run(apps::values),
-        AdminRoute::ListCalls => call.run(calls::running),
-        AdminRoute::ListActivations => call.run(calls::activations),
-        AdminRoute::GetActivation => call.run(calls::activation),
-        AdminRoute::GetStats => call.run(stats::stats),
-        AdminRoute::ListTurns => call.run(stats::turns),
-        AdminRoute::ListTraces => call.run(stats::traces),
-        AdminRoute::GetTrace => call.run(stats::waterfall),
-        AdminRoute::ListReminders => call.run(lists::reminders),
-        AdminRoute::ListJobs => call.run(schedules::jobs),
-        AdminRoute::ListFirings => call.run(schedules::firings),
-        AdminRoute::ListDroppedFirings => call.run(schedules::dropped),
-        AdminRoute::FireReminders => call.run(schedules::fire),
-        AdminRoute::DeleteReminders => call.run(schedules::delete),
-        AdminRoute::ListTopics => call.run(topics::list),
-        AdminRoute::ListEvents => call.run(topics::events),
-        AdminRoute::ListParked => call.run(topics::parked),
-        AdminRoute::GetEvent => call.run(topics::event),
-        AdminRoute::RedeliverParked => call.run(topics::redeliver),
-        AdminRoute::SendBackLetters => call.run(topics::send_back),
-        AdminRoute::SeekConsumerGroup => call.run(topics::seek),
-        AdminRoute::DiscardParked => call.run(topics::discard),
-        AdminRoute::PurgeTopic => call.run(topics::purge),
-        AdminRoute::RemoveConsumerGroup => call.run(topics::remove_group),
-        AdminRoute::ListWorkflows => call.run(workflows::list),
-        AdminRoute::RunWorkflow => call.run_with_body(workflows::run),
-        AdminRoute::PurgeWorkflows => call.run(workflows::purge_all),
-        AdminRoute::GetWorkflow => call.run(workflows::details),
-        AdminRoute::PurgeWorkflow => call.run(workflows::purge),
-        AdminRoute::RaiseWorkflowEvent => call.run_with_body(workflows::raise),
-        AdminRoute::SuspendWorkflow => call.run_with_body(workflows::suspend),
-        AdminRoute::ResumeWorkflow => call.run_with_body(workflows::resume),
-        AdminRoute::TerminateWorkflow => call.run_with_body(workflows::terminate),
-        AdminRoute::RerunWorkflow => call.run_with_body(workflows::rerun),
-        AdminRoute::ListSettingStores => call.run(settings::stores),
-        AdminRoute::ListSettings => {
-            call.run(move |node, request| settings::items(node, request, role))
-        }
-        AdminRoute::GetSettingHistory => {
-            call.run(move |node, request| settings::history(node, request, role))
-        }
-        AdminRoute::SetSetting => call.run_with_body(settings::set),
-        AdminRoute::DeleteSetting => call.run(settings::delete),
-        AdminRoute::ListKieValues => call.run(kie::items),
-        AdminRoute::GetKieHistory => call.run(kie::history),
-        AdminRoute::SetKieValue => call.run_with_body(kie::set),
-        AdminRoute::DeleteKieValue => call.run(kie::delete),
-        AdminRoute::ListNames => call.run(names::list),
-        AdminRoute::ShareName => call.run(names::share),
-        AdminRoute::MoveName => call.run(names::transfer),
-        AdminRoute::FreeName => call.run(names::free),
-        AdminRoute::ListServices => call.run(registry::services),
-        AdminRoute::ListInstances => call.run(registry::instances),
-        AdminRoute::ListSchemas => call.run(registry::schemas),
-        AdminRoute::ListMethods => call.run(registry::methods),
-        AdminRoute::SetRootPassword => call.run_with_body(registry::set_root_password),
-        AdminRoute::ListProxies => call.run(ingress::proxies),
-        AdminRoute::TraceProxy => {
-            call.run(move |node, request| ingress::trace(node, request, role))
-        }
-        AdminRoute::SetEnvironment => call.run_with_body(ingress::set_environment),
-        AdminRoute::CutBackup => call.run(backup::cut),
-        AdminRoute::ReadBackupRows => call.run_with_body(backup::rows),
-        AdminRoute::ReadBackupChanges => call.run_with_body(backup::changes),
-        AdminRoute::ImportActor => call.run_with_body(import::import),
-        AdminRoute::ImportActors => call.run_with_body(import::batch),
-        AdminRoute::ImportActorType => call.run_with_body(import::actor_type),
-        AdminRoute::RaiseRevisions => call.run_with_body(import::raise_revisions),
-        AdminRoute::InspectRestoreTarget => call.run(restore::target),
-        AdminRoute::BeginRestore => call.run_with_body(restore::begin),
-        AdminRoute::RestoreRegistryRows => call.run_with_body(restore::registry_rows),
-        AdminRoute::RecordRestoreProgress => call.run(restore::progress),
-        AdminRoute::CompleteRestore => call.run(restore::complete),
-        AdminRoute::AbandonRestore => call.run(restore::abandon),
+        AdminRoute::ListApps => call.run(node, apps::list),
+        AdminRoute::GetApp => call.run(node, apps::details),
+        AdminRoute::ListStoreValues => call.run(node, apps::values),
+        AdminRoute::ListCalls => call.run(actors, calls::running),
+        AdminRoute::ListActivations => call.run(actors, calls::activations),
+        AdminRoute::GetActivation => call.run(actors, calls::activation),
+        AdminRoute::GetStats => call.run(node, stats::stats),
+        AdminRoute::ListTurns => call.run(node, stats::turns),
+        AdminRoute::ListTraces => call.run(node, stats::traces),
+        AdminRoute::GetTrace => call.run(node, stats::waterfall),
+        AdminRoute::ListReminders => call.run(actors, lists::reminders),
+        AdminRoute::ListJobs => call.run(actors, schedules::jobs),
+        AdminRoute::ListFirings => call.run(actors, schedules::firings),
+        AdminRoute::ListDroppedFirings => call.run(actors, schedules::dropped),
+        AdminRoute::FireReminders => call.run(actors, schedules::fire),
+        AdminRoute::DeleteReminders => call.run(actors, schedules::delete),
+        AdminRoute::ListTopics => call.run(&apis.pubsub, topics::list),
+        AdminRoute::ListEvents => call.run(&apis.pubsub, topics::events),
+        AdminRoute::ListParked => call.run(&apis.pubsub, topics::parked),
+        AdminRoute::GetEvent => call.run(&apis.pubsub, topics::event),
+        AdminRoute::RedeliverParked => call.run(&apis.pubsub, topics::redeliver),
+        AdminRoute::SendBackLetters => call.run(&apis.pubsub, topics::send_back),
+        AdminRoute::SeekConsumerGroup => call.run(&apis.pubsub, topics::seek),
+        AdminRoute::DiscardParked => call.run(&apis.pubsub, topics::discard),
+        AdminRoute::PurgeTopic => call.run(&apis.pubsub, topics::purge),
+        AdminRoute::RemoveConsumerGroup => call.run(&apis.pubsub, topics::remove_group),
+        AdminRoute::ListWorkflows => call.run(&apis.workflows, workflows::list),
+        AdminRoute::RunWorkflow => call.run_with_body(&apis.workflows, workflows::run),
+        AdminRoute::PurgeWorkflows => call.run(&apis.workflows, workflows::purge_all),
+        AdminRoute::GetWorkflow => call.run(&apis.workflows, workflows::details),
+        AdminRoute::PurgeWorkflow => call.run(&apis.workflows, workflows::purge),
+        AdminRoute::RaiseWorkflowEvent => call.run_with_body(&apis.workflows, workflows::raise),
+        AdminRoute::SuspendWorkflow => call.run_with_body(&apis.workflows, workflows::suspend),
+        AdminRoute::ResumeWorkflow => call.run_with_body(&apis.workflows, workflows::resume),
+        AdminRoute::TerminateWorkflow => call.run_with_body(&apis.workflows, workflows::terminate),
+        AdminRoute::RerunWorkflow => call.run_with_body(&apis.workflows, workflows::rerun),
+        AdminRoute::ListSettingStores => call.run(&apis.configuration, settings::stores),
+        AdminRoute::ListSettings => call.run(&apis.configuration, move |api, request| {
+            settings::items(api, request, role)
+        }),
+        AdminRoute::GetSettingHistory => call.run(&apis.configuration, move |api, request| {
+            settings::history(api, request, role)
+        }),
+        AdminRoute::SetSetting => call.run_with_body(&apis.configuration, settings::set),
+        AdminRoute::DeleteSetting => call.run(&apis.configuration, settings::delete),
+        AdminRoute::ListKieValues => call.run(registry, kie::items),
+        AdminRoute::GetKieHistory => call.run(registry, kie::history),
+        AdminRoute::SetKieValue => call.run_with_body(registry, kie::set),
+        AdminRoute::DeleteKieValue => call.run(registry, kie::delete),
+        AdminRoute::ListNames => call.run(node, names::list),
+        AdminRoute::ShareName => call.run(node, names::share),
+        AdminRoute::MoveName => call.run(node, names::transfer),
+        AdminRoute::FreeName => call.run(node, names::free),
+        AdminRoute::ListServices => call.run(registry, services::services),
+        AdminRoute::ListInstances => call.run(registry, services::instances),
+        AdminRoute::ListSchemas => call.run(registry, services::schemas),
+        AdminRoute::ListMethods => call.run(registry, services::methods),
+        AdminRoute::SetRootPassword => call.run_with_body(registry, services::set_root_password),
+        AdminRoute::ListProxies => call.run(node, proxies::list),
+        AdminRoute::TraceProxy => call.run(node, move |node, request| {
+            proxies::trace(node, request, role)
+        }),
+        AdminRoute::SetEnvironment => call.run_with_body(node, proxies::set_environment),
+        AdminRoute::CutBackup => call.run(source, backup::cut),
+        AdminRoute::ReadBackupRows => call.run_with_body(source, backup::rows),
+        AdminRoute::ReadBackupChanges => call.run_with_body(source, backup::changes),
+        AdminRoute::ImportActor => call.run_with_body(node, import::import),
+        AdminRoute::ImportActors => call.run_with_body(node, import::batch),
+        AdminRoute::ImportActorType => call.run_with_body(node, import::actor_type),
+        AdminRoute::RaiseRevisions => call.run_with_body(node, import::raise_revisions),
+        AdminRoute::InspectRestoreTarget => call.run(node, restore::target),
+        AdminRoute::BeginRestore => call.run_with_body(node, restore::begin),
+        AdminRoute::RestoreRegistryRows => call.run_with_body(node, restore::registry_rows),
+        AdminRoute::RecordRestoreProgress => call.run(node, restore::progress),
+        AdminRoute::CompleteRestore => call.run(node, restore::complete),
+        AdminRoute::AbandonRestore => call.run(node, restore::abandon),
     }
 }
 
 /// A request whose route is known, and whose body is read.
 struct RoutedAdminCall<'a> {
-    node: &'a NodeContext,
     route: AdminRoute,
     segments: Vec<&'a str>,
     head: &'a Parts,
@@ -219,17 +236,24 @@ struct RoutedAdminCall<'a> {
 
 /// These functions are compiled once for each route, so they do only what needs its types.
 impl<'a> RoutedAdminCall<'a> {
-    fn run<R, F>(self, handler: impl FnOnce(&'a NodeContext, R) -> F + 'a) -> StartedHandler<'a>
+    fn run<C, R, F>(
+        self,
+        context: &'a C,
+        handler: impl FnOnce(&'a C, R) -> F + 'a,
+    ) -> StartedHandler<'a>
     where
         R: AdminRequest<Body = ()>,
         F: Future<Output = Result<R::Response, ApiError>> + Send + 'a,
     {
-        self.run_with_body::<R, F, ApiError>(move |node, request, ()| handler(node, request))
+        self.run_with_body::<C, R, F, ApiError>(context, move |context, request, ()| {
+            handler(context, request)
+        })
     }
 
-    fn run_with_body<R, F, E>(
+    fn run_with_body<C, R, F, E>(
         self,
-        handler: impl FnOnce(&'a NodeContext, R, R::Body) -> F + 'a,
+        context: &'a C,
+        handler: impl FnOnce(&'a C, R, R::Body) -> F + 'a,
     ) -> StartedHandler<'a>
     where
         R: AdminRequest,
@@ -251,7 +275,7 @@ impl<'a> RoutedAdminCall<'a> {
         let request = R::decode(&self.segments, query).map_err(ApiError::bad_request)?;
         let body = body.map_err(ApiError::bad_request)?;
 
-        let handling = handler(self.node, request, body).map(|outcome| match outcome {
+        let handling = handler(context, request, body).map(|outcome| match outcome {
             Ok(response) => to_http_response(R::encode_response(response)),
             Err(error) => error.into(),
         });
@@ -276,7 +300,7 @@ fn to_http_response(encoded: Result<EncodedResponse, InvalidBody>) -> Response<B
         Ok(EncodedResponse {
             content_type: None, ..
         }) => no_content(),
-        Err(error) => errors::unencodable(error).into_response(),
+        Err(error) => unencodable(error).into_response(),
     }
 }
 

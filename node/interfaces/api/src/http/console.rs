@@ -3,7 +3,7 @@
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
 use callboard_admin::requests::GetConsole;
 use callboard_base::clock;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_config::PortPurpose;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, text};

@@ -4,7 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster::operators::derive_token;
+use callboard_cluster_core::OperatorRole;
 use callboard_console::{BackendResponse, ConsoleBackend};
 use callboard_http::body::Body;
 use callboard_machine::meta::OperatorSecret;
@@ -33,7 +34,7 @@ impl ConsoleGateway {
 
         let token = self.secret().and_then(|secret| {
             let role = verify_session(&secret, session, clock::wall().as_secs())?;
-            HeaderValue::try_from(format!("Bearer {}", role.token(&secret))).ok()
+            HeaderValue::try_from(format!("Bearer {}", derive_token(role, &secret))).ok()
         });
         request.headers_mut().remove(AUTHORIZATION);
         if let Some(token) = token {
@@ -58,9 +59,12 @@ impl ConsoleBackend for ConsoleGateway {
     fn log_in(&self, credential: &str) -> Option<String> {
         let secret = self.secret()?;
         let now = clock::wall().as_secs();
-        let token_role = OperatorRole::ALL
-            .into_iter()
-            .find(|role| constant_time_eq(credential.as_bytes(), role.token(&secret).as_bytes()));
+        let token_role = OperatorRole::ALL.into_iter().find(|role| {
+            constant_time_eq(
+                credential.as_bytes(),
+                derive_token(role, &secret).as_bytes(),
+            )
+        });
         let role =
             token_role.or_else(|| self.0.node.login_tickets.redeem(credential, &secret, now))?;
         Some(sign_session(

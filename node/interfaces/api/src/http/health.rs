@@ -4,12 +4,11 @@
 //! this endpoint has responded.
 
 use callboard_app::AppView;
+use callboard_handler::NodePhase;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, no_content};
 use callboard_http::escaping::query_unescape;
 use http::Response;
-
-use crate::context::NodePhase;
 
 pub fn healthz(
     phase: NodePhase,

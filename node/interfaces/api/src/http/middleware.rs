@@ -14,8 +14,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_config::Config;
+use callboard_handler::RequestClass;
+use callboard_handler::path::RouteError;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::observed::ReadFrame;
@@ -29,16 +31,18 @@ use callboard_resources::middleware::PipelineRun;
 use callboard_telemetry::metrics::calls::HttpCall;
 use callboard_telemetry::traces::export;
 use callboard_telemetry::traces::span::Span;
+use callboard_telemetry::traces::spec::ApiLoggingSpec;
 use callboard_util::Instant;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
 use super::cors::{CorsPolicy, CorsVerdict};
-use super::route::{self, ActorRoute, AdminPath, ApiRoute, LockRoute, RouteError};
+use super::route::{self, AdminPath, ApiRoute};
 use super::{console, pipeline, spans};
 use crate::admission::{ApiLog, RequestAdmission, overloaded};
-use crate::metrics::{ApiMetrics, Label};
+use crate::classes;
+use crate::metrics::ApiMetrics;
 use crate::rights::{AccessDenied, RouteRight, claimed_user};
 
 pub(super) struct ApiMiddleware {
@@ -109,17 +113,14 @@ impl ApiMiddleware {
         };
         let (body, memory) = Body::received(incoming, head.version, max_body);
 
-        let label = label(&routed);
-        let slot = self.admission.admit(label);
+        let class = class(&routed);
+        let slot = self.admission.admit(class);
         let log = self
             .admission
-            .begin_log(label, &head.headers, |hides_paths| match hides_paths {
-                true => spans::operation(&routed),
-                false => format!("{} {}", head.method, head.uri.path()),
-            });
+            .begin_log(&head.headers, |spec| logged_name(spec, &routed, &head));
         let record = HttpRequestRecord {
             metrics: self.admission.metrics.clone(),
-            label,
+            class,
             method: head.method.clone(),
             uri: head.uri.clone(),
             // This status is recorded if the client disconnects before there is a response.
@@ -187,7 +188,7 @@ impl ApiMiddleware {
             return text(StatusCode::NOT_FOUND, "the cluster API has no such request");
         }
 
-        let Some(_slot) = self.admission.admit(Label::Admin) else {
+        let Some(_slot) = self.admission.admit(class(&routed)) else {
             return overloaded().into_response();
         };
         let mut request = Request::from_parts(head, body);
@@ -255,11 +256,8 @@ impl ApiMiddleware {
     /// Ignores a route that the configuration has switched off. As in Dapr, the request may then be
     /// an invocation.
     fn filter_offered(&self, routed: Result<ApiRoute, RouteError>) -> Result<ApiRoute, RouteError> {
-        let offers = |routed: &Result<ApiRoute, RouteError>| match routed {
-            Ok(ApiRoute::Lock(LockRoute::Unlock { .. })) => {
-                self.admission.offers_unlock(ApiProtocol::Http)
-            }
-            _ => self.admission.offers(ApiProtocol::Http, label(routed)),
+        let offers = |routed: &Result<ApiRoute, RouteError>| {
+            self.admission.offers(ApiProtocol::Http, class(routed))
         };
         if offers(&routed) {
             return routed;
@@ -281,8 +279,7 @@ impl ApiMiddleware {
         client: IpAddr,
         routed: &Result<ApiRoute, RouteError>,
     ) -> Result<(), Box<Response<Body>>> {
-        let is_health = matches!(routed, Ok(ApiRoute::Healthz | ApiRoute::HealthzOutbound));
-        let trace = accept_trace(request.headers_mut(), is_health);
+        let trace = accept_trace(request.headers_mut(), is_health_check(routed));
         exchange.trace =
             trace.map_err(|invalid| text(StatusCode::BAD_REQUEST, invalid.to_string()))?;
         exchange.span = exchange
@@ -292,10 +289,8 @@ impl ApiMiddleware {
 
         // An extension costs allocations, so only the routes that read it get one.
         let is_needed = |trace: &&TraceContext| match routed {
-            Ok(ApiRoute::Actor(route)) => {
-                trace.parent.is_some() && !matches!(route, ActorRoute::Method { .. })
-            }
-            other => matches!(other, Ok(ApiRoute::Publish(_))),
+            Ok(ApiRoute::Block(route)) => route.as_dyn().reads_trace(trace),
+            Ok(_) | Err(_) => false,
         };
         if let Some(trace) = exchange.trace.as_ref().filter(is_needed) {
             request.extensions_mut().insert(trace.clone());
@@ -366,7 +361,7 @@ impl ApiExchange {
 /// has ended, or when the client has disconnected.
 struct HttpRequestRecord {
     metrics: Arc<ApiMetrics>,
-    label: Label,
+    class: &'static RequestClass,
     method: Method,
     uri: Uri,
     status: StatusCode,
@@ -404,7 +399,7 @@ impl Drop for HttpRequestRecord {
             duration: elapsed,
         };
 
-        self.metrics.record_http(self.label, &call, self.code);
+        self.metrics.record_http(self.class, &call, self.code);
         if let Some(log) = self.log.take() {
             log.write("HTTP", status.as_u16(), Some(response_bytes), elapsed);
         }
@@ -448,7 +443,8 @@ fn link_use(routed: &Result<ApiRoute, RouteError>, head: &Parts) -> LinkUse {
             LinkUse::Allowed
         }
         // These requests run an app's code, whatever their method is.
-        Ok(ApiRoute::Invoke | ApiRoute::Actor(_)) => LinkUse::Refused,
+        Ok(ApiRoute::Invoke) => LinkUse::Refused,
+        Ok(ApiRoute::Block(route)) if route.as_dyn().runs_app_code() => LinkUse::Refused,
         _ => LinkUse::Allowed,
     }
 }
@@ -460,35 +456,29 @@ fn calls_app(head: &Parts) -> bool {
     )
 }
 
-fn label(routed: &Result<ApiRoute, RouteError>) -> Label {
-    match routed {
-        Ok(ApiRoute::Invoke) => Label::Invoke,
-        Ok(ApiRoute::Actor(route)) => match route {
-            ActorRoute::Method { .. } => Label::ActorMethod,
-            ActorRoute::SaveState { .. } | ActorRoute::GetState { .. } => Label::ActorState,
-            ActorRoute::PutReminder { .. }
-            | ActorRoute::GetReminder { .. }
-            | ActorRoute::DeleteReminder { .. }
-            | ActorRoute::ListReminders { .. } => Label::ActorReminder,
-            ActorRoute::PutTimer { .. } | ActorRoute::DeleteTimer { .. } => Label::ActorTimer,
-            ActorRoute::DeleteActor { .. } => Label::ActorDelete,
-        },
-        Ok(ApiRoute::State(_)) => Label::State,
-        Ok(ApiRoute::Secret(_)) => Label::Secrets,
-        Ok(ApiRoute::Configuration(_)) => Label::Configuration,
-        Ok(ApiRoute::Lock(_)) => Label::Lock,
-        Ok(ApiRoute::Job(_)) => Label::Jobs,
-        Ok(ApiRoute::Workflow(_)) => Label::Workflows,
-        Ok(ApiRoute::Publish(_)) => Label::Publish,
-        Ok(ApiRoute::Binding { .. }) => Label::Bindings,
-        Ok(ApiRoute::Metadata | ApiRoute::MetadataKey { .. }) => Label::Metadata,
-        Ok(ApiRoute::Healthz | ApiRoute::HealthzOutbound) => Label::Health,
-        Ok(ApiRoute::Shutdown) => Label::Shutdown,
-        Ok(ApiRoute::Admin(_)) => Label::Admin,
-        Ok(ApiRoute::Registry) => Label::Registry,
-        Ok(ApiRoute::Ingress(_)) => Label::Admin,
-        Ok(ApiRoute::Unsupported(_) | ApiRoute::NotFound) | Err(_) => Label::Refused,
+/// Returns the name of a request in the log of API calls, or `None` if `spec` omits it.
+fn logged_name(
+    spec: ApiLoggingSpec,
+    routed: &Result<ApiRoute, RouteError>,
+    head: &Parts,
+) -> Option<String> {
+    if spec.omit_health_checks && is_health_check(routed) {
+        None
+    } else if spec.obfuscate_urls {
+        Some(spans::operation(routed))
+    } else {
+        Some(format!("{} {}", head.method, head.uri.path()))
     }
+}
+
+fn is_health_check(routed: &Result<ApiRoute, RouteError>) -> bool {
+    matches!(routed, Ok(ApiRoute::Healthz | ApiRoute::HealthzOutbound))
+}
+
+fn class(routed: &Result<ApiRoute, RouteError>) -> &'static RequestClass {
+    routed
+        .as_ref()
+        .map_or(&classes::ALWAYS_OFFERED, ApiRoute::class)
 }
 
 #[cfg(test)]

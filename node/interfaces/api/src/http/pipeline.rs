@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 
+use callboard_handler::path::RouteError;
 use callboard_http::body::Body;
 use callboard_invoke::target;
 use callboard_resources::ResourcePart;
@@ -13,7 +14,7 @@ use callboard_resources::middleware::{PipelineRun, run_pipeline};
 use http::request::Parts;
 use http::{Request, Response};
 
-use super::route::{self, ApiRoute, RouteError};
+use super::route::{self, ApiRoute};
 use crate::admission::RequestAdmission;
 
 /// Starts the pipeline for a request, and replaces the path by its alias.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::held::HeldResponse;
 use callboard_base::shares::FairShares;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_config::Config;
 use callboard_http::body;
 use callboard_http::body::Body;
@@ -30,7 +30,7 @@ use hyper::body::Incoming;
 use super::cors::CorsPolicy;
 use super::middleware::ApiMiddleware;
 use crate::admission::{RequestAdmission, overloaded};
-use crate::metrics::Label;
+use crate::classes;
 
 /// The size above which a response is compressed on a blocking thread, because that takes more than
 /// a few milliseconds.
@@ -104,7 +104,7 @@ impl RegistryApi {
 
     /// Admits a request, or returns `None` if the node or this client has too many in progress.
     fn admit(&self, headers: &HeaderMap) -> Option<OpenCount> {
-        let slot = self.admission.admit(Label::Registry)?;
+        let slot = self.admission.admit(&classes::REGISTRY)?;
         let client = self.registry.client_key(self.client, headers);
         Some(slot.holding(self.clients.try_acquire(client)?))
     }

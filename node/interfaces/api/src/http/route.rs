@@ -13,15 +13,14 @@
 
 mod matching;
 
-use std::sync::Arc;
-
 use callboard_admin::{AdminRight, AdminRoute, NoAdminRoute};
-use callboard_http::escaping::UnescapeError;
+use callboard_handler::RequestClass;
 use callboard_ingress_server::management::ManagedSubject;
 use http::Method;
 
+use crate::apis::BlockRoute;
+use crate::classes;
 use crate::operations::unsupported::UnsupportedApi;
-use crate::operations::workflows::runtime::WorkflowControl;
 use crate::rights::RouteRight;
 
 pub use matching::route;
@@ -29,26 +28,14 @@ pub use matching::route;
 /// The route of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApiRoute {
-    Actor(ActorRoute),
-    State(StateRoute),
-    Secret(SecretRoute),
-    Configuration(ConfigurationRoute),
-    Lock(LockRoute),
-    Job(JobRoute),
-    Workflow(WorkflowRoute),
-    Publish(PublishRoute),
-    /// `POST|PUT bindings/{name}`
-    Binding {
-        name: String,
-    },
+    /// A route of a building block. All of them need the right of an app.
+    Block(BlockRoute),
     /// A part of the Dapr API that this runtime does not have.
     Unsupported(UnsupportedApi),
     /// `GET metadata`
     Metadata,
     /// `PUT metadata/{key}`
-    MetadataKey {
-        key: String,
-    },
+    MetadataKey { key: String },
     /// `GET healthz`
     Healthz,
     /// `GET healthz/outbound`
@@ -84,15 +71,7 @@ impl ApiRoute {
                 RouteRight::Read
             }
             Self::Admin(_) | Self::Ingress(_) => RouteRight::Change,
-            Self::Actor(_)
-            | Self::State(_)
-            | Self::Secret(_)
-            | Self::Configuration(_)
-            | Self::Lock(_)
-            | Self::Job(_)
-            | Self::Workflow(_)
-            | Self::Publish(_)
-            | Self::Binding { .. }
+            Self::Block(_)
             | Self::Unsupported(_)
             | Self::Metadata
             | Self::MetadataKey { .. }
@@ -102,161 +81,23 @@ impl ApiRoute {
             | Self::NotFound => RouteRight::App,
         }
     }
-}
 
-/// The actor of a route. The names are decoded but not checked.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ActorPath {
-    pub actor_type: Arc<str>,
-    pub actor_id: Arc<str>,
-}
-
-/// A call of the actors API. Parameters are decoded; the query string stays in the request's URI.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ActorRoute {
-    /// `GET|POST|PUT|DELETE actors/{type}/{id}/method/{method}`
-    Method { actor: ActorPath, method: String },
-    /// `POST|PUT actors/{type}/{id}/state`
-    SaveState { actor: ActorPath },
-    /// `GET actors/{type}/{id}/state/{key}`
-    GetState { actor: ActorPath, key: String },
-    /// `POST|PUT actors/{type}/{id}/reminders/{name}`
-    PutReminder { actor: ActorPath, name: String },
-    /// `GET actors/{type}/{id}/reminders/{name}`
-    GetReminder { actor: ActorPath, name: String },
-    /// `DELETE actors/{type}/{id}/reminders/{name}`
-    DeleteReminder { actor: ActorPath, name: String },
-    /// `GET actors/{type}/{id}/reminders`, which Dapr does not have
-    ListReminders { actor: ActorPath },
-    /// `POST|PUT actors/{type}/{id}/timers/{name}`
-    PutTimer { actor: ActorPath, name: String },
-    /// `DELETE actors/{type}/{id}/timers/{name}`
-    DeleteTimer { actor: ActorPath, name: String },
-    /// `DELETE actors/{type}/{id}`, which Dapr does not have
-    DeleteActor { actor: ActorPath },
-}
-
-impl ActorRoute {
-    pub fn actor(&self) -> &ActorPath {
+    /// Returns the admission rules.
+    pub fn class(&self) -> &'static RequestClass {
         match self {
-            ActorRoute::Method { actor, .. }
-            | ActorRoute::SaveState { actor }
-            | ActorRoute::GetState { actor, .. }
-            | ActorRoute::PutReminder { actor, .. }
-            | ActorRoute::GetReminder { actor, .. }
-            | ActorRoute::DeleteReminder { actor, .. }
-            | ActorRoute::ListReminders { actor }
-            | ActorRoute::PutTimer { actor, .. }
-            | ActorRoute::DeleteTimer { actor, .. }
-            | ActorRoute::DeleteActor { actor } => actor,
+            Self::Block(route) => route.as_dyn().class(),
+            Self::Invoke => &callboard_invoke::api::CLASS,
+            Self::Metadata | Self::MetadataKey { .. } => &classes::METADATA,
+            Self::Shutdown => &classes::SHUTDOWN,
+            Self::Registry => &classes::REGISTRY,
+            Self::Healthz
+            | Self::HealthzOutbound
+            | Self::Admin(_)
+            | Self::Ingress(_)
+            | Self::Unsupported(_)
+            | Self::NotFound => &classes::ALWAYS_OFFERED,
         }
     }
-}
-
-/// A call of the state API: the store and the operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StateRoute {
-    pub store: String,
-    pub call: StateCall,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StateCall {
-    /// `GET state/{store}/{key}`
-    Get { key: String },
-    /// `POST|PUT state/{store}`
-    Save,
-    /// `DELETE state/{store}/{key}`
-    Delete { key: String },
-    /// `POST|PUT state/{store}/bulk`
-    GetBulk,
-    /// `POST|PUT state/{store}/transaction`
-    Transact,
-    /// `POST|PUT state/{store}/query`, below `/v1.0-alpha1`
-    Query,
-}
-
-/// `GET secrets/{store}/{name}` and `GET secrets/{store}/bulk`, which has no name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SecretRoute {
-    pub store: String,
-    pub name: Option<String>,
-}
-
-/// A call of the configuration API, below `/v1.0` or `/v1.0-alpha1`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfigurationRoute {
-    pub store: String,
-    pub call: ConfigurationCall,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ConfigurationCall {
-    /// `GET configuration/{store}`
-    Get,
-    /// `GET configuration/{store}/subscribe`
-    Subscribe,
-    /// `GET configuration/{store}/{id}/unsubscribe`
-    Unsubscribe { id: String },
-}
-
-/// A call of the lock API, below `/v1.0-alpha1`, with the name of the lock store.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LockRoute {
-    /// `POST lock/{store}`
-    Lock { store: String },
-    /// `POST prolong/{store}`, which Dapr does not have
-    Prolong { store: String },
-    /// `POST unlock/{store}`
-    Unlock { store: String },
-}
-
-/// A call of the jobs API, below `/v1.0` or `/v1.0-alpha1`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JobRoute {
-    pub name: String,
-    pub call: JobCall,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobCall {
-    /// `POST jobs/{name}`
-    Schedule,
-    /// `GET jobs/{name}`
-    Get,
-    /// `DELETE jobs/{name}`
-    Delete,
-}
-
-/// A call of the workflow API, below `/v1.0`, `/v1.0-alpha1` or `/v1.0-beta1`. The component may
-/// have any name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WorkflowRoute {
-    /// The id of the instance. For a start, the name of the workflow.
-    pub name: String,
-    pub endpoint: WorkflowEndpoint,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WorkflowEndpoint {
-    /// `POST workflows/{component}/{name}/start`
-    Start,
-    /// `GET workflows/{component}/{id}`
-    Get,
-    /// `POST workflows/{component}/{id}/raiseEvent/{event}`
-    Raise { event_name: String },
-    /// `POST workflows/{component}/{id}/pause`, `resume`, `terminate` or `purge`
-    Control(WorkflowControl),
-}
-
-/// `POST|PUT publish/{pubsub}/{topic}`, and `publish/bulk/{pubsub}/{topic}`, which is also below
-/// `/v1.0-alpha1`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PublishRoute {
-    pub pubsub: String,
-    /// The whole rest of the path. It may be empty.
-    pub topic: String,
-    pub is_bulk: bool,
 }
 
 /// A path of the cluster API.
@@ -265,14 +106,6 @@ pub struct AdminPath {
     pub route: Result<AdminRoute, NoAdminRoute>,
     /// The decoded segments after [`callboard_admin::BASE_PATH`].
     pub segments: Vec<String>,
-}
-
-/// A parameter of the path has an invalid escape.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("failed to unescape request parameter \"{parameter}\". Error: {why}")]
-pub struct RouteError {
-    pub parameter: &'static str,
-    pub why: UnescapeError,
 }
 
 #[cfg(test)]

@@ -12,13 +12,14 @@ use callboard_app::AppView;
 use callboard_config::{AppConfig, Config, DAPR_VERSION};
 use callboard_dapr::pubsub::envelope::EventMetadata;
 use callboard_dapr::pubsub::subscription::TopicSubscription;
+use callboard_handler::NodePhase;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_resources::{Resources, StateComponent};
 use callboard_util::parse::duration::format_go;
 use parking_lot::RwLock;
 use serde::Serialize;
 
-use crate::context::{NodeContext, NodePhase};
+use crate::context::NodeContext;
 
 pub const RUNTIME_VERSION: &str = DAPR_VERSION;
 
@@ -423,10 +424,10 @@ pub fn with_current<T>(node: &NodeContext, render: impl FnOnce(NodeMetadata<'_>)
         config: &node.config,
         phase: *node.phase.borrow(),
         app: &app,
-        active: node.actors.active_counts(),
-        workers: node.workflows.workers().stream_count(),
+        active: node.blocks.actors.active_counts(),
+        workers: node.blocks.workflows.workers().stream_count(),
         resources: &resources,
-        subscriptions: node.subscriber.subscriptions(),
+        subscriptions: node.blocks.subscriber.subscriptions(),
         extended: &extended,
     };
     render(build(&sources))

@@ -6,34 +6,37 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use callboard_actors::live_calls::{
-    CallSurvey, LiveActivation, LiveActivationsQuery, LiveActorQuery,
-};
 use callboard_actors_core::deadlock::{LiveCall, LiveCallId, WaitCycle};
 use callboard_admin::calls::{
     ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, DeliveryLine, LiveActor,
     LiveTimer, RunningCalls, RunningTurn,
 };
 use callboard_admin::requests::{GetActivation, ListActivations, ListCalls};
+use callboard_handler::cursor::{decode_cursor, encode_cursor, invalid_cursor};
 use callboard_http::error::ApiError;
 use callboard_telemetry::stats::ReportedDeliveries;
 use callboard_types::NodeId;
 use futures_util::future::join;
 
-use super::pages::{decode_cursor, encode_cursor, invalid_cursor};
-use crate::context::NodeContext;
-use crate::statistics::RunningDeliveriesQuery;
+use super::context::ActorAdmin;
+use crate::live_calls::{
+    CallSurvey, LiveActivation, LiveActivationsQuery, LiveActorQuery, RunningDeliveriesQuery,
+};
 
 /// How many waiting calls are listed with a turn.
 const MAX_WAITERS: usize = 10;
 
 /// Lists the running turns with their waiting calls, the wait cycles, and the oldest deliveries.
-pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCalls, ApiError> {
+///
+/// # Errors
+///
+/// Never fails. The response lists the nodes that have not responded.
+pub async fn running(admin: &ActorAdmin, request: ListCalls) -> Result<RunningCalls, ApiError> {
     let limit = request.limit.0;
     let namespace = request.namespace.as_deref();
     let actor_type = request.actor_type.as_deref();
 
-    let queries = &node.cluster.queries;
+    let queries = &admin.queries;
     let query = RunningDeliveriesQuery { limit };
     let (survey, mut apps) = join(
         CallSurvey::take(queries, Duration::ZERO),
@@ -66,8 +69,8 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
             let queue = queues.get(&call.mailbox()).map_or(&[][..], Vec::as_slice);
             RunningTurn {
                 call: summary(call, &in_cycles),
-                host: call.host.map(|host| node_name(node, host)),
-                owner: node_name(node, call.id.owner),
+                host: call.host.map(|host| node_name(admin, host)),
+                owner: node_name(admin, call.id.owner),
                 waiting: queue.len(),
                 waiters: queue
                     .iter()
@@ -98,16 +101,16 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
     Ok(RunningCalls {
         turns: turns.collect(),
         cycles: cycles.collect(),
-        deliveries: longest_deliveries(node, apps.responses, limit),
+        deliveries: longest_deliveries(admin, apps.responses, limit),
         running: survey.running + delivering,
         delivering,
         waiting: survey.waiting,
-        silent: node_names(node, &(&survey.unresponsive | &apps.unresponsive)),
+        silent: node_names(admin, &(&survey.unresponsive | &apps.unresponsive)),
     })
 }
 
 fn longest_deliveries(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     apps: BTreeMap<NodeId, ReportedDeliveries>,
     limit: usize,
 ) -> Vec<DeliveryLine> {
@@ -119,7 +122,7 @@ fn longest_deliveries(
             oldest,
             ..
         } = report;
-        let host = node_name(node, id.0);
+        let host = node_name(admin, id.0);
         lines.extend(oldest.into_iter().map(|delivery| DeliveryLine {
             namespace: namespace.clone(),
             app: app.clone(),
@@ -136,8 +139,13 @@ fn longest_deliveries(
     lines
 }
 
+/// Lists one page of the active actors of all nodes.
+///
+/// # Errors
+///
+/// The cursor is invalid.
 pub async fn activations(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: ListActivations,
 ) -> Result<ActivationPage, ApiError> {
     let limit = request.limit.0;
@@ -157,7 +165,7 @@ pub async fn activations(
         from,
         limit,
     };
-    let gathered = node.cluster.queries.query_all(&query).await;
+    let gathered = admin.queries.query_all(&query).await;
 
     // The page ends where the first node has stopped. That node may have more actors after that
     // position.
@@ -186,7 +194,7 @@ pub async fn activations(
         .into_iter()
         .take_while(|(position, _)| end.is_none_or(|end| *position < end));
     let mut actors: Vec<_> = page
-        .map(|(_, (owner, actor))| active_actor(node, owner, actor))
+        .map(|(_, (owner, actor))| active_actor(admin, owner, actor))
         .collect();
     // Actors with a running turn come first.
     actors.sort_by_key(|actor| {
@@ -200,19 +208,24 @@ pub async fn activations(
         actors,
         next,
         active,
-        silent: node_names(node, &gathered.unresponsive),
+        silent: node_names(admin, &gathered.unresponsive),
     })
 }
 
-pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<LiveActor, ApiError> {
+/// Returns the activation, the calls and the timers of one actor.
+///
+/// # Errors
+///
+/// Never fails. The response lists the nodes that have not responded.
+pub async fn activation(admin: &ActorAdmin, request: GetActivation) -> Result<LiveActor, ApiError> {
     let GetActivation {
         namespace,
         actor_type,
         id,
     } = request;
-    let namespace = namespace.unwrap_or_else(|| node.actors.namespace().to_owned());
+    let namespace = namespace.unwrap_or_else(|| admin.actors.namespace().to_owned());
 
-    let queries = &node.cluster.queries;
+    let queries = &admin.queries;
     let gathered = queries
         .query_all(&LiveActorQuery([namespace, actor_type, id]))
         .await;
@@ -229,7 +242,7 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
     let in_cycles = cycle_members(&survey);
 
     let mut actor = LiveActor {
-        silent: node_names(node, &gathered.unresponsive),
+        silent: node_names(admin, &gathered.unresponsive),
         ..LiveActor::default()
     };
     for (responder, response) in gathered.responses {
@@ -238,16 +251,16 @@ pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<Li
             let due_in_ms = due_in.map(millis);
             actor.timers.push(LiveTimer {
                 name: timer,
-                node: node_name(node, responder.0),
+                node: node_name(admin, responder.0),
                 period,
                 due_in_ms,
             });
         }
         if response.owns {
-            actor.owner = Some(node_name(node, responder.0));
+            actor.owner = Some(node_name(admin, responder.0));
             actor.activation = response
                 .activation
-                .map(|activation| active_actor(node, responder, activation));
+                .map(|activation| active_actor(admin, responder, activation));
             let calls = response.calls.iter().map(|call| summary(call, &in_cycles));
             (actor.waiting, actor.running) = calls.partition::<Vec<_>, _>(|call| call.waits);
         }
@@ -295,7 +308,7 @@ fn summary(call: &LiveCall, in_cycles: &BTreeMap<LiveCallId, CycleCertainty>) ->
     }
 }
 
-fn active_actor(node: &NodeContext, owner: NodeId, activation: LiveActivation) -> ActiveActor {
+fn active_actor(admin: &ActorAdmin, owner: NodeId, activation: LiveActivation) -> ActiveActor {
     let LiveActivation {
         actor: [namespace, actor_type, actor_id],
         host,
@@ -308,20 +321,20 @@ fn active_actor(node: &NodeContext, owner: NodeId, activation: LiveActivation) -
         namespace,
         actor_type,
         actor_id,
-        host: host.map(|host| node_name(node, host)),
-        owner: node_name(node, owner.0),
+        host: host.map(|host| node_name(admin, host)),
+        owner: node_name(admin, owner.0),
         method,
         last_turn_ms: millis(last_turn),
         waiting,
     }
 }
 
-fn node_name(node: &NodeContext, id: u64) -> String {
-    node.cluster.queries.name(NodeId(id))
+fn node_name(admin: &ActorAdmin, id: u64) -> String {
+    admin.queries.name(NodeId(id))
 }
 
-fn node_names(node: &NodeContext, ids: &BTreeSet<NodeId>) -> Vec<String> {
-    ids.iter().map(|id| node_name(node, id.0)).collect()
+fn node_names(admin: &ActorAdmin, ids: &BTreeSet<NodeId>) -> Vec<String> {
+    ids.iter().map(|id| node_name(admin, id.0)).collect()
 }
 
 fn millis(time: Duration) -> u64 {

@@ -1,15 +1,11 @@
 //! The errors that several handlers of the cluster API have in common.
 
-use callboard_actors::Error;
-use callboard_actors::owner::Error as OwnerError;
-use callboard_admin::body::InvalidBody;
-use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
+use callboard_handler::errors::try_later;
+use callboard_http::error::{ApiCode, ApiError};
 
-use crate::operations::actors::errors::EndpointErrors;
-
-pub fn try_later(reason: impl std::fmt::Display) -> ApiError {
-    ApiError::new(ApiCode::Unavailable, reason.to_string()).retry_after(TRANSIENT_RETRY_AFTER)
-}
+use crate::Error;
+use crate::api::errors::EndpointErrors;
+use crate::owner::Error as OwnerError;
 
 /// Converts the error of a failed read.
 pub fn read_failed(error: Error) -> ApiError {
@@ -36,13 +32,7 @@ pub fn write_failed(endpoint: EndpointErrors, error: &Error) -> ApiError {
     }
 }
 
-pub fn unencodable(error: InvalidBody) -> ApiError {
-    ApiError::new(
-        ApiCode::Error,
-        format!("the answer cannot be encoded: {error}"),
-    )
-}
-
+/// Returns the error for a key without a value.
 pub fn no_state() -> ApiError {
     ApiError::new(ApiCode::NotFound, "nothing is stored under that key")
 }

@@ -1,12 +1,10 @@
 //! Lists the stored actors and reminders of all namespaces. It never activates an actor.
 
-use callboard_actors::owner::reads::ScanPosition;
-use callboard_actors::protocol::scan::{ActorFilter, ListedRow, PAGE_BYTES, ReminderRow};
-use callboard_actors::{Error, GatheredRows};
 use callboard_admin::data::{
     GivenUpFiring, ReminderListing, RemindersAnswer, StoredActorLine, StoredActorPage,
 };
 use callboard_admin::requests::{ListActors, ListReminders};
+use callboard_handler::cursor::{decode_cursor, encode_cursor};
 use callboard_http::error::ApiError;
 use callboard_machine::partition::DroppedFiring;
 use callboard_raft::ActorRow;
@@ -14,23 +12,31 @@ use callboard_types::ActorKey;
 use callboard_types::bucket::app_namespace;
 use callboard_util::human::rfc3339;
 
+use super::context::ActorAdmin;
 use super::errors::read_failed;
-use super::pages::{bounds, decode_cursor, decode_position, encode_cursor, encode_position};
-use crate::context::NodeContext;
+use super::pages::{bounds, decode_position, encode_position};
 use crate::filtered_scan::{
     ActorRows, FilteredRows, NamespaceRows, after_namespace, before_actor, evaluate_from_start,
     walk,
 };
+use crate::owner::reads::ScanPosition;
+use crate::protocol::scan::{ActorFilter, ListedRow, PAGE_BYTES, ReminderRow};
+use crate::{Error, GatheredRows};
 
 /// How many namespaces are read for one page of actors.
 const MAX_NAMESPACES_PER_PAGE: usize = 100;
 /// How many dropped firings a page lists.
 const MAX_DROPPED_PER_PAGE: usize = 1_000;
 
-pub async fn actors(node: &NodeContext, request: ListActors) -> Result<StoredActorPage, ApiError> {
+/// Lists one page of the actors that have state or reminders.
+///
+/// # Errors
+///
+/// The cursor is invalid, or a partition cannot be read.
+pub async fn actors(admin: &ActorAdmin, request: ListActors) -> Result<StoredActorPage, ApiError> {
     let after = decode_cursor::<3>(request.after.as_deref())?
         .map(|[kind, id, namespace]| ActorKey::new(namespace, kind, id));
-    let (rows, next) = actors_after(node, &request, after)
+    let (rows, next) = actors_after(admin, &request, after)
         .await
         .map_err(read_failed)?;
 
@@ -47,7 +53,7 @@ pub async fn actors(node: &NodeContext, request: ListActors) -> Result<StoredAct
 /// Owners list the actors of one namespace, so this queries one namespace after the other. A key
 /// without a type sorts before all actors of its namespace.
 async fn actors_after(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: &ListActors,
     after: Option<ActorKey>,
 ) -> Result<(Vec<ActorRow>, Option<ActorKey>), Error> {
@@ -58,7 +64,7 @@ async fn actors_after(
             .filter(|after| *after.namespace == *only)
             .or_else(|| Some(ActorKey::new(only, "", ""))),
         None if after.is_some() => after,
-        None => next_namespace(node, before_actor("", "", "")).await?,
+        None => next_namespace(admin, before_actor("", "", "")).await?,
     };
 
     let mut rows: Vec<ActorRow> = Vec::new();
@@ -76,7 +82,7 @@ async fn actors_after(
         };
         let namespace_end = after_namespace(&from.namespace);
         let after = Some(from).filter(|from| !from.actor_type.is_empty());
-        let GatheredRows { rows: found, more } = node
+        let GatheredRows { rows: found, more } = admin
             .actors
             .scan_actors(filter, after, limit - rows.len())
             .await?;
@@ -86,7 +92,7 @@ async fn actors_after(
         if last.is_some() || only.is_some() {
             return Ok((rows, last));
         }
-        next = next_namespace(node, namespace_end).await?;
+        next = next_namespace(admin, namespace_end).await?;
     }
 
     Ok((rows, next))
@@ -94,11 +100,11 @@ async fn actors_after(
 
 /// Returns the start of the first namespace after a position that has state or reminders.
 async fn next_namespace(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     after: ScanPosition,
 ) -> Result<Option<ActorKey>, Error> {
-    let state = node.actors.scan_state(Some(after.clone()), 1).await?.rows;
-    let reminders = node.actors.scan_reminders(Some(after), 1).await?.rows;
+    let state = admin.actors.scan_state(Some(after.clone()), 1).await?.rows;
+    let reminders = admin.actors.scan_reminders(Some(after), 1).await?.rows;
 
     let first = state
         .into_iter()
@@ -108,8 +114,13 @@ async fn next_namespace(
     Ok(first.map(|actor| ActorKey::new(app_namespace(&actor.namespace), "", "")))
 }
 
+/// Lists one page of reminders. The first page also has the dropped firings.
+///
+/// # Errors
+///
+/// The cursor is invalid, or a partition cannot be read.
 pub async fn reminders(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: ListReminders,
 ) -> Result<RemindersAnswer, ApiError> {
     let limit = request.limit.0;
@@ -129,7 +140,7 @@ pub async fn reminders(
     };
     let filter = NamespaceRows { only, evaluate_in };
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
-    let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
+    let read = |after, limit| admin.actors.scan_reminders(Some(after), limit);
 
     // Read one more than `limit`, to find out whether there is another page.
     let FilteredRows { mut rows, more } = walk(&filter, after, bounds(limit + 1), position, read)
@@ -152,7 +163,7 @@ pub async fn reminders(
             }
             .contains(&firing.actor)
         };
-        dropped = node
+        dropped = admin
             .actors
             .scan_dropped(matches_filter, MAX_DROPPED_PER_PAGE + 1)
             .await

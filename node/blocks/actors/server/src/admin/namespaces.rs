@@ -5,17 +5,16 @@ use std::collections::BTreeSet;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::bucket::is_bucket_namespace;
 
-use crate::context::NodeContext;
+use crate::Actors;
 
 /// Resolves the namespace of a request about an actor type. Refuses the types that are reserved for
 /// workflows.
-pub fn namespace_for_type(
-    node: &NodeContext,
+pub(super) fn namespace_for_type(
+    actors: &Actors,
     requested: Option<&str>,
     actor_type: &str,
 ) -> Result<String, ApiError> {
-    if node
-        .actors
+    if actors
         .key(actor_type.into(), "".into())
         .is_workflow_instance()
     {
@@ -24,25 +23,29 @@ pub fn namespace_for_type(
         ));
     }
 
-    let meta = node.actors.meta().borrow().clone();
+    let meta = actors.meta().borrow().clone();
     let with_type = meta
         .types
         .keys()
         .filter(|(_, name)| name == actor_type)
         .map(|(namespace, _)| namespace.as_str());
-    choose_namespace(node, requested, with_type.collect())
+    choose_namespace(actors, requested, with_type.collect())
 }
 
 /// Returns the requested namespace, or chooses one.
 ///
 /// `candidates` are the namespaces that have the subject of the request. The namespace of this node
 /// is chosen unless only others have it.
+///
+/// # Errors
+///
+/// The requested namespace has a NUL, or none is requested and the choice is ambiguous.
 pub fn choose_namespace(
-    node: &NodeContext,
+    actors: &Actors,
     requested: Option<&str>,
     candidates: BTreeSet<&str>,
 ) -> Result<String, ApiError> {
-    let local = node.actors.namespace();
+    let local = actors.namespace();
     match (requested, Vec::from_iter(candidates).as_slice()) {
         (Some(requested), _) if is_bucket_namespace(requested) => {
             Err(ApiError::bad_request("namespace must not have a NUL"))

@@ -5,8 +5,6 @@
 
 mod filter;
 
-use callboard_actors::protocol::scan::due_cursor;
-use callboard_actors::{Error, ExtraFiring, GatheredRows, WriteSource};
 use callboard_actors_core::missed::FiringStep;
 use callboard_admin::data::{
     DroppedLine, DroppedPage, ScheduleChanges, ScheduleLine, SchedulePage,
@@ -16,6 +14,7 @@ use callboard_admin::requests::{
     DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs,
 };
 use callboard_dapr::reminder::job;
+use callboard_handler::cursor::{decode_cursor, encode_cursor, invalid_cursor};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{DroppedFiring, StoredReminder};
 use callboard_raft::DueCursor;
@@ -24,13 +23,15 @@ use callboard_util::human::rfc3339;
 use filter::{ScheduleFilter, find_reminders, not_found};
 use futures_util::future::join_all;
 
+use super::context::ActorAdmin;
 use super::errors::read_failed;
-use super::pages::{decode_cursor, encode_cursor, encode_position, invalid_cursor};
-use crate::context::NodeContext;
+use super::pages::encode_position;
+use crate::api::operations::reminders::delete_rows;
 use crate::filtered_scan::{
     ActorRows, FilterVerdict, FilteredRows, NamespaceRows, before_actor, evaluate_from_start,
 };
-use crate::operations::actors::reminders::delete_rows;
+use crate::protocol::scan::due_cursor;
+use crate::{Error, ExtraFiring, GatheredRows, WriteSource};
 
 /// How many of the next firings are read for one page of a list with a filter.
 const MAX_FIRINGS_VISITED: usize = 1_000;
@@ -43,7 +44,11 @@ const MAX_REASON_CHARS: usize = 256;
 
 /// Lists the next firings from the due-time index, so the number of stored reminders does not
 /// matter.
-pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<SchedulePage, ApiError> {
+///
+/// # Errors
+///
+/// The cursor is invalid, or a partition cannot be read.
+pub async fn firings(admin: &ActorAdmin, request: ListFirings) -> Result<SchedulePage, ApiError> {
     let ListFirings {
         namespace,
         actor_type,
@@ -69,7 +74,7 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
     } else {
         limit
     };
-    let GatheredRows { rows, more } = node
+    let GatheredRows { rows, more } = admin
         .actors
         .scan_due(after, visited)
         .await
@@ -79,7 +84,7 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
     for (index, row) in rows.iter().enumerate() {
         let (actor, name, reminder) = row;
         if filter.matches(actor, name) {
-            page.rows.push(schedule_line(node, actor, name, reminder));
+            page.rows.push(schedule_line(admin, actor, name, reminder));
         }
 
         let is_last = index + 1 == rows.len();
@@ -91,7 +96,12 @@ pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<Schedul
     Ok(page)
 }
 
-pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage, ApiError> {
+/// Lists one page of jobs, ordered by app and name.
+///
+/// # Errors
+///
+/// The cursor is invalid, or a partition cannot be read.
+pub async fn jobs(admin: &ActorAdmin, request: ListJobs) -> Result<SchedulePage, ApiError> {
     let job_type = request.app.as_deref().map(job::actor_type_for);
     let evaluate_in = |namespace: &str, actor: &ActorKey, name: &str| match job_type.as_deref() {
         Some(kind) => evaluate_from_start(
@@ -111,10 +121,10 @@ pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage,
     };
 
     let FilteredRows { rows, more } =
-        find_reminders(node, request.after.as_deref(), &filter, request.limit.0).await?;
+        find_reminders(admin, request.after.as_deref(), &filter, request.limit.0).await?;
     let rows = rows
         .iter()
-        .map(|(actor, name, job)| schedule_line(node, actor, name, job))
+        .map(|(actor, name, job)| schedule_line(admin, actor, name, job))
         .collect();
     Ok(SchedulePage {
         rows,
@@ -134,8 +144,13 @@ fn evaluate_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
     }
 }
 
+/// Lists one page of dropped firings, the latest first.
+///
+/// # Errors
+///
+/// The cursor is invalid, or a partition cannot be read.
 pub async fn dropped(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: ListDroppedFirings,
 ) -> Result<DroppedPage, ApiError> {
     let ListDroppedFirings {
@@ -156,22 +171,27 @@ pub async fn dropped(
     }
     .with_app(app);
 
-    let (rows, next) = dropped_page(node, after.as_deref(), &filter, occurrence, limit.0).await?;
+    let (rows, next) = dropped_page(admin, after.as_deref(), &filter, occurrence, limit.0).await?;
     Ok(DroppedPage {
         rows: rows.iter().map(dropped_line).collect(),
         next,
     })
 }
 
+/// Deletes one page of the selected reminders or jobs.
+///
+/// # Errors
+///
+/// The selection is invalid or names a missing reminder, or a partition is unavailable.
 pub async fn delete(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: DeleteReminders,
 ) -> Result<ScheduleChanges, ApiError> {
-    let filter = ScheduleFilter::for_deletion(&request)?.in_one_namespace(node)?;
+    let filter = ScheduleFilter::for_deletion(&request)?.in_one_namespace(admin)?;
     let FilteredRows { rows, more } = filter
-        .page(node, request.after.as_deref(), DELETE_BATCH_SIZE)
+        .page(admin, request.after.as_deref(), DELETE_BATCH_SIZE)
         .await?;
-    Box::pin(delete_rows(node, WriteSource::Node, &rows))
+    Box::pin(delete_rows(&admin.actors, WriteSource::Node, &rows))
         .await
         .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
 
@@ -182,28 +202,34 @@ pub async fn delete(
     })
 }
 
-pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<ScheduleChanges, ApiError> {
-    let filter = ScheduleFilter::for_firing(&request)?.in_one_namespace(node)?;
+/// Fires one page of the selected reminders, jobs or dropped firings.
+///
+/// # Errors
+///
+/// The selection is invalid or names a missing reminder, or a partition cannot be read. Firings
+/// that fail are listed in the response.
+pub async fn fire(admin: &ActorAdmin, request: FireReminders) -> Result<ScheduleChanges, ApiError> {
+    let filter = ScheduleFilter::for_firing(&request)?.in_one_namespace(admin)?;
     let after = request.after.as_deref();
 
     let (outcomes, next) = if request.dropped {
         let (rows, next) =
-            dropped_page(node, after, &filter, request.occurrence, FIRE_BATCH_SIZE).await?;
+            dropped_page(admin, after, &filter, request.occurrence, FIRE_BATCH_SIZE).await?;
         if rows.is_empty() && filter.name.is_some() && after.is_none() {
             return Err(not_found());
         }
 
         let mut firings = Vec::new();
         for firing in rows {
-            firings.push(fire_again(node, firing));
+            firings.push(fire_again(admin, firing));
         }
         (join_all(firings).await, next)
     } else {
-        let FilteredRows { rows, more } = filter.page(node, after, FIRE_BATCH_SIZE).await?;
+        let FilteredRows { rows, more } = filter.page(admin, after, FIRE_BATCH_SIZE).await?;
         let mut firings = Vec::new();
         for (actor, name, reminder) in rows {
             firings.push(fire_one(
-                node,
+                admin,
                 ExtraFiring {
                     actor,
                     name,
@@ -225,7 +251,7 @@ pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<Schedule
 
 /// Repeats a dropped firing with its original data. If that was not kept, the same version of the
 /// reminder may still have it.
-async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), String> {
+async fn fire_again(admin: &ActorAdmin, firing: DroppedFiring) -> Result<(), String> {
     let DroppedFiring {
         actor,
         name,
@@ -237,7 +263,7 @@ async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), Str
     } = firing;
     let data = match data {
         Some(data) => Some(data).filter(|data| !data.is_empty()),
-        None => match node.actors.reminder(&actor, &name).await {
+        None => match admin.actors.reminder(&actor, &name).await {
             Ok(reminder) if reminder.reminder_version == reminder_version => reminder.spec.data,
             Ok(_) | Err(Error::ReminderNotFound(_)) => {
                 return Err(format!(
@@ -256,7 +282,7 @@ async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), Str
         is_delivered: true,
     });
     fire_one(
-        node,
+        admin,
         ExtraFiring {
             actor,
             name,
@@ -267,9 +293,9 @@ async fn fire_again(node: &NodeContext, firing: DroppedFiring) -> Result<(), Str
     .await
 }
 
-async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String> {
+async fn fire_one(admin: &ActorAdmin, firing: ExtraFiring) -> Result<(), String> {
     let subject = describe(&firing.actor, &firing.name);
-    let response = Box::pin(node.actors.fire(firing))
+    let response = Box::pin(admin.actors.fire(firing))
         .await
         .map_err(|error| format!("{subject}: {error}"))?;
     if response.status().is_success() {
@@ -288,7 +314,7 @@ async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String>
 
 /// Returns one page of dropped firings, the latest first, and the cursor of the next page.
 async fn dropped_page(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     after: Option<&str>,
     filter: &ScheduleFilter,
     occurrence: Option<u64>,
@@ -303,7 +329,7 @@ async fn dropped_page(
                 .as_ref()
                 .is_none_or(|after| position < (after.due, &after.actor, &after.name))
     };
-    let mut rows = node
+    let mut rows = admin
         .actors
         .scan_dropped(matches_filter, limit + 1)
         .await
@@ -348,8 +374,8 @@ fn decode_time_cursor(after: Option<&str>) -> Result<Option<DueCursor>, ApiError
 }
 
 /// Describes a reminder or job without its data, which a reader must not see.
-pub fn schedule_line(
-    node: &NodeContext,
+pub(super) fn schedule_line(
+    admin: &ActorAdmin,
     actor: &ActorKey,
     name: &str,
     reminder: &StoredReminder,
@@ -365,7 +391,7 @@ pub fn schedule_line(
         period: reminder.spec.period.clone(),
         repeats: reminder.spec.repeats,
         expires_at: reminder.spec.expires_at.map(rfc3339),
-        missed_firings: node.actors.missed_firings(actor, name).name().to_owned(),
+        missed_firings: admin.actors.missed_firings(actor, name).name().to_owned(),
         dropped: reminder.dropped,
         registered: rfc3339(reminder.registered),
     }

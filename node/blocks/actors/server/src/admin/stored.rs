@@ -6,17 +6,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors::Error;
-use callboard_actors::owner::Error as OwnerError;
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_admin::body::{InvalidBody, RawJson};
 use callboard_admin::data::{ActorStateLine, MethodAnswer, StoredActor};
 use callboard_admin::requests::{
     CallActor, DeleteActor, DeleteActorValue, GetActor, SetActorValue,
 };
+use callboard_app::method;
 use callboard_base::clock;
+use callboard_handler::cursor::{decode_cursor, encode_cursor};
+use callboard_handler::idempotency::{KEY_HEADERS, invalid_key};
+use callboard_handler::texts::preview;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_invoke::method;
 use callboard_machine::partition::{ActorOp, CommandRejection, check_actor};
 use callboard_raft::StateRow;
 use callboard_types::ActorKey;
@@ -27,16 +28,15 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, StatusCode};
 use serde_json::value::RawValue;
 
+use super::context::ActorAdmin;
 use super::errors::{no_state, read_failed, write_failed};
 use super::namespaces::namespace_for_type;
-use super::pages::{decode_cursor, encode_cursor};
 use super::schedules;
-use super::texts::preview;
-use crate::context::NodeContext;
-use crate::operations::actors::errors::{DELETE_ACTOR, EndpointErrors, SAVE_STATE};
-use crate::operations::actors::transaction::parse_etag;
-use crate::operations::actors::{ActorCall, invoke};
-use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
+use crate::Error;
+use crate::api::errors::{DELETE_ACTOR, EndpointErrors, SAVE_STATE};
+use crate::api::operations::{ActorCall, invoke};
+use crate::api::transaction::parse_etag;
+use crate::owner::Error as OwnerError;
 
 /// The maximum number of reminders listed for an actor.
 const MAX_REMINDERS: usize = 100;
@@ -48,9 +48,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// The app id that an actor sees as its caller.
 const CALLER: &str = "callboard-operator";
 
-pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor, ApiError> {
+/// Returns one page of an actor's state, and its first reminders.
+///
+/// # Errors
+///
+/// A name or the cursor is invalid, or the actor's partition cannot be read.
+pub async fn actor(admin: &ActorAdmin, request: GetActor) -> Result<StoredActor, ApiError> {
     let actor = resolve_actor(
-        node,
+        admin,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
@@ -59,7 +64,7 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
     let limit = request.limit.0;
     let after = decode_cursor::<1>(request.after.as_deref())?;
     let after = after.as_ref().map(|[key]| key.as_str());
-    let (mut rows, more) = node
+    let (mut rows, more) = admin
         .actors
         .state_page(&actor, after)
         .await
@@ -67,9 +72,12 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
     let more = more || rows.len() > limit;
     rows.truncate(limit);
 
-    let (reminders, max_reminders) = match node.actors.reminders(&actor, MAX_REMINDERS + 1).await {
+    let (reminders, max_reminders) = match admin.actors.reminders(&actor, MAX_REMINDERS + 1).await {
         Err(Error::Owner(OwnerError::TooLarge(_))) => (
-            node.actors.reminders(&actor, MAX_LARGE_REMINDERS + 1).await,
+            admin
+                .actors
+                .reminders(&actor, MAX_LARGE_REMINDERS + 1)
+                .await,
             MAX_LARGE_REMINDERS,
         ),
         found => (found, MAX_REMINDERS),
@@ -88,7 +96,7 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
         reminders: reminders
             .iter()
             .take(max_reminders)
-            .map(|(name, row)| schedules::schedule_line(node, &actor, name, row))
+            .map(|(name, row)| schedules::schedule_line(admin, &actor, name, row))
             .collect(),
         more_reminders: reminders.len() > max_reminders,
     })
@@ -98,14 +106,18 @@ pub async fn actor(node: &NodeContext, request: GetActor) -> Result<StoredActor,
 ///
 /// The app's response is sent as text inside JSON. Otherwise a browser could take it for a page of
 /// the node.
+///
+/// # Errors
+///
+/// A name is invalid, no app hosts the type, or the call fails.
 pub async fn call(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: CallActor,
     body: Bytes,
     request_headers: &HeaderMap,
 ) -> Result<MethodAnswer, ApiError> {
     let actor = resolve_actor(
-        node,
+        admin,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
@@ -113,14 +125,12 @@ pub async fn call(
     let method = method::normalize(&request.method).map_err(ApiError::bad_request)?;
 
     // The router would wait for a host of a misspelled type.
-    let has_host = !node
-        .cluster
-        .gossip
-        .view()
+    let has_host = !admin
+        .view
         .borrow()
         .hosts(&actor.namespace, &actor.actor_type)
         .is_empty();
-    if !has_host && !node.actors.knows_type(&actor) {
+    if !has_host && !admin.actors.knows_type(&actor) {
         return Err(ApiError::new(
             ApiCode::NotFound,
             format!("no app hosts the actor type {}", actor.actor_type),
@@ -151,7 +161,7 @@ pub async fn call(
         body,
         timeout: None,
     };
-    let response = Box::pin(invoke(node, &actor, call))
+    let response = Box::pin(invoke(&admin.api, &actor, call))
         .await
         .map_err(|error| {
             if error.code == ApiCode::ActorInvokeMethod {
@@ -174,13 +184,18 @@ pub async fn call(
     })
 }
 
+/// Sets one value of an actor's state, and keeps its expiry.
+///
+/// # Errors
+///
+/// The request is invalid, the etag does not match, the actor stays busy, or the write fails.
 pub async fn set_value(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     request: SetActorValue,
     body: RawJson,
 ) -> Result<(), ApiError> {
     let actor = resolve_actor(
-        node,
+        admin,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
@@ -191,7 +206,7 @@ pub async fn set_value(
     let json = body.parse::<&RawValue>().map_err(not_json)?;
     let value = Bytes::from(compact(json.get()).into_owned());
 
-    let expires_at = node
+    let expires_at = admin
         .actors
         .state(&actor, key)
         .await
@@ -199,7 +214,7 @@ pub async fn set_value(
         .and_then(|old| old.expires_at);
 
     edit(
-        node,
+        admin,
         request.etag.as_deref(),
         &actor,
         key,
@@ -212,22 +227,28 @@ pub async fn set_value(
     .await
 }
 
-pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Result<(), ApiError> {
+/// Deletes one value of an actor's state.
+///
+/// # Errors
+///
+/// There is no such value, the etag does not match, the actor stays busy, or the write fails.
+pub async fn delete_value(admin: &ActorAdmin, request: DeleteActorValue) -> Result<(), ApiError> {
     let actor = resolve_actor(
-        node,
+        admin,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
     )?;
     let key = request.key.as_str();
-    node.actors
+    admin
+        .actors
         .state(&actor, key)
         .await
         .map_err(read_failed)?
         .ok_or_else(no_state)?;
 
     edit(
-        node,
+        admin,
         request.etag.as_deref(),
         &actor,
         key,
@@ -238,19 +259,24 @@ pub async fn delete_value(node: &NodeContext, request: DeleteActorValue) -> Resu
     .await
 }
 
-pub async fn delete(node: &NodeContext, request: DeleteActor) -> Result<(), ApiError> {
+/// Deletes an actor's state and reminders.
+///
+/// # Errors
+///
+/// A name is invalid, the actor stays busy, or the write fails.
+pub async fn delete(admin: &ActorAdmin, request: DeleteActor) -> Result<(), ApiError> {
     let actor = resolve_actor(
-        node,
+        admin,
         request.namespace.as_deref(),
         &request.actor_type,
         &request.id,
     )?;
-    retry_between_turns(DELETE_ACTOR, || node.actors.delete(&actor)).await
+    retry_between_turns(DELETE_ACTOR, || admin.actors.delete(&actor)).await
 }
 
 /// Applies `change` to one key between two turns, on condition of `etag` if there is one.
 async fn edit(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     etag: Option<&str>,
     actor: &ActorKey,
     key: &str,
@@ -266,7 +292,7 @@ async fn edit(
     }
     ops.push(change);
 
-    retry_between_turns(SAVE_STATE, || node.actors.edit(actor, ops.clone())).await
+    retry_between_turns(SAVE_STATE, || admin.actors.edit(actor, ops.clone())).await
 }
 
 /// Repeats a change until it finds the actor between two turns. A refused change has had no effect.
@@ -296,7 +322,7 @@ async fn retry_between_turns<F: Future<Output = Result<(), Error>>>(
 }
 
 fn resolve_actor(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     namespace: Option<&str>,
     actor_type: &str,
     id: &str,
@@ -305,7 +331,7 @@ fn resolve_actor(
     names::check_id(id).map_err(ApiError::bad_request)?;
 
     let actor = ActorKey::new(
-        namespace_for_type(node, namespace, actor_type)?,
+        namespace_for_type(&admin.actors, namespace, actor_type)?,
         actor_type,
         id,
     );
@@ -313,6 +339,7 @@ fn resolve_actor(
     Ok(actor)
 }
 
+/// Describes a state row, with a preview of its value.
 pub fn state_line(row: &StateRow) -> ActorStateLine {
     let (value, is_partial) = preview(&row.value.value);
     ActorStateLine {

@@ -1,5 +1,4 @@
-//! The actors API over gRPC: decodes messages for the [operations](crate::operations::actors), and
-//! encodes the responses.
+//! The actors API over gRPC: decodes messages for the [`operations`], and encodes the responses.
 //!
 //! Bytes are stored as in Dapr: state unchanged, and the data of reminders and timers as a JSON
 //! string in base64, as their callbacks contain it.
@@ -9,15 +8,16 @@ use std::collections::HashMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use callboard_actors::WriteSource;
 use callboard_actors_core::timer::TimerRequest;
+use callboard_app::method;
 use callboard_base::clock;
 use callboard_dapr::reminder::ReminderRequest;
+use callboard_handler::{UnaryCall, idempotency, unary, wrong_call_type};
+use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::headers::timeout;
 use callboard_http::grpc::{Code as GrpcCode, pack_json};
 use callboard_http::trace_context::{BAGGAGE, RESERVED_HEADERS, TRACEPARENT, TRACESTATE};
-use callboard_invoke::{CallShares, method};
 use callboard_machine::partition::{ActorOp, StoredReminder};
 use callboard_proto::dapr::common::JobFailurePolicy;
 use callboard_proto::dapr::common::job_failure_policy::Policy;
@@ -31,23 +31,80 @@ use callboard_proto::dapr::runtime::{
 };
 use callboard_types::{ActorKey, FailurePolicy, Timestamp};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
-use http::{HeaderMap, Version};
+use http::{HeaderMap, Response, Version};
 
-use crate::context::NodeContext;
-use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_from_ttl};
-use crate::operations::{actors as api, idempotency};
+use super::context::ActorApi;
+use super::operations;
+use super::operations::transaction::{Error as Unfit, TTL, expiry_from_ttl};
+use super::route::ActorRpc;
+use crate::WriteSource;
 
-fn actor_key(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
-    api::actor(node, actor_type.into(), actor_id.into())
+/// Calls the handler of a unary method.
+pub async fn handle(api: &ActorApi, rpc: ActorRpc, call: UnaryCall<'_>) -> Response<Body> {
+    let UnaryCall { head, message, .. } = call;
+    let limit = api.node.config.http.max_body;
+    let source = || operations::write_source(&head.headers, &head.extensions);
+
+    match rpc {
+        ActorRpc::InvokeActor => {
+            unary::handle(limit, message, |request| {
+                invoke(api, &head.headers, request)
+            })
+            .await
+        }
+        ActorRpc::GetActorState => {
+            unary::handle(limit, message, |request| get_state(api, request)).await
+        }
+        ActorRpc::ExecuteActorStateTransaction => {
+            unary::handle(limit, message, |request| save_state(api, source(), request)).await
+        }
+        ActorRpc::RegisterActorReminder => {
+            unary::handle(limit, message, |request| {
+                put_reminder(api, source(), request)
+            })
+            .await
+        }
+        ActorRpc::UnregisterActorReminder => {
+            unary::handle(limit, message, |request| {
+                delete_reminder(api, source(), request)
+            })
+            .await
+        }
+        ActorRpc::UnregisterActorRemindersByType => {
+            unary::handle(limit, message, |request| {
+                delete_reminders(api, source(), request)
+            })
+            .await
+        }
+        ActorRpc::GetActorReminder => {
+            unary::handle(limit, message, |request| get_reminder(api, request)).await
+        }
+        ActorRpc::ListActorReminders => {
+            unary::handle(limit, message, |request| list_reminders(api, request)).await
+        }
+        ActorRpc::RegisterActorTimer => {
+            unary::handle(limit, message, |request| put_timer(api, source(), request)).await
+        }
+        ActorRpc::UnregisterActorTimer => {
+            unary::handle(limit, message, |request| {
+                delete_timer(api, source(), request)
+            })
+            .await
+        }
+        ActorRpc::SubscribeActorEvents => wrong_call_type().await,
+    }
 }
 
-pub async fn invoke(
-    node: &NodeContext,
-    calls: &CallShares,
+fn actor_key(api: &ActorApi, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
+    operations::actor(api, actor_type.into(), actor_id.into())
+}
+
+async fn invoke(
+    api: &ActorApi,
     metadata: &HeaderMap,
     request: InvokeActorRequest,
 ) -> Result<InvokeActorResponse, ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
     let method = method::normalize(&request.method).map_err(|reason| {
         ApiError::new(
             ApiCode::BadRequest,
@@ -63,16 +120,18 @@ pub async fn invoke(
             .or_insert(HeaderValue::from_static("application/json"));
     }
 
-    let call = api::ActorCall {
-        caller: &node.config.app_id,
+    let call = operations::ActorCall {
+        caller: &api.node.config.app_id,
         method: &method,
         query: None,
         headers,
         body: request.data,
         timeout: timeout(metadata),
     };
-    let _slot = calls.acquire_for_actor_call(Version::HTTP_2, &call.headers, &actor.actor_type)?;
-    let response = api::invoke(node, &actor, call).await?;
+    let _slot =
+        api.calls
+            .acquire_for_actor_call(Version::HTTP_2, &call.headers, &actor.actor_type)?;
+    let response = operations::invoke(api, &actor, call).await?;
     Ok(InvokeActorResponse {
         data: response.into_body(),
     })
@@ -122,28 +181,29 @@ fn actor_headers(
     Ok(headers)
 }
 
-pub async fn get_state(
-    node: &NodeContext,
+async fn get_state(
+    api: &ActorApi,
     request: GetActorStateRequest,
 ) -> Result<GetActorStateResponse, ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
-    let Some(value) = api::state::get(node, &actor, &request.key).await? else {
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
+    let Some(value) = operations::state::get(api, &actor, &request.key).await? else {
         return Ok(GetActorStateResponse::default());
     };
 
-    let expires = api::state::expiry(&value).map(|expires| ("ttlExpireTime".to_owned(), expires));
+    let expires =
+        operations::state::expiry(&value).map(|expires| ("ttlExpireTime".to_owned(), expires));
     Ok(GetActorStateResponse {
         data: value.value,
         metadata: expires.into_iter().collect(),
     })
 }
 
-pub async fn save_state(
-    node: &NodeContext,
+async fn save_state(
+    api: &ActorApi,
     source: WriteSource,
     request: ExecuteActorStateTransactionRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
     let now = clock::wall();
     let ops: Result<Vec<_>, Unfit> = request
         .operations
@@ -156,7 +216,7 @@ pub async fn save_state(
             .with_grpc(GrpcCode::Unimplemented));
     }
 
-    api::state::save(node, &actor, source, ops, now).await
+    operations::state::save(api, &actor, source, ops, now).await
 }
 
 fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<ActorOp, Unfit> {
@@ -190,12 +250,12 @@ fn to_actor_op(row: TransactionalActorStateOperation, now: Timestamp) -> Result<
     }
 }
 
-pub async fn put_reminder(
-    node: &NodeContext,
+async fn put_reminder(
+    api: &ActorApi,
     source: WriteSource,
     request: RegisterActorReminderRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
     let reminder = ReminderRequest {
         data: to_base64_json(&request.data),
         due_time: request.due_time,
@@ -204,7 +264,7 @@ pub async fn put_reminder(
         overwrite: request.overwrite.unwrap_or(true),
         policy: decode_failure_policy(request.failure_policy)?,
     };
-    api::reminders::put(node, &actor, source, &request.name, reminder).await
+    operations::reminders::put(api, &actor, source, &request.name, reminder).await
 }
 
 /// Encodes bytes as a JSON string in base64. Returns `None` if they are empty.
@@ -212,9 +272,7 @@ fn to_base64_json(data: &Bytes) -> Option<Bytes> {
     (!data.is_empty()).then(|| format!("\"{}\"", STANDARD.encode(data)).into())
 }
 
-pub(super) fn decode_failure_policy(
-    message: Option<JobFailurePolicy>,
-) -> Result<FailurePolicy, ApiError> {
+pub fn decode_failure_policy(message: Option<JobFailurePolicy>) -> Result<FailurePolicy, ApiError> {
     match message.and_then(|policy| policy.policy) {
         None => Ok(FailurePolicy::default()),
         Some(Policy::Drop(_)) => Ok(FailurePolicy::Drop),
@@ -232,41 +290,41 @@ pub(super) fn decode_failure_policy(
     }
 }
 
-pub async fn delete_reminder(
-    node: &NodeContext,
+async fn delete_reminder(
+    api: &ActorApi,
     source: WriteSource,
     request: UnregisterActorReminderRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
-    api::reminders::delete(node, &actor, source, &request.name).await
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
+    operations::reminders::delete(api, &actor, source, &request.name).await
 }
 
 /// Deletes the reminders of one actor, or of all actors of a type if the request names no actor.
-pub async fn delete_reminders(
-    node: &NodeContext,
+async fn delete_reminders(
+    api: &ActorApi,
     source: WriteSource,
     request: UnregisterActorRemindersByTypeRequest,
 ) -> Result<UnregisterActorRemindersByTypeResponse, ApiError> {
     match request.actor_id {
         Some(id) => {
-            api::reminders::delete_for_actor(
-                node,
-                &actor_key(node, &request.actor_type, &id)?,
+            operations::reminders::delete_for_actor(
+                api,
+                &actor_key(api, &request.actor_type, &id)?,
                 source,
             )
             .await?
         }
-        None => api::reminders::delete_for_type(node, &request.actor_type, source).await?,
+        None => operations::reminders::delete_for_type(api, &request.actor_type, source).await?,
     }
     Ok(UnregisterActorRemindersByTypeResponse {})
 }
 
-pub async fn get_reminder(
-    node: &NodeContext,
+async fn get_reminder(
+    api: &ActorApi,
     request: GetActorReminderRequest,
 ) -> Result<GetActorReminderResponse, ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
-    let reminder = api::reminders::get(node, &actor, &request.name).await?;
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
+    let reminder = operations::reminders::get(api, &actor, &request.name).await?;
 
     let ActorReminder {
         actor_type,
@@ -286,8 +344,8 @@ pub async fn get_reminder(
     })
 }
 
-pub async fn list_reminders(
-    node: &NodeContext,
+async fn list_reminders(
+    api: &ActorApi,
     request: ListActorRemindersRequest,
 ) -> Result<ListActorRemindersResponse, ApiError> {
     let named_reminder =
@@ -298,15 +356,15 @@ pub async fn list_reminders(
 
     let reminders = match request.actor_id {
         Some(id) => {
-            let actor = actor_key(node, &request.actor_type, &id)?;
-            let reminders = api::reminders::list_for_actor(node, &actor).await?;
+            let actor = actor_key(api, &request.actor_type, &id)?;
+            let reminders = operations::reminders::list_for_actor(api, &actor).await?;
             reminders
                 .into_iter()
                 .map(|(name, reminder)| named_reminder(name, &actor, &reminder))
                 .collect()
         }
         None => {
-            let reminders = api::reminders::list_for_type(node, &request.actor_type).await?;
+            let reminders = operations::reminders::list_for_type(api, &request.actor_type).await?;
             reminders
                 .into_iter()
                 .map(|(actor, name, reminder)| named_reminder(name, &actor, &reminder))
@@ -317,7 +375,7 @@ pub async fn list_reminders(
 }
 
 fn reminder_message(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminder {
-    let view = api::reminders::view(actor, reminder);
+    let view = operations::reminders::view(actor, reminder);
     ActorReminder {
         actor_type: view.actor_type.to_owned(),
         actor_id: view.actor_id.to_owned(),
@@ -328,12 +386,12 @@ fn reminder_message(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminde
     }
 }
 
-pub async fn put_timer(
-    node: &NodeContext,
+async fn put_timer(
+    api: &ActorApi,
     source: WriteSource,
     request: RegisterActorTimerRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
     let timer = TimerRequest {
         data: to_base64_json(&request.data),
         callback: request.callback,
@@ -341,15 +399,15 @@ pub async fn put_timer(
         period: request.period,
         ttl: request.ttl,
     };
-    api::timers::put(node, &actor, source, &request.name, timer).await
+    operations::timers::put(api, &actor, source, &request.name, timer).await
 }
 
 /// Deletes a timer. Succeeds even if there is no such timer.
-pub async fn delete_timer(
-    node: &NodeContext,
+async fn delete_timer(
+    api: &ActorApi,
     source: WriteSource,
     request: UnregisterActorTimerRequest,
 ) -> Result<(), ApiError> {
-    let actor = actor_key(node, &request.actor_type, &request.actor_id)?;
-    api::timers::delete(node, &actor, source, &request.name)
+    let actor = actor_key(api, &request.actor_type, &request.actor_id)?;
+    operations::timers::delete(api, &actor, source, &request.name)
 }

@@ -4,12 +4,13 @@
 //! and the same rules apply. The stream then belongs to the app channel
 //! ([`events`](callboard_app::events)).
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_app::ChannelLimits;
 use callboard_base::tasks::TaskKind;
 use callboard_dapr::actor_config::{self, HostedTypes};
+use callboard_handler::large_requests::API_USER;
+use callboard_handler::{NodePhase, streams, unary};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
 use callboard_http::grpc::{Code, GrpcStatus};
@@ -27,23 +28,27 @@ use http::Response;
 use serde_json::{Map, Value, json};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{streams, unary};
-use crate::context::NodeContext;
-use crate::large_requests::API_USER;
+use super::context::ActorApi;
 
 /// The share of the compute pool for the app's responses, so that they never wait behind its
 /// requests.
 const RESPONSES_USER: &str = "actor-answers";
 
 /// Reads the app's initial message, and hands the stream to the app channel.
-pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
+pub async fn subscribe(api: &ActorApi, body: Body) -> Response<Body> {
+    // The stream would delay the shutdown like a call.
+    if *api.node.phase.borrow() == NodePhase::Draining {
+        return unary::status_response(GrpcStatus::new(Code::Unavailable, "the node is stopping"));
+    }
+
     // Messages have the same limit as the responses of HTTP apps.
-    let mut messages = GrpcMessages::new(body, ChannelLimits::from_config(&node.config).body);
-    let pool = node.tasks().compute();
-    let first = match streams::first_message(node, messages.next::<FromApp>(pool, API_USER)).await {
-        Ok(first) => first.and_then(|first| first.request_type),
-        Err(status) => return unary::status_response(status),
-    };
+    let mut messages = GrpcMessages::new(body, ChannelLimits::from_config(&api.node.config).body);
+    let pool = api.node.tasks.compute();
+    let first =
+        match streams::first_message(&api.node, messages.next::<FromApp>(pool, API_USER)).await {
+            Ok(first) => first.and_then(|first| first.request_type),
+            Err(status) => return unary::status_response(status),
+        };
     let Some(RequestType::InitialRequest(initial)) = first else {
         return unary::status_response(GrpcStatus::new(
             Code::InvalidArgument,
@@ -71,7 +76,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
         tracing::warn!("the app's initial request: {warning}");
     }
 
-    let (responses, requests) = match node.app().host_over_stream(types) {
+    let (responses, requests) = match api.node.app.host_over_stream(types) {
         Ok(open) => open,
         Err(error) => {
             return unary::status_response(GrpcStatus::new(
@@ -82,8 +87,9 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     };
 
     let mut messages = messages.uncounted();
-    let tasks = node.tasks().clone();
-    node.tasks()
+    let tasks = api.node.tasks.clone();
+    api.node
+        .tasks
         .spawn(TaskKind::Work, "actor-events", async move {
             let receiving = async {
                 loop {

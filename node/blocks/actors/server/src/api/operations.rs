@@ -1,4 +1,4 @@
-//! The operations of the actors API. They check names, call [`Actors`](callboard_actors::Actors),
+//! The operations of the actors API. They check names, call [`Actors`](crate::Actors),
 //! and turn its errors into API errors.
 
 mod call;
@@ -10,28 +10,28 @@ pub mod transaction;
 
 use std::sync::Arc;
 
-use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::{Error, WriteSource};
 use callboard_actors_core::mailbox::TurnRefusal;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::TraceContext;
 use callboard_types::{ActorKey, RESERVED_TYPE_PREFIX};
 use callboard_util::parse::names;
 use http::{Extensions, HeaderMap};
 
-use crate::context::NodeContext;
+use super::context::ActorApi;
+use crate::owner::Error as OwnerError;
+use crate::{Error, WriteSource};
 pub use call::{ActorCall, invoke};
 
 /// Checks the names, and returns the actor. Refuses reserved types.
 pub fn actor(
-    node: &NodeContext,
+    api: &ActorApi,
     actor_type: Arc<str>,
     actor_id: Arc<str>,
 ) -> Result<ActorKey, ApiError> {
     names::check_type(&actor_type).map_err(ApiError::bad_request)?;
     names::check_id(&actor_id).map_err(ApiError::bad_request)?;
-    let actor = node.actors.key(actor_type, actor_id);
+    let actor = api.actors.key(actor_type, actor_id);
     callboard_machine::partition::check_actor(&actor).map_err(ApiError::bad_request)?;
     check_reserved(&actor.actor_type)?;
     Ok(actor)
@@ -59,8 +59,8 @@ fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
 }
 
 /// Checks that this node's app hosts the actor's type. The state of an actor belongs to those apps.
-async fn check_host(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError> {
-    if node.actors.is_active(actor) || Box::pin(node.actors.hosts_actor(actor)).await {
+async fn check_host(api: &ActorApi, actor: &ActorKey) -> Result<(), ApiError> {
+    if api.actors.is_active(actor) || Box::pin(api.actors.hosts_actor(actor)).await {
         return Ok(());
     }
 
@@ -74,19 +74,19 @@ async fn check_host(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError
 /// Deletes the actor's state and reminders in one commit. `role` is set if the caller has the token
 /// of an operator.
 pub async fn delete(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
     role: Option<OperatorRole>,
 ) -> Result<(), ApiError> {
     if role != Some(OperatorRole::Operator) {
-        check_host(node, actor).await?;
-        node.actors
+        check_host(api, actor).await?;
+        api.actors
             .check_source(actor, source)
             .map_err(|error| errors::DELETE_ACTOR.api_error(&error))?;
     }
 
-    match node.actors.delete(actor).await {
+    match api.actors.delete(actor).await {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Refused(refusal @ TurnRefusal::TurnRunning))) => {
             Err(ApiError::new(ApiCode::Conflict, refusal.to_string()))

@@ -4,9 +4,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use callboard_actors::protocol::scan::{RowList, ScanRows};
-
 use super::*;
+use crate::protocol::scan::{RowList, ScanRows};
 
 const NS: &str = "ns";
 /// The size of each row.

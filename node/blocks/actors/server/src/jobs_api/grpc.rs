@@ -1,7 +1,10 @@
 //! Jobs over gRPC.
 
+use bytes::Bytes;
 use callboard_app::jobs;
 use callboard_dapr::reminder::job::JobRequest;
+use callboard_handler::unary;
+use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::dapr::common::job_failure_policy::Policy;
 use callboard_proto::dapr::common::{
@@ -13,13 +16,31 @@ use callboard_proto::dapr::runtime::{
     ScheduleJobResponse,
 };
 use callboard_types::FailurePolicy;
+use http::Response;
 
-use super::actors::decode_failure_policy;
-use crate::context::NodeContext;
-use crate::operations::jobs as api;
+use super::context::JobApi;
+use super::operations;
+use super::route::JobRpc;
+use crate::api::decode_failure_policy;
 
-pub async fn schedule(
-    node: &NodeContext,
+/// Calls the handler of a method.
+pub async fn handle(api: &JobApi, rpc: JobRpc, message: Bytes) -> Response<Body> {
+    let limit = api.node.config.http.max_body;
+    match rpc {
+        JobRpc::ScheduleJob => {
+            unary::handle(limit, message, |request| schedule(api, request)).await
+        }
+        JobRpc::GetJob => unary::handle(limit, message, |request| get(api, request)).await,
+        JobRpc::DeleteJob => unary::handle(limit, message, |request| delete(api, request)).await,
+        JobRpc::DeleteJobsByPrefix => {
+            unary::handle(limit, message, |request| delete_by_prefix(api, request)).await
+        }
+        JobRpc::ListJobs => unary::handle(limit, message, |request| list(api, request)).await,
+    }
+}
+
+async fn schedule(
+    api: &JobApi,
     request: ScheduleJobRequest,
 ) -> Result<ScheduleJobResponse, ApiError> {
     let Some(Job {
@@ -32,8 +53,8 @@ pub async fn schedule(
         failure_policy,
     }) = request.job
     else {
-        return Err(api::job_error(
-            node,
+        return Err(operations::job_error(
+            api,
             ApiCode::JobEmpty,
             "Job is empty".to_owned(),
         ));
@@ -47,38 +68,32 @@ pub async fn schedule(
         overwrite: request.overwrite,
         policy: decode_failure_policy(failure_policy)?,
     };
-    api::schedule(node, &name, job, data).await?;
+    operations::schedule(api, &name, job, data).await?;
     Ok(ScheduleJobResponse {})
 }
 
-pub async fn get(node: &NodeContext, request: GetJobRequest) -> Result<GetJobResponse, ApiError> {
+async fn get(api: &JobApi, request: GetJobRequest) -> Result<GetJobResponse, ApiError> {
     Ok(GetJobResponse {
-        job: Some(job_message(api::get(node, &request.name).await?)),
+        job: Some(job_message(operations::get(api, &request.name).await?)),
     })
 }
 
-pub async fn delete(
-    node: &NodeContext,
-    request: DeleteJobRequest,
-) -> Result<DeleteJobResponse, ApiError> {
-    api::delete(node, &request.name).await?;
+async fn delete(api: &JobApi, request: DeleteJobRequest) -> Result<DeleteJobResponse, ApiError> {
+    operations::delete(api, &request.name).await?;
     Ok(DeleteJobResponse {})
 }
 
-pub async fn delete_by_prefix(
-    node: &NodeContext,
+async fn delete_by_prefix(
+    api: &JobApi,
     request: DeleteJobsByPrefixRequest,
 ) -> Result<DeleteJobsByPrefixResponse, ApiError> {
-    api::delete_by_prefix(node, request.name_prefix.as_deref().unwrap_or_default()).await?;
+    operations::delete_by_prefix(api, request.name_prefix.as_deref().unwrap_or_default()).await?;
     Ok(DeleteJobsByPrefixResponse {})
 }
 
-pub async fn list(
-    node: &NodeContext,
-    _request: ListJobsRequest,
-) -> Result<ListJobsResponse, ApiError> {
+async fn list(api: &JobApi, _request: ListJobsRequest) -> Result<ListJobsResponse, ApiError> {
     Ok(ListJobsResponse {
-        jobs: api::list(node)
+        jobs: operations::list(api)
             .await?
             .into_iter()
             .map(job_message)
@@ -86,8 +101,8 @@ pub async fn list(
     })
 }
 
-fn job_message((name, job): api::NamedJob) -> Job {
-    let repeats = api::repeats(&job);
+fn job_message((name, job): operations::NamedJob) -> Job {
+    let repeats = operations::repeats(&job);
     let spec = job.spec;
     let policy = match spec.policy {
         FailurePolicy::Drop => Policy::Drop(JobFailurePolicyDrop {}),

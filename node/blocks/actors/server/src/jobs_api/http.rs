@@ -3,32 +3,28 @@
 use callboard_app::jobs;
 use callboard_dapr::reminder::job::JobBody;
 use callboard_dapr::reminder::policy_json;
+use callboard_handler::large_requests::begin_in_pool;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_util::work::{INLINE_BYTES, OverBudget};
 use http::Response;
 use serde_json::Value;
 
+use super::context::JobApi;
+use super::operations;
 use super::route::{JobCall, JobRoute};
-use crate::context::NodeContext;
-use crate::large_requests::begin_in_pool;
-use crate::operations::jobs as api;
 
-pub async fn handle(node: &NodeContext, route: JobRoute, body: Body) -> Response<Body> {
-    try_handle(node, route, body)
+pub async fn handle(api: &JobApi, route: JobRoute, body: Body) -> Response<Body> {
+    try_handle(api, route, body)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
-async fn try_handle(
-    node: &NodeContext,
-    route: JobRoute,
-    body: Body,
-) -> Result<Response<Body>, ApiError> {
+async fn try_handle(api: &JobApi, route: JobRoute, body: Body) -> Result<Response<Body>, ApiError> {
     let JobRoute { name, call } = route;
     match call {
         JobCall::Schedule => {
-            let body = body.collect(node.config.http.max_body).await;
+            let body = body.collect(api.node.config.http.max_body).await;
             let body =
                 body.map_err(|error| ApiError::from_body_error(error, ApiError::malformed))?;
             let JobBody {
@@ -38,7 +34,7 @@ async fn try_handle(
             } = JobBody::from_json(&body).map_err(ApiError::malformed)?;
             if other_name.is_some() {
                 let message = "Set the job name in the url only".to_owned();
-                return Err(api::job_error(node, ApiCode::JobNameTwice, message));
+                return Err(operations::job_error(api, ApiCode::JobNameTwice, message));
             }
 
             let read = |text: &bytes::Bytes| {
@@ -46,11 +42,11 @@ async fn try_handle(
                     .ok_or_else(|| ApiError::malformed("the data is nested too deeply"))
             };
             let data = data.as_ref().map(read).transpose()?;
-            api::schedule(node, &name, request, data).await?;
+            operations::schedule(api, &name, request, data).await?;
             Ok(no_content())
         }
         JobCall::Get => {
-            let job = api::get(node, &name).await?;
+            let job = operations::get(api, &name).await?;
             let (_, stored) = &job;
             let is_large = stored
                 .spec
@@ -60,26 +56,26 @@ async fn try_handle(
 
             let response = async { Ok(json_answer(job_json(job)?.to_string())) };
             if is_large {
-                begin_in_pool(node, |_| response).await
+                begin_in_pool(&api.node, |_| response).await
             } else {
                 response.await
             }
         }
         JobCall::Delete => {
-            api::delete(node, &name).await?;
+            operations::delete(api, &name).await?;
             Ok(no_content())
         }
     }
 }
 
 /// Converts a job to protobuf's JSON format, without the members that were not given.
-fn job_json((name, job): api::NamedJob) -> Result<Value, OverBudget> {
+fn job_json((name, job): operations::NamedJob) -> Result<Value, OverBudget> {
     let spec = &job.spec;
     let text = |text: &str| (!text.is_empty()).then(|| Value::from(text));
     let members = [
         ("name", Some(Value::from(name))),
         ("schedule", text(&spec.period)),
-        ("repeats", api::repeats(&job).map(Value::from)),
+        ("repeats", operations::repeats(&job).map(Value::from)),
         ("dueTime", text(&spec.due_time)),
         ("ttl", text(&spec.ttl)),
         (

@@ -1,10 +1,6 @@
 //! Jobs of this node's app. The owner of a job's key runs it like a reminder
-//! (`node/blocks/actors/server/src/owner/reminder_firing.rs`).
+//! (`owner/reminder_firing.rs`).
 
-use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::owner::reads::ScanPosition;
-use callboard_actors::protocol::scan::ReminderRow;
-use callboard_actors::{Error, WriteSource};
 use callboard_app::jobs;
 use callboard_base::clock;
 use callboard_dapr::reminder::ReminderRequest;
@@ -18,10 +14,14 @@ use callboard_types::ActorKey;
 use callboard_util::parse::names;
 use http::StatusCode;
 
-use super::actors::errors::common_error;
-use super::actors::reminders::{MAX_LISTED, PAGE_SIZE, delete_rows, scan_type};
-use crate::context::NodeContext;
+use super::context::JobApi;
+use crate::api::errors::common_error;
+use crate::api::operations::reminders::{MAX_LISTED, PAGE_SIZE, delete_rows, scan_type};
 use crate::filtered_scan::FilteredRows;
+use crate::owner::Error as OwnerError;
+use crate::owner::reads::ScanPosition;
+use crate::protocol::scan::ReminderRow;
+use crate::{Error, WriteSource};
 
 /// A job and its name.
 pub type NamedJob = (String, StoredReminder);
@@ -33,12 +33,12 @@ pub type NamedJob = (String, StoredReminder);
 /// The job is incomplete or would never run, or a job with this name exists and must not be
 /// replaced.
 pub async fn schedule(
-    node: &NodeContext,
+    api: &JobApi,
     name: &str,
     job: JobRequest,
     data: Option<Any>,
 ) -> Result<(), ApiError> {
-    let name = validate_name(node, name)?;
+    let name = validate_name(api, name)?;
     let JobRequest {
         schedule,
         repeats,
@@ -49,7 +49,7 @@ pub async fn schedule(
     } = job;
     if schedule.is_none() && due_time.is_none() {
         return Err(job_error(
-            node,
+            api,
             ApiCode::JobScheduleEmpty,
             "Schedule is empty".to_owned(),
         ));
@@ -57,7 +57,7 @@ pub async fn schedule(
 
     let to_error = |reason: &dyn std::fmt::Display| {
         job_error(
-            node,
+            api,
             ApiCode::JobSchedule,
             format!("failed to schedule job due to: {reason}"),
         )
@@ -82,10 +82,10 @@ pub async fn schedule(
         overwrite,
         policy,
     };
-    match node
+    match api
         .actors
         .put_reminder(
-            &job_key(node, name),
+            &job_key(api, name),
             WriteSource::Node,
             name,
             request,
@@ -110,17 +110,17 @@ pub async fn schedule(
 /// # Errors
 ///
 /// There is no such job.
-pub async fn get(node: &NodeContext, name: &str) -> Result<NamedJob, ApiError> {
-    let name = validate_name(node, name)?;
+pub async fn get(api: &JobApi, name: &str) -> Result<NamedJob, ApiError> {
+    let name = validate_name(api, name)?;
     let to_error = |reason: &dyn std::fmt::Display| {
         job_error(
-            node,
+            api,
             ApiCode::JobGet,
             format!("failed to get job due to: {reason}"),
         )
     };
 
-    let result = node.actors.reminder(&job_key(node, name), name).await;
+    let result = api.actors.reminder(&job_key(api, name), name).await;
     if let Err(Error::ReminderNotFound(_)) = result {
         return Err(
             to_error(&format_args!("job not found: {name:?}")).with_grpc(GrpcCode::NotFound)
@@ -131,25 +131,25 @@ pub async fn get(node: &NodeContext, name: &str) -> Result<NamedJob, ApiError> {
 }
 
 /// Deletes a job. Succeeds even if there is no such job.
-pub async fn delete(node: &NodeContext, name: &str) -> Result<(), ApiError> {
-    let name = validate_name(node, name)?;
-    node.actors
-        .delete_reminder(&job_key(node, name), WriteSource::Node, name)
+pub async fn delete(api: &JobApi, name: &str) -> Result<(), ApiError> {
+    let name = validate_name(api, name)?;
+    api.actors
+        .delete_reminder(&job_key(api, name), WriteSource::Node, name)
         .await
-        .map_err(|error| delete_error(node, &error))
+        .map_err(|error| delete_error(api, &error))
 }
 
 /// Deletes the app's jobs whose names begin with `prefix`.
-pub async fn delete_by_prefix(node: &NodeContext, prefix: &str) -> Result<(), ApiError> {
+pub async fn delete_by_prefix(api: &JobApi, prefix: &str) -> Result<(), ApiError> {
     let mut after = None;
     loop {
-        let mut scanned = read_page(node, after, PAGE_SIZE).await?;
+        let mut scanned = read_page(api, after, PAGE_SIZE).await?;
         scanned
             .rows
             .retain(|(_, name, _)| name.starts_with(prefix) && !job::is_cron_binding_job(name));
-        delete_rows(node, WriteSource::Node, &scanned.rows)
+        delete_rows(&api.actors, WriteSource::Node, &scanned.rows)
             .await
-            .map_err(|error| delete_error(node, &error))?;
+            .map_err(|error| delete_error(api, &error))?;
 
         match scanned.more {
             Some(more) => after = Some(more),
@@ -159,14 +159,14 @@ pub async fn delete_by_prefix(node: &NodeContext, prefix: &str) -> Result<(), Ap
 }
 
 /// Returns the app's jobs, ordered by name, or an error if there are too many for one response.
-pub async fn list(node: &NodeContext) -> Result<Vec<NamedJob>, ApiError> {
-    let scanned = read_page(node, None, MAX_LISTED + 1).await?;
+pub async fn list(api: &JobApi) -> Result<Vec<NamedJob>, ApiError> {
+    let scanned = read_page(api, None, MAX_LISTED + 1).await?;
     if scanned.more.is_some() {
         let reason = format!(
             "failed to list jobs due to: the app has too many for one answer, which holds \
              {MAX_LISTED} at most"
         );
-        return Err(job_error(node, ApiCode::JobList, reason));
+        return Err(job_error(api, ApiCode::JobList, reason));
     }
 
     Ok(scanned
@@ -178,13 +178,13 @@ pub async fn list(node: &NodeContext) -> Result<Vec<NamedJob>, ApiError> {
 }
 
 async fn read_page(
-    node: &NodeContext,
+    api: &JobApi,
     after: Option<ScanPosition>,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, ApiError> {
     scan_type(
-        node,
-        &job::actor_type_for(&node.config.app_id),
+        &api.actors,
+        &job::actor_type_for(&api.node.config.app_id),
         after,
         limit,
     )
@@ -192,7 +192,7 @@ async fn read_page(
     .map_err(|error| {
         let to_error = || {
             job_error(
-                node,
+                api,
                 ApiCode::JobList,
                 format!("failed to list jobs due to: {error}"),
             )
@@ -208,16 +208,16 @@ pub fn repeats(job: &StoredReminder) -> Option<u64> {
 }
 
 /// The key of a job of this node's app.
-fn job_key(node: &NodeContext, name: &str) -> ActorKey {
-    job::key_for(node.actors.namespace(), &node.config.app_id, name)
+fn job_key(api: &JobApi, name: &str) -> ActorKey {
+    job::key_for(api.actors.namespace(), &api.node.config.app_id, name)
 }
 
 /// Trims the name of a job, and checks that it is valid and not reserved.
-fn validate_name<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiError> {
+fn validate_name<'a>(api: &JobApi, name: &'a str) -> Result<&'a str, ApiError> {
     let name = name.trim();
     if name.is_empty() {
         return Err(job_error(
-            node,
+            api,
             ApiCode::JobNameEmpty,
             "Name is empty".to_owned(),
         ));
@@ -232,10 +232,10 @@ fn validate_name<'a>(node: &NodeContext, name: &'a str) -> Result<&'a str, ApiEr
     Ok(name)
 }
 
-fn delete_error(node: &NodeContext, error: &Error) -> ApiError {
+fn delete_error(api: &JobApi, error: &Error) -> ApiError {
     let to_error = || {
         job_error(
-            node,
+            api,
             ApiCode::JobDelete,
             format!("failed to delete job due to: {error}"),
         )
@@ -244,10 +244,10 @@ fn delete_error(node: &NodeContext, error: &Error) -> ApiError {
 }
 
 /// Builds an error of the jobs API, with the details that Dapr adds.
-pub fn job_error(node: &NodeContext, code: ApiCode, message: String) -> ApiError {
+pub fn job_error(api: &JobApi, code: ApiCode, message: String) -> ApiError {
     let metadata = vec![
-        ("appID", node.config.app_id.clone()),
-        ("namespace", node.actors.namespace().to_owned()),
+        ("appID", api.node.config.app_id.clone()),
+        ("namespace", api.actors.namespace().to_owned()),
     ];
     ApiError::new(code, message).with_details(vec![ErrorDetail::Reason(code.as_str(), metadata)])
 }

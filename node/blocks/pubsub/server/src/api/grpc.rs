@@ -3,19 +3,43 @@
 
 use callboard_dapr::pubsub::bulk::PublishEntry;
 use callboard_dapr::pubsub::envelope::EventMetadata;
+use callboard_handler::span_tags::tag_topic;
+use callboard_handler::{UnaryCall, unary, wrong_call_type};
+use callboard_http::body::Body;
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
     BulkPublishRequest, BulkPublishResponse, BulkPublishResponseFailedEntry, PublishEventRequest,
 };
 use callboard_telemetry::traces::span::Span;
+use http::Response;
 use http::request::Parts;
 
-use crate::context::NodeContext;
-use crate::operations::publish::PublishCall;
-use crate::span_tags::tag_topic;
+use super::context::PubsubApi;
+use super::publish::PublishCall;
+use super::route::PubsubRpc;
 
-pub async fn single(
-    node: &NodeContext,
+/// Calls the handler of `method`.
+pub async fn dispatch(api: &PubsubApi, method: PubsubRpc, call: UnaryCall<'_>) -> Response<Body> {
+    let UnaryCall {
+        head,
+        message,
+        span,
+    } = call;
+    let limit = api.node.config.http.max_body;
+
+    match method {
+        PubsubRpc::PublishEvent => {
+            unary::handle(limit, message, |request| single(api, &head, span, request)).await
+        }
+        PubsubRpc::BulkPublishEvent => {
+            unary::handle(limit, message, |request| bulk(api, &head, span, request)).await
+        }
+        PubsubRpc::SubscribeTopicEvents => wrong_call_type().await,
+    }
+}
+
+async fn single(
+    api: &PubsubApi,
     head: &Parts,
     span: &mut Span,
     request: PublishEventRequest,
@@ -30,13 +54,13 @@ pub async fn single(
 
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
-    let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
+    let call = PublishCall::new(api, head, &pubsub_name, &topic).await?;
     call.publish(&data, &data_content_type, metadata.into_iter().collect())
         .await
 }
 
-pub async fn bulk(
-    node: &NodeContext,
+async fn bulk(
+    api: &PubsubApi,
     head: &Parts,
     span: &mut Span,
     request: BulkPublishRequest,
@@ -50,7 +74,7 @@ pub async fn bulk(
 
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
-    let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
+    let call = PublishCall::new(api, head, &pubsub_name, &topic).await?;
 
     let entries: Vec<_> = entries
         .iter_mut()

@@ -2,38 +2,38 @@
 
 use callboard_dapr::pubsub::bulk;
 use callboard_dapr::pubsub::envelope::EventMetadata;
+use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
 use serde_json::json;
 
-use super::query::QueryParameters;
+use super::context::PubsubApi;
+use super::publish::{FailedEntry, PublishCall};
 use super::route::PublishRoute;
-use crate::context::NodeContext;
-use crate::operations::publish::{FailedEntry, PublishCall};
 
 pub async fn handle(
-    node: &NodeContext,
+    api: &PubsubApi,
     route: PublishRoute,
     request: Request<Body>,
 ) -> Response<Body> {
-    try_handle(node, &route, request)
+    try_handle(api, &route, request)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
 async fn try_handle(
-    node: &NodeContext,
+    api: &PubsubApi,
     route: &PublishRoute,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let (head, body) = request.into_parts();
-    let call = PublishCall::new(node, &head, &route.pubsub, &route.topic).await?;
+    let call = PublishCall::new(api, &head, &route.pubsub, &route.topic).await?;
     let metadata: EventMetadata = QueryParameters::parse(head.uri.query().unwrap_or_default())?
         .metadata()
         .collect();
-    let body = body.collect(node.config.http.max_body).await;
+    let body = body.collect(api.node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
 
     if !route.is_bulk {

@@ -16,10 +16,13 @@ use std::sync::Arc;
 use attempts::PublishAttempts;
 use bytes::Bytes;
 use callboard_actors::WriteSource;
+use callboard_actors::api::errors::common_error;
 use callboard_base::clock;
 use callboard_dapr::pubsub::bulk::{self, PublishEntry};
 use callboard_dapr::pubsub::component::{MAX_NAME, PubsubComponent, is_valid_name};
 use callboard_dapr::pubsub::envelope::{self, EventMetadata, EventOrigin, OutgoingEvent};
+use callboard_handler::idempotency::{CallerKey, is_idempotency_entry};
+use callboard_handler::large_requests::hold_copies;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
 use callboard_http::trace_context::SpanContext;
@@ -33,10 +36,7 @@ use http::request::Parts;
 use trace::event_trace;
 use uuid::Uuid;
 
-use super::actors::errors::common_error;
-use super::idempotency::{CallerKey, is_idempotency_entry};
-use crate::context::NodeContext;
-use crate::large_requests::hold_copies;
+use super::context::PubsubApi;
 
 /// The size limit for the events of a bulk publish, as a multiple of the body limit. It is at least
 /// [`MIN_EVENT_BYTES`].
@@ -50,7 +50,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// One request to a topic that the app may publish to.
 pub struct PublishCall<'a> {
-    node: &'a NodeContext,
+    api: &'a PubsubApi,
     /// The request's head. For a publish request, its extensions hold the `TraceContext`.
     head: &'a Parts,
     resources: Arc<Resources>,
@@ -59,7 +59,7 @@ pub struct PublishCall<'a> {
 }
 
 /// An entry of a bulk publish that is not stored, or may not be.
-pub struct FailedEntry {
+pub(super) struct FailedEntry {
     pub id: String,
     pub error: String,
 }
@@ -79,7 +79,7 @@ impl<'a> PublishCall<'a> {
     /// There is no such component, the topic has no valid name, or the scopes forbid it. Or this is
     /// the first use of the component, and the cluster does not respond.
     pub async fn new(
-        node: &'a NodeContext,
+        api: &'a PubsubApi,
         head: &'a Parts,
         pubsub: &str,
         topic: &'a str,
@@ -92,7 +92,7 @@ impl<'a> PublishCall<'a> {
                 "pubsub name is empty",
             ));
         }
-        let resources = node.resources.current();
+        let resources = api.node.resources.current();
         let definition = resources.pubsub(pubsub).ok_or_else(|| not_found(pubsub))?;
 
         if topic.is_empty() {
@@ -111,14 +111,14 @@ impl<'a> PublishCall<'a> {
             return Err(ApiError::bad_request(message));
         }
 
-        let component = node.subscriber.aliases().resolve(definition).await;
+        let component = api.subscriber.aliases().resolve(definition).await;
         let component = component.map_err(|error| {
             common_error(&error).unwrap_or_else(|| publish_error(pubsub, topic, &error))
         })?;
         if !component.may_publish(topic) {
             let message = format!(
                 "topic {topic} is not allowed for app id {}",
-                node.config.app_id
+                api.node.config.app_id
             );
             return Err(pubsub_error(
                 ApiCode::PubsubForbidden,
@@ -129,7 +129,7 @@ impl<'a> PublishCall<'a> {
         }
 
         Ok(Self {
-            node,
+            api,
             head,
             resources,
             component,
@@ -142,7 +142,7 @@ impl<'a> PublishCall<'a> {
     /// # Errors
     ///
     /// No valid event can be built from the request, or the broker has failed.
-    pub async fn publish(
+    pub(super) async fn publish(
         &self,
         data: &[u8],
         content_type: &str,
@@ -166,7 +166,7 @@ impl<'a> PublishCall<'a> {
             .pop()
             .map_or(Ok(()), |failed| Err(failed.error));
 
-        self.node.publishes.record_event(
+        self.api.publishes.record_event(
             self.labels(),
             &result,
             clock::monotonic().saturating_since(started_at),
@@ -181,18 +181,16 @@ impl<'a> PublishCall<'a> {
     ///
     /// No valid event can be built from an entry, or another request has used the idempotency key.
     /// Nothing is published.
-    pub async fn publish_bulk(
+    pub(super) async fn publish_bulk(
         &self,
         entries: Vec<PublishEntry<'_>>,
         mut shared: EventMetadata,
     ) -> Result<Vec<FailedEntry>, ApiError> {
         let started_at = clock::monotonic();
-        if entries.iter().any(|to_failed_entry| {
-            to_failed_entry
-                .metadata
-                .keys()
-                .any(|name| is_idempotency_entry(name))
-        }) {
+        if entries
+            .iter()
+            .any(|entry| entry.metadata.keys().any(|name| is_idempotency_entry(name)))
+        {
             return Err(ApiError::bad_request(
                 "an idempotency key is for the whole request, and not for one entry",
             ));
@@ -202,7 +200,7 @@ impl<'a> PublishCall<'a> {
         let caller_key = caller_key.map(|caller_key| {
             (
                 caller_key,
-                fingerprint(entries.iter().map(|to_failed_entry| &*to_failed_entry.data)),
+                fingerprint(entries.iter().map(|entry| &*entry.data)),
             )
         });
         let _copies = hold_copies(shared.iter(), entries.len())?;
@@ -227,7 +225,7 @@ impl<'a> PublishCall<'a> {
             .collect();
         failed.sort_unstable_by_key(|(index, _)| *index);
         let elapsed = clock::monotonic().saturating_since(started_at);
-        self.node.publishes.record_batch(
+        self.api.publishes.record_batch(
             self.labels(),
             ids.len().saturating_sub(failed.len()),
             failed.len(),
@@ -244,7 +242,7 @@ impl<'a> PublishCall<'a> {
     }
 
     /// Builds the error for invalid entries of a bulk publish.
-    pub fn bulk_error(&self, error: &bulk::Error) -> ApiError {
+    pub(super) fn bulk_error(&self, error: &bulk::Error) -> ApiError {
         let (pubsub, topic) = self.labels();
         let target = format!("for topic {topic} pubsub {pubsub}");
         let (reason, message) = match error {
@@ -275,6 +273,7 @@ impl<'a> PublishCall<'a> {
         let trace = self.trace();
         let mut builder = self.origin(&trace).event_builder();
         let limit = self
+            .api
             .node
             .config
             .http
@@ -341,7 +340,7 @@ impl<'a> PublishCall<'a> {
         data: &str,
         events: &[OutgoingEvent],
     ) -> IdempotencyKey {
-        let config = &self.node.config;
+        let config = &self.api.node.config;
         let parts = events
             .iter()
             .map(|event| event.key.as_deref().unwrap_or_default())
@@ -381,7 +380,7 @@ impl<'a> PublishCall<'a> {
         events: Vec<OutgoingEvent>,
         key: Option<&IdempotencyKey>,
     ) -> Vec<UnstoredEvents> {
-        let node = self.node;
+        let api = self.api;
         let component = &*self.component;
         let count = events.len();
         let fail_all = |error: ApiError| {
@@ -392,7 +391,7 @@ impl<'a> PublishCall<'a> {
         };
 
         let gated_turn = match SpanContext::from_headers(&self.head.headers)
-            .map(|span| node.actors.find_gated_turn(span))
+            .map(|span| api.actors.find_gated_turn(span))
         {
             Some(Ok(actor)) => actor,
             Some(Err(cut_off)) => return fail_all(self.store_error(&cut_off)),
@@ -416,13 +415,13 @@ impl<'a> PublishCall<'a> {
         let failures = match key {
             Some(key) => {
                 Box::pin(
-                    node.broker
+                    api.broker
                         .publish_once(&topic, &component.settings, events, key),
                 )
                 .await
             }
             None => {
-                node.broker
+                api.broker
                     .publish(&topic, &component.settings, events)
                     .await
             }
@@ -453,7 +452,7 @@ impl<'a> PublishCall<'a> {
             SpanContext::from_headers(&self.head.headers),
             &self.head.headers,
         );
-        self.node
+        self.api
             .actors
             .transact(actor, source, ops, clock::wall())
             .await
@@ -461,13 +460,17 @@ impl<'a> PublishCall<'a> {
     }
 
     /// Whether the component is `pubsub.in-memory`.
-    pub(super) fn is_local(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         self.component.is_local
     }
 
     /// Delivers the events to the subscriptions of this node.
-    pub(super) async fn send_local(&self, events: Vec<OutgoingEvent>) -> Result<(), ApiError> {
-        self.node
+    ///
+    /// # Errors
+    ///
+    /// The subscriber does not accept the events.
+    pub async fn send_local(&self, events: Vec<OutgoingEvent>) -> Result<(), ApiError> {
+        self.api
             .subscriber
             .publish(&self.component, self.topic, events)
             .await
@@ -476,7 +479,11 @@ impl<'a> PublishCall<'a> {
 
     /// Builds the events of a transaction from the state key, the data and the metadata of each.
     /// Without a partition key, the events of one state key arrive in order.
-    pub(super) fn outbox_events(
+    ///
+    /// # Errors
+    ///
+    /// No valid event can be built from an item.
+    pub fn outbox_events(
         &self,
         contents: Vec<(&str, Bytes, EventMetadata)>,
     ) -> Result<Vec<OutgoingEvent>, ApiError> {
@@ -497,20 +504,16 @@ impl<'a> PublishCall<'a> {
     ///
     /// Its shard is in the same partition as `key`, even after a split. So later events of the same
     /// key cannot overtake these.
-    pub(super) fn colocated_publish_op(
-        &self,
-        key: &ActorKey,
-        events: Vec<OutgoingEvent>,
-    ) -> ActorOp {
+    pub fn colocated_publish_op(&self, key: &ActorKey, events: Vec<OutgoingEvent>) -> ActorOp {
         let shard = self
             .topic_key()
-            .shard(self.node.actors.partitions().map().colocated_shard(key));
+            .shard(self.api.actors.partitions().map().colocated_shard(key));
         publish_op(shard, &self.component.settings, events, clock::wall())
     }
 
     fn topic_key(&self) -> TopicKey {
         TopicKey::new(
-            self.node.actors.namespace(),
+            self.api.actors.namespace(),
             self.component.stored_name(),
             self.component.stored_topic(self.topic),
         )
@@ -521,13 +524,15 @@ impl<'a> PublishCall<'a> {
     }
 
     fn trace(&self) -> (String, String) {
-        event_trace(self.head, |trace| self.node.app().stats().is_running(trace))
+        event_trace(self.head, |trace| {
+            self.api.node.app.stats().is_running(trace)
+        })
     }
 
     fn origin<'b>(&'b self, (traceparent, tracestate): &'b (String, String)) -> EventOrigin<'b> {
         let (pubsub, topic) = self.labels();
         EventOrigin {
-            app_id: &self.node.config.app_id,
+            app_id: &self.api.node.config.app_id,
             pubsub,
             rules: &self.component.rules,
             topic,
@@ -569,7 +574,7 @@ impl<'a> PublishCall<'a> {
         };
 
         let metadata = vec![
-            ("appID", self.node.config.app_id.clone()),
+            ("appID", self.api.node.config.app_id.clone()),
             ("error", error.to_string()),
         ];
         let resource = ErrorDetail::Resource("pubsub", self.component.name.clone());
@@ -584,7 +589,7 @@ impl<'a> PublishCall<'a> {
 }
 
 /// Builds the error for a component that does not exist.
-pub fn not_found(pubsub: &str) -> ApiError {
+pub(super) fn not_found(pubsub: &str) -> ApiError {
     let details = vec![ErrorDetail::Reason("DAPR_PUBSUB_NOT_FOUND", Vec::new())];
     ApiError::new(
         ApiCode::PubsubNotFound,

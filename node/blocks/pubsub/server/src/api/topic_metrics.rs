@@ -2,10 +2,11 @@
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::clock;
-use callboard_pubsub_server::broker::Broker;
 use callboard_telemetry::metrics::{computed, computed_by};
 use prometheus::proto::MetricFamily;
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
+
+use crate::broker::Broker;
 
 /// Returns the metrics of the topic shards that this node owns. The figure of a whole topic is the
 /// sum, or for an age the maximum, over all nodes.

@@ -3,11 +3,11 @@
 //! The first message names the topic. Each later one acknowledges an event. The codes and texts of
 //! the errors are Dapr's.
 
-use std::sync::Arc;
-
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::TaskKind;
 use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
+use callboard_handler::large_requests::API_USER;
+use callboard_handler::{streams, unary};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
 use callboard_http::grpc::{Code, GrpcStatus};
@@ -19,26 +19,25 @@ use callboard_proto::dapr::runtime::{
     SubscribeTopicEventsResponseAlpha1 as ToApp,
     SubscribeTopicEventsResponseInitialAlpha1 as Welcome,
 };
-use callboard_pubsub_server::subscriber::{self, StreamingSubscription};
 use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use futures_util::{FutureExt, StreamExt};
 use http::Response;
 use tokio::sync::oneshot;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{streams, unary};
-use crate::context::NodeContext;
-use crate::large_requests::API_USER;
-use crate::operations::publish;
+use super::context::PubsubApi;
+use super::publish;
+use crate::subscriber::{self, StreamingSubscription};
 
 /// Reads and checks the app's initial message, and responds with the stream of the topic's events.
-pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Response<Body> {
-    let mut messages = GrpcMessages::new(body, limit);
-    let pool = node.tasks().compute();
-    let first = match streams::first_message(node, messages.next::<FromApp>(pool, API_USER)).await {
-        Ok(first) => first.and_then(|first| first.subscribe_topic_events_request_type),
-        Err(status) => return unary::status_response(status),
-    };
+pub async fn subscribe(api: &PubsubApi, body: Body) -> Response<Body> {
+    let mut messages = GrpcMessages::new(body, api.node.config.http.max_body);
+    let pool = api.node.tasks.compute();
+    let first =
+        match streams::first_message(&api.node, messages.next::<FromApp>(pool, API_USER)).await {
+            Ok(first) => first.and_then(|first| first.subscribe_topic_events_request_type),
+            Err(status) => return unary::status_response(status),
+        };
     let Some(RequestType::InitialRequest(initial)) = first else {
         return unary::status_response(GrpcStatus::new(
             Code::Unknown,
@@ -56,11 +55,11 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
         Ok(Err(status)) => return unary::status_response(status),
         Err(busy) => return unary::error_response(busy.into()),
     };
-    if let Some(refusal) = refusal_for(node, &subscription).await {
+    if let Some(refusal) = refusal_for(api, &subscription).await {
         return refusal;
     }
 
-    let (stream, events) = match node.subscriber.open_stream(subscription).await {
+    let (stream, events) = match api.subscriber.open_stream(subscription).await {
         Ok(open) => open,
         Err(error) => {
             let code = if error == subscriber::Error::Stopping {
@@ -73,8 +72,9 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     };
 
     let (status_sender, status_receiver) = oneshot::channel::<GrpcStatus>();
-    let tasks = node.tasks().clone();
-    node.tasks()
+    let tasks = api.node.tasks.clone();
+    api.node
+        .tasks
         .spawn(TaskKind::Work, "topic-events", async move {
             let status = tokio::select! {
                 biased;
@@ -101,19 +101,16 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
 
 /// Checks a subscription against its pub/sub Component, and returns the response that refuses it,
 /// if any.
-async fn refusal_for(
-    node: &NodeContext,
-    subscription: &TopicSubscription,
-) -> Option<Response<Body>> {
+async fn refusal_for(api: &PubsubApi, subscription: &TopicSubscription) -> Option<Response<Body>> {
     let pubsub = &subscription.pubsub;
     let topic = &subscription.topic;
-    let Some(declared) = node.resources.current().pubsub(pubsub).cloned() else {
+    let Some(declared) = api.node.resources.current().pubsub(pubsub).cloned() else {
         return Some(unary::error_response(publish::not_found(pubsub)));
     };
 
     // If the cluster does not respond, the stream opens and waits. The subscriber checks the scopes
     // again.
-    let resolved = node.subscriber.aliases().resolve(&declared).await;
+    let resolved = api.subscriber.aliases().resolve(&declared).await;
     let component = resolved.unwrap_or(declared);
 
     if !component.may_subscribe(topic) {

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingVersion};
 use callboard_admin::requests::{DeleteKieValue, GetKieHistory, ListKieValues, SetKieValue};
 use callboard_base::clock;
+use callboard_handler::cursor::{cursor_from_parts, decode_cursor};
+use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::kie::overview::{KieListing, KieOverview, value_id};
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
@@ -16,9 +18,7 @@ use callboard_util::human::rfc3339;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::errors::try_later;
-use super::pages::{cursor_from_parts, decode_cursor};
-use crate::context::NodeContext;
+use crate::registry::ServiceRegistry;
 
 /// The maximum number of values of one key on a page. Their long texts are read from a replica.
 const MAX_FULL_VALUES: usize = 30;
@@ -68,7 +68,15 @@ impl NamedKieValue {
     }
 }
 
-pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<SettingPage, ApiError> {
+/// Returns a page of values. Long texts are included only if the request names a key.
+///
+/// # Errors
+///
+/// The cursor is invalid, or the rows are unavailable or corrupt.
+pub async fn items(
+    registry: &ServiceRegistry,
+    request: ListKieValues,
+) -> Result<SettingPage, ApiError> {
     let key = request.key.as_deref();
     let limit = if key.is_some() {
         request.limit.0.min(MAX_FULL_VALUES)
@@ -83,7 +91,7 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
         limit,
     };
 
-    let page = node.registry.read_rows(|rows| listing.page(rows)).await;
+    let page = registry.read_rows(|rows| listing.page(rows)).await;
     let page =
         page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?;
     let (values, next) =
@@ -93,7 +101,7 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
     for mut value in values {
         if key.is_some() && value.text.is_none() {
             let full_value = call_kie(
-                node,
+                registry,
                 &value.tenant,
                 Verb::Get,
                 &["kv", value.id.as_str()],
@@ -111,17 +119,29 @@ pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<Setting
     })
 }
 
+/// Returns the versions of a value.
+///
+/// # Errors
+///
+/// The request is invalid, the value does not exist, or the registry is unavailable.
 pub async fn history(
-    node: &NodeContext,
+    registry: &ServiceRegistry,
     request: GetKieHistory,
 ) -> Result<SettingHistory, ApiError> {
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
 
     // For a value that does not exist, kie's history returns 500.
-    call_kie(node, &tenant, Verb::Get, &["kv", id.as_str()], Value::Null).await?;
+    call_kie(
+        registry,
+        &tenant,
+        Verb::Get,
+        &["kv", id.as_str()],
+        Value::Null,
+    )
+    .await?;
     let history = call_kie(
-        node,
+        registry,
         &tenant,
         Verb::Get,
         &["revision", id.as_str()],
@@ -144,7 +164,16 @@ pub async fn history(
     Ok(SettingHistory { versions })
 }
 
-pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Result<(), ApiError> {
+/// Replaces the text of a value, or creates the value.
+///
+/// # Errors
+///
+/// The request is invalid, kie refuses it, or the registry is unavailable.
+pub async fn set(
+    registry: &ServiceRegistry,
+    request: SetKieValue,
+    text: String,
+) -> Result<(), ApiError> {
     let NamedKieValue {
         tenant,
         key,
@@ -168,7 +197,7 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
     }
 
     let mut result = call_kie(
-        node,
+        registry,
         &tenant,
         Verb::Put,
         &["kv", id.as_str()],
@@ -180,16 +209,21 @@ pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Resu
         .is_err_and(|error| error.code == ApiCode::NotFound)
     {
         let new_value = json!({ "key": key, "labels": labels, "value": text, "status": "enabled" });
-        result = call_kie(node, &tenant, Verb::Post, &["kv"], new_value).await;
+        result = call_kie(registry, &tenant, Verb::Post, &["kv"], new_value).await;
     }
     result.map(drop)
 }
 
-pub async fn delete(node: &NodeContext, request: DeleteKieValue) -> Result<(), ApiError> {
+/// Deletes a value.
+///
+/// # Errors
+///
+/// The request is invalid, the value does not exist, or the registry is unavailable.
+pub async fn delete(registry: &ServiceRegistry, request: DeleteKieValue) -> Result<(), ApiError> {
     let NamedKieValue { tenant, id, .. } =
         NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
     call_kie(
-        node,
+        registry,
         &tenant,
         Verb::Delete,
         &["kv", id.as_str()],
@@ -201,7 +235,7 @@ pub async fn delete(node: &NodeContext, request: DeleteKieValue) -> Result<(), A
 
 /// Sends a request to an endpoint below `/v1/{project}/kie`, and returns the JSON of its response.
 async fn call_kie(
-    node: &NodeContext,
+    registry: &ServiceRegistry,
     tenant: &Tenant,
     verb: Verb,
     subpath: &[&str],
@@ -216,7 +250,7 @@ async fn call_kie(
     let request =
         RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
 
-    let response = Box::pin(node.registry.handle_request(request)).await;
+    let response = Box::pin(registry.handle_request(request)).await;
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let code = match response.status {
         status if status.is_success() => return Ok(body),

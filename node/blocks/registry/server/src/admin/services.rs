@@ -8,24 +8,29 @@ use callboard_admin::cluster::{
 use callboard_admin::requests::{
     ListInstances, ListMethods, ListSchemas, ListServices, SetRootPassword,
 };
+use callboard_handler::cursor::{cursor_from_parts, decode_cursor};
+use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_registry_core::accounts::root_password::RootPasswordError;
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::listing::{
     ListingPage, RegistryListing, SchemaOverview, ServiceIdentity,
 };
 use callboard_registry_core::response::Failure;
 use callboard_registry_core::store::RowStore;
-use callboard_registry_server::RootPasswordError;
 
-use super::errors::try_later;
-use super::pages::{cursor_from_parts, decode_cursor};
-use crate::context::NodeContext;
+use crate::registry::ServiceRegistry;
 
 /// The size limit of a page of methods. The contract that reaches it is the last one of the page.
 const MAX_METHOD_PAGE_BYTES: usize = 1 << 20;
 
+/// Returns a page of registered services.
+///
+/// # Errors
+///
+/// The cursor is invalid, or the rows are unavailable or corrupt.
 pub async fn services(
-    node: &NodeContext,
+    registry: &ServiceRegistry,
     request: ListServices,
 ) -> Result<ServicesAnswer, ApiError> {
     let ListServices {
@@ -43,7 +48,7 @@ pub async fn services(
         limit: limit.0,
     };
 
-    let ListingPage { rows, next } = read_rows(node, |rows| listing.services(rows)).await?;
+    let ListingPage { rows, next } = read_rows(registry, |rows| listing.services(rows)).await?;
     let rows = rows.into_iter().map(|row| RegisteredService {
         service: label(row.service),
         instances: row.instances,
@@ -58,8 +63,13 @@ pub async fn services(
     })
 }
 
+/// Returns a page of registered instances.
+///
+/// # Errors
+///
+/// The cursor is invalid, or the rows are unavailable or corrupt.
 pub async fn instances(
-    node: &NodeContext,
+    registry: &ServiceRegistry,
     request: ListInstances,
 ) -> Result<InstancesAnswer, ApiError> {
     let ListInstances {
@@ -77,7 +87,7 @@ pub async fn instances(
         limit: limit.0,
     };
 
-    let ListingPage { rows, next } = read_rows(node, |rows| listing.instances(rows)).await?;
+    let ListingPage { rows, next } = read_rows(registry, |rows| listing.instances(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceInstanceRow {
         service: label(row.service),
         instance_id: row.instance_id,
@@ -92,7 +102,15 @@ pub async fn instances(
     })
 }
 
-pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<SchemasAnswer, ApiError> {
+/// Returns a page of the contracts of services.
+///
+/// # Errors
+///
+/// The cursor is invalid, or the rows are unavailable or corrupt.
+pub async fn schemas(
+    registry: &ServiceRegistry,
+    request: ListSchemas,
+) -> Result<SchemasAnswer, ApiError> {
     let ListSchemas {
         domain,
         project,
@@ -108,7 +126,7 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
         limit: limit.0,
     };
 
-    let ListingPage { rows, next } = read_rows(node, |rows| listing.schemas(rows)).await?;
+    let ListingPage { rows, next } = read_rows(registry, |rows| listing.schemas(rows)).await?;
     let rows = rows.into_iter().map(|row| ServiceSchemaRow {
         service: label(row.service),
         schema: row.schema,
@@ -122,7 +140,15 @@ pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<Schemas
     })
 }
 
-pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<MethodsAnswer, ApiError> {
+/// Returns a page of the methods in the contracts of services.
+///
+/// # Errors
+///
+/// The cursor is invalid, or the rows are unavailable or corrupt.
+pub async fn methods(
+    registry: &ServiceRegistry,
+    request: ListMethods,
+) -> Result<MethodsAnswer, ApiError> {
     let ListMethods {
         domain,
         project,
@@ -138,14 +164,14 @@ pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<Methods
         limit: limit.0,
     };
 
-    let ListingPage { rows, mut next } = read_rows(node, |rows| listing.schemas(rows)).await?;
+    let ListingPage { rows, mut next } = read_rows(registry, |rows| listing.schemas(rows)).await?;
     let mut methods = Vec::new();
     let mut bytes = 0;
     for contract in &rows {
         let Some(key) = contract.methods_key() else {
             continue;
         };
-        let row = node.registry.read_large(key).await;
+        let row = registry.read_large(key).await;
         let row = row.ok_or_else(|| {
             ApiError::new(ApiCode::Unavailable, "no replica of the registry answers")
         })?;
@@ -209,12 +235,16 @@ fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMet
 }
 
 /// Gives the account `root` a new password, without the old one.
+///
+/// # Errors
+///
+/// The password is weak, the account does not exist, or the registry is unavailable.
 pub async fn set_root_password(
-    node: &NodeContext,
+    registry: &ServiceRegistry,
     _: SetRootPassword,
     body: NewRootPassword,
 ) -> Result<(), ApiError> {
-    node.registry
+    registry
         .reset_root_password(&body.password)
         .await
         .map_err(|error| {
@@ -228,11 +258,15 @@ pub async fn set_root_password(
 }
 
 /// Runs `read` on this node's rows of the registry.
+///
+/// # Errors
+///
+/// 503 if this node has not received the rows yet, and 500 if `read` fails.
 pub async fn read_rows<T>(
-    node: &NodeContext,
+    registry: &ServiceRegistry,
     read: impl FnOnce(&RowStore) -> Result<T, Failure>,
 ) -> Result<T, ApiError> {
-    let page = node.registry.read_rows(read).await;
+    let page = registry.read_rows(read).await;
     page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?
         .map_err(unreadable_row)
 }

@@ -8,7 +8,7 @@ use callboard_proto::dapr::runtime::TransactionalStateOperation;
 use callboard_util::parse::json::{self, Error, JsonFields};
 use serde_json::value::RawValue;
 
-use crate::operations::state::RequestMetadata;
+use crate::state::operations::RequestMetadata;
 
 /// A request for the values of several keys.
 pub struct BulkGet {

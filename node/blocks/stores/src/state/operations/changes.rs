@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use callboard_actors::api::transaction::{
+    Error as InvalidChange, TTL, expiry_from_ttl, parse_etag,
+};
 use callboard_machine::partition::ActorOp;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::common::state_options::StateConcurrency;
 use callboard_resources::StateComponent;
 use callboard_types::Timestamp;
-
-use crate::operations::actors::transaction::{
-    Error as InvalidChange, TTL, expiry_from_ttl, parse_etag,
-};
 
 /// A change of one key.
 pub enum StateChange {

@@ -7,6 +7,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use callboard_actors::Error;
+use callboard_actors::api::errors::common_error;
+use callboard_actors::api::transaction::Error as InvalidChange;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc;
@@ -16,9 +18,7 @@ use callboard_machine::partition::CommandRejection;
 use callboard_resources::StateComponent;
 use http::StatusCode;
 
-use crate::context::NodeContext;
-use crate::operations::actors::errors::common_error;
-use crate::operations::actors::transaction::Error as InvalidChange;
+use crate::state::context::StateApi;
 
 /// Separates the parts of a key as Dapr shows it. Keys must not contain it.
 const SEPARATOR: &str = "||";
@@ -113,8 +113,8 @@ impl StoreOperation<'_> {
 }
 
 /// Finds a store by its name.
-pub fn find_store(node: &NodeContext, name: &str) -> Result<Arc<StateComponent>, ApiError> {
-    let resources = node.resources.current();
+pub fn find_store(api: &StateApi, name: &str) -> Result<Arc<StateComponent>, ApiError> {
+    let resources = api.node.resources.current();
     resources.store(name).cloned().ok_or_else(|| {
         let (code, reason, status) = if resources.stores.is_empty() {
             (

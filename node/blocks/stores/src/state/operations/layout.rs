@@ -27,10 +27,10 @@ use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
 use callboard_types::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 
-use super::bucket_key_unchecked;
 use super::errors::StoreOperation;
-use crate::context::NodeContext;
-use crate::store_layouts::{CachedLayout, StoredLayout};
+use crate::bucket::bucket_key_unchecked;
+use crate::state::context::StateApi;
+use crate::state::layouts::{CachedLayout, StoredLayout};
 
 /// How long the layout of a common bucket is cached. An import or an operator may change it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Adds the precondition "no mark" to a write of the common bucket. If the command would then
 /// exceed a limit, reads the mark instead.
 pub async fn guard_write(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     operation: StoreOperation<'_>,
     ops: &mut Vec<ActorOp>,
@@ -59,8 +59,8 @@ pub async fn guard_write(
 
     ops.remove(0);
     check_layout(
-        node,
-        Box::pin(read_layout(node, store)).await,
+        api,
+        Box::pin(read_layout(api, store)).await,
         store,
         operation,
     )
@@ -68,7 +68,7 @@ pub async fn guard_write(
 
 /// Builds the error for a write that has failed, perhaps at its guard.
 pub fn write_error(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     operation: StoreOperation<'_>,
     error: &Error,
@@ -79,7 +79,7 @@ pub fn write_error(
             if key == BY_KEY_MARK
     );
     if guard_failed {
-        report_mismatch(node, store, operation)
+        report_mismatch(api, store, operation)
     } else {
         operation.to_api_error(store, error)
     }
@@ -87,13 +87,13 @@ pub fn write_error(
 
 /// Deletes the mark, for a user who goes back to [`PartitionBy::Prefix`]. Fails while a value lies
 /// in another bucket.
-pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(), ApiError> {
+pub async fn delete_mark(api: &StateApi, store: &StateComponent) -> Result<(), ApiError> {
     let operation = StoreOperation::Delete(BY_KEY_MARK);
     // All other buckets of the store and prefix sort after the common one, and their ids begin
     // with its id.
-    let common = bucket_key_unchecked(node, store, "");
-    let next = bucket_key_unchecked(node, store, "\0");
-    let page = node
+    let common = bucket_key_unchecked(&api.actors, store, "");
+    let next = bucket_key_unchecked(&api.actors, store, "\0");
+    let page = api
         .actors
         .scan_state(Some((next, String::new())), 1)
         .await
@@ -110,83 +110,81 @@ pub async fn delete_mark(node: &NodeContext, store: &StateComponent) -> Result<(
         )));
     }
 
-    unmark(node, store)
+    unmark(api, store)
         .await
         .map_err(|error| operation.to_api_error(store, &error))
 }
 
-async fn unmark(node: &NodeContext, store: &StateComponent) -> Result<(), Error> {
-    let bucket = bucket_key_unchecked(node, store, "");
+async fn unmark(api: &StateApi, store: &StateComponent) -> Result<(), Error> {
+    let bucket = bucket_key_unchecked(&api.actors, store, "");
     let key = BY_KEY_MARK.to_owned();
-    node.actors
+    api.actors
         .write(&bucket, vec![ActorOp::Delete { key }], clock::wall())
         .await?;
-    node.store_layouts.lock().remove(&bucket);
+    api.layouts.lock().remove(&bucket);
     Ok(())
 }
 
 /// Checks the layout after a read has found no value. Fails if the miss may be due to the setting.
 pub async fn check_missing(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     operation: StoreOperation<'_>,
 ) -> Result<(), ApiError> {
-    check_layout(node, cached_layout(node, store).await, store, operation)
+    check_layout(api, cached_layout(api, store).await, store, operation)
 }
 
 /// Ensures that the store has the mark, before a write whose bucket [`PartitionBy::Key`] has
 /// chosen.
 pub async fn mark_by_key(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     operation: StoreOperation<'_>,
 ) -> Result<(), ApiError> {
     let marked = async {
-        if cached_layout(node, store).await? == StoredLayout::Matching {
+        if cached_layout(api, store).await? == StoredLayout::Matching {
             return Ok(StoredLayout::Matching);
         }
-        match read_layout(node, store).await? {
+        match read_layout(api, store).await? {
             StoredLayout::Unmarked => {}
             layout @ (StoredLayout::Matching | StoredLayout::Conflicting) => return Ok(layout),
         }
 
-        let bucket = bucket_key_unchecked(node, store, "");
+        let bucket = bucket_key_unchecked(&api.actors, store, "");
         let key = BY_KEY_MARK.to_owned();
         let mark = ActorOp::Upsert {
             key,
             value: Bytes::from_static(BY_KEY_VALUE),
             expires_at: None,
         };
-        node.actors
-            .write(&bucket, vec![mark], clock::wall())
-            .await?;
+        api.actors.write(&bucket, vec![mark], clock::wall()).await?;
 
-        let layout = read_layout(node, store).await?;
+        let layout = read_layout(api, store).await?;
         if layout == StoredLayout::Conflicting {
             // A node with the other setting wrote first, so its setting wins.
-            unmark(node, store).await?;
+            unmark(api, store).await?;
         }
         Ok(layout)
     };
-    check_layout(node, marked.await, store, operation)
+    check_layout(api, marked.await, store, operation)
 }
 
 /// Fails if the layout could not be read, or belongs to the other setting.
 fn check_layout(
-    node: &NodeContext,
+    api: &StateApi,
     layout: Result<StoredLayout, Error>,
     store: &StateComponent,
     operation: StoreOperation<'_>,
 ) -> Result<(), ApiError> {
     match layout.map_err(|error| operation.to_api_error(store, &error))? {
         StoredLayout::Matching | StoredLayout::Unmarked => Ok(()),
-        StoredLayout::Conflicting => Err(report_mismatch(node, store, operation)),
+        StoredLayout::Conflicting => Err(report_mismatch(api, store, operation)),
     }
 }
 
 /// Reports the problem to operators, and returns the error for the request.
 fn report_mismatch(
-    node: &NodeContext,
+    api: &StateApi,
     store: &StateComponent,
     operation: StoreOperation<'_>,
 ) -> ApiError {
@@ -207,18 +205,18 @@ fn report_mismatch(
     let error = operation
         .error(store, &problem)
         .with_grpc(grpc::Code::FailedPrecondition);
-    node.tasks().problems().record(problem, 1);
+    api.node.tasks.problems().record(problem, 1);
     error
 }
 
 /// Returns the cached layout. If it is stale, one request refreshes it while the others keep using
 /// it.
-async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
+async fn cached_layout(api: &StateApi, store: &StateComponent) -> Result<StoredLayout, Error> {
     let now = clock::monotonic();
     let last = {
-        let mut layouts = node.store_layouts.lock();
+        let mut layouts = api.layouts.lock();
         match layouts
-            .get_mut(&bucket_key_unchecked(node, store, ""))
+            .get_mut(&bucket_key_unchecked(&api.actors, store, ""))
             .filter(|cached| cached.setting == store.partition_by)
         {
             Some(cached) if now.saturating_since(cached.read_at) < REFRESH_INTERVAL => {
@@ -233,10 +231,10 @@ async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<Sto
     };
 
     let Some(last) = last else {
-        return read_layout(node, store).await;
+        return read_layout(api, store).await;
     };
     Ok(
-        tokio::time::timeout(REFRESH_TIMEOUT, read_layout(node, store))
+        tokio::time::timeout(REFRESH_TIMEOUT, read_layout(api, store))
             .await
             .ok()
             .and_then(Result::ok)
@@ -245,15 +243,15 @@ async fn cached_layout(node: &NodeContext, store: &StateComponent) -> Result<Sto
 }
 
 /// Reads the layout from the common bucket, and caches it.
-async fn read_layout(node: &NodeContext, store: &StateComponent) -> Result<StoredLayout, Error> {
-    let bucket = bucket_key_unchecked(node, store, "");
+async fn read_layout(api: &StateApi, store: &StateComponent) -> Result<StoredLayout, Error> {
+    let bucket = bucket_key_unchecked(&api.actors, store, "");
     let setting = store.partition_by;
     let layout = match setting {
-        PartitionBy::Prefix => match node.actors.state(&bucket, BY_KEY_MARK).await? {
+        PartitionBy::Prefix => match api.actors.state(&bucket, BY_KEY_MARK).await? {
             Some(_) => StoredLayout::Conflicting,
             None => StoredLayout::Matching,
         },
-        PartitionBy::Key => match node.actors.state_page(&bucket, None).await? {
+        PartitionBy::Key => match api.actors.state_page(&bucket, None).await? {
             (rows, more) if more || rows.iter().any(|row| row.key != BY_KEY_MARK) => {
                 StoredLayout::Conflicting
             }
@@ -262,7 +260,7 @@ async fn read_layout(node: &NodeContext, store: &StateComponent) -> Result<Store
         },
     };
 
-    node.store_layouts.lock().insert(
+    api.layouts.lock().insert(
         bucket,
         CachedLayout {
             setting,

@@ -14,13 +14,13 @@ use callboard_http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_machine::partition::ActorOp;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
+use callboard_pubsub_server::api::publish::PublishCall;
 use callboard_resources::{StateComponent, StateOutbox, is_truthy};
 use callboard_types::ActorKey;
 use http::request::Parts;
 
 use super::errors;
-use crate::context::NodeContext;
-use crate::operations::publish::PublishCall;
+use crate::state::context::StateApi;
 
 const PROJECTION: &str = "outbox.projection";
 const CONTENT_TYPE: &str = "contentType";
@@ -50,7 +50,7 @@ impl<'a> OutboxEvents<'a> {
     /// topic. Or the request has an idempotency key: its caller would repeat it, and so publish
     /// twice.
     pub async fn new(
-        node: &'a NodeContext,
+        api: &'a StateApi,
         (store, outbox): (&StateComponent, &'a StateOutbox),
         (head, form): (&'a Parts, StateValueForm),
         operations: &[TransactionalStateOperation],
@@ -64,7 +64,7 @@ impl<'a> OutboxEvents<'a> {
             ));
         }
 
-        let call = PublishCall::new(node, head, pubsub, topic)
+        let call = PublishCall::new(&api.pubsub, head, pubsub, topic)
             .await
             .map_err(outbox_error)?;
         let events = call.outbox_events(event_contents(operations, form))?;

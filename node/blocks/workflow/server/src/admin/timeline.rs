@@ -17,8 +17,9 @@ use callboard_util::human;
 use callboard_workflow_core::description::InstanceDescription;
 use callboard_workflow_core::events::{NEVER, awaited_event, from_wire, to_wire};
 use callboard_workflow_core::keys::InstanceKey;
-use callboard_workflow_server::Error;
-use callboard_workflow_server::search::FoundInstance;
+
+use crate::error::Error;
+use crate::search::FoundInstance;
 
 /// The maximum length of the input, the output and the error of an instance.
 const MAX_DETAIL_CHARS: usize = 64 << 10;

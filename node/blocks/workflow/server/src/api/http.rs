@@ -1,5 +1,6 @@
 //! Workflows over HTTP.
 
+use callboard_handler::query::QueryParameters;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, json as json_answer};
 use callboard_proto::dapr::runtime::{
@@ -9,29 +10,28 @@ use http::{Request, Response, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::query::QueryParameters;
+use super::context::WorkflowApi;
+use super::operations::runtime;
 use super::route::{WorkflowEndpoint, WorkflowRoute};
-use crate::context::NodeContext;
-use crate::operations::workflows::runtime;
 
 pub async fn handle(
-    node: &NodeContext,
+    api: &WorkflowApi,
     route: WorkflowRoute,
     request: Request<Body>,
 ) -> Response<Body> {
-    try_handle(node, route, request)
+    try_handle(api, route, request)
         .await
         .unwrap_or_else(ApiError::into_response)
 }
 
 async fn try_handle(
-    node: &NodeContext,
+    api: &WorkflowApi,
     route: WorkflowRoute,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let (head, body) = request.into_parts();
     let query = QueryParameters::parse(head.uri.query().unwrap_or_default())?;
-    let body = body.collect(node.config.http.max_body).await;
+    let body = body.collect(api.node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::from_body_error(error, ApiError::body_read))?;
 
     let app_id = query.get("appID").map(str::to_owned);
@@ -42,7 +42,7 @@ async fn try_handle(
     };
 
     match route.endpoint {
-        WorkflowEndpoint::Get => get(node, target(route.name)).await,
+        WorkflowEndpoint::Get => get(api, target(route.name)).await,
         WorkflowEndpoint::Start => {
             let instance_id = query.get("instanceID").unwrap_or_default().to_owned();
             let workflow_name = route.name;
@@ -53,7 +53,7 @@ async fn try_handle(
                 app_id,
                 ..Default::default()
             };
-            let started = runtime::start(node, &head.headers, message).await?;
+            let started = runtime::start(api, &head.headers, message).await?;
             Ok(accepted(&json!({"instanceID": started.instance_id})))
         }
         WorkflowEndpoint::Raise { event_name } => {
@@ -65,7 +65,7 @@ async fn try_handle(
                 app_id,
                 ..Default::default()
             };
-            runtime::raise(node, message)
+            runtime::raise(api, message)
                 .await
                 .map(|()| accepted(&json!({})))
         }
@@ -73,15 +73,15 @@ async fn try_handle(
             if !body.is_empty() {
                 serde_json::from_slice::<IgnoredAny>(&body).map_err(ApiError::malformed)?;
             }
-            runtime::control(node, control, target(route.name))
+            runtime::control(api, control, target(route.name))
                 .await
                 .map(|()| accepted(&json!({})))
         }
     }
 }
 
-async fn get(node: &NodeContext, request: GetWorkflowRequest) -> Result<Response<Body>, ApiError> {
-    let found = runtime::get(node, request).await?;
+async fn get(api: &WorkflowApi, request: GetWorkflowRequest) -> Result<Response<Body>, ApiError> {
+    let found = runtime::get(api, request).await?;
     let created = found
         .created_at
         .ok_or_else(|| runtime::not_found(&found.instance_id))?;

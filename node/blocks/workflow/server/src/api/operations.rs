@@ -3,7 +3,7 @@
 //! - `instance` finds the instance that a call names, checks the access policy of its app, and
 //!   records metrics and traces. All APIs use it.
 //! - `runtime` is the workflow API of Dapr's runtime, over HTTP and gRPC. The SDKs use
-//!   `grpc/taskhub.rs` instead.
+//!   `taskhub.rs` instead.
 //! - `errors` has the codes and texts of both.
 
 pub mod errors;

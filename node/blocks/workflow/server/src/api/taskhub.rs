@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use callboard_handler::{streams, unary};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::{Code, GrpcStatus, frame};
@@ -15,8 +16,6 @@ use callboard_proto::taskhub::{self as wire, OrchestrationStatus};
 use callboard_workflow_core::events::from_wire;
 use callboard_workflow_core::keys::WorkflowApp;
 use callboard_workflow_core::requests::{AwaitedStatus, Insistence, Payloads, TreeReach};
-use callboard_workflow_server::search::InstanceQuery;
-use callboard_workflow_server::workers::{WorkKind, Workers};
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt, stream};
 use http::header::USER_AGENT;
@@ -24,11 +23,12 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap, Response};
 use prost::{Message, Name};
 
-use super::method::TaskHubMethod;
-use super::{streams, unary};
-use crate::context::NodeContext;
-use crate::operations::workflows::errors::WorkflowCallError;
-use crate::operations::workflows::instance::{CalledWorkflow, id_or_random, other_app};
+use super::context::WorkflowApi;
+use super::operations::errors::WorkflowCallError;
+use super::operations::instance::{CalledWorkflow, id_or_random, other_app};
+use super::route::TaskHubMethod;
+use crate::search::InstanceQuery;
+use crate::workers::{WorkKind, Workers};
 
 /// The default number of ids on a page.
 const PAGE_SIZE: u32 = 1_024;
@@ -37,7 +37,7 @@ const PURGE_BATCH_SIZE: usize = 64;
 
 /// Handles a call. The extensions of `head` have the address of the client.
 pub fn handle<'a>(
-    node: &'a NodeContext,
+    api: &'a WorkflowApi,
     method: TaskHubMethod,
     head: &'a Parts,
     body: Bytes,
@@ -45,39 +45,39 @@ pub fn handle<'a>(
     let client = head.extensions.get::<SocketAddr>().copied();
     match method {
         TaskHubMethod::Hello => handle_unary(body, |()| async { Ok(()) }),
-        TaskHubMethod::Start => handle_unary(body, |request| start(node, &head.headers, request)),
-        TaskHubMethod::Get => handle_unary(body, |request| get(node, request)),
+        TaskHubMethod::Start => handle_unary(body, |request| start(api, &head.headers, request)),
+        TaskHubMethod::Get => handle_unary(body, |request| get(api, request)),
         TaskHubMethod::WaitForStart => {
-            handle_unary(body, |request| wait(node, AwaitedStatus::Started, request))
+            handle_unary(body, |request| wait(api, AwaitedStatus::Started, request))
         }
         TaskHubMethod::WaitForCompletion => {
-            handle_unary(body, |request| wait(node, AwaitedStatus::Ended, request))
+            handle_unary(body, |request| wait(api, AwaitedStatus::Ended, request))
         }
-        TaskHubMethod::RaiseEvent => handle_unary(body, |request| raise(node, request)),
-        TaskHubMethod::Suspend => handle_unary(body, |request| suspend(node, request)),
-        TaskHubMethod::Resume => handle_unary(body, |request| resume(node, request)),
-        TaskHubMethod::Terminate => handle_unary(body, |request| terminate(node, request)),
-        TaskHubMethod::Purge => handle_unary(body, |request| purge(node, request)),
-        TaskHubMethod::Rerun => handle_unary(body, |request| rerun(node, request)),
-        TaskHubMethod::List => handle_unary(body, |request| list(node, request)),
-        TaskHubMethod::GetHistory => handle_unary(body, |request| history(node, request)),
+        TaskHubMethod::RaiseEvent => handle_unary(body, |request| raise(api, request)),
+        TaskHubMethod::Suspend => handle_unary(body, |request| suspend(api, request)),
+        TaskHubMethod::Resume => handle_unary(body, |request| resume(api, request)),
+        TaskHubMethod::Terminate => handle_unary(body, |request| terminate(api, request)),
+        TaskHubMethod::Purge => handle_unary(body, |request| purge(api, request)),
+        TaskHubMethod::Rerun => handle_unary(body, |request| rerun(api, request)),
+        TaskHubMethod::List => handle_unary(body, |request| list(api, request)),
+        TaskHubMethod::GetHistory => handle_unary(body, |request| history(api, request)),
         TaskHubMethod::GetWorkItems => Box::pin(async move {
-            stream_work_items(node, &head.headers, client, body)
+            stream_work_items(api, &head.headers, client, body)
                 .unwrap_or_else(unary::status_response)
         }),
         TaskHubMethod::CompleteTurn => Box::pin(async move {
-            match node.workflows.workers().complete_turn(body, client) {
+            match api.workflows.workers().complete_turn(body, client) {
                 Ok(()) => unary::ok_response(
                     &wire::CompleteTaskResponse {},
                     HeaderMap::new(),
-                    node.config.http.max_body,
+                    api.node.config.http.max_body,
                 ),
                 Err(error) => unary::status_response(frame::Error::from(error).into()),
             }
         }),
         TaskHubMethod::CompleteActivity => handle_unary(body, move |response| async move {
             settle_upload(&head.extensions);
-            let stored = node.workflows.complete_activity(response, client).await;
+            let stored = api.workflows.complete_activity(response, client).await;
             stored.map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
             Ok(wire::CompleteTaskResponse {})
         }),
@@ -87,7 +87,7 @@ pub fn handle<'a>(
 /// Ends the work item whose response is too large. Most workers only log the error, and the item
 /// would stay open.
 pub async fn refuse_response(
-    node: &NodeContext,
+    api: &WorkflowApi,
     method: TaskHubMethod,
     head: &Parts,
     error: &frame::Error,
@@ -105,7 +105,7 @@ pub async fn refuse_response(
         } = error
     {
         settle_upload(&head.extensions);
-        node.workflows
+        api.workflows
             .refuse_response(
                 kind,
                 beginning,
@@ -127,9 +127,9 @@ pub struct ResultUpload {
 }
 
 impl ResultUpload {
-    pub fn begin(node: &NodeContext, client: Option<SocketAddr>) -> Arc<Self> {
+    pub fn begin(api: &WorkflowApi, client: Option<SocketAddr>) -> Arc<Self> {
         Arc::new(Self {
-            workers: node.workflows.workers().clone(),
+            workers: api.workflows.workers().clone(),
             client,
             is_settled: AtomicBool::new(false),
         })
@@ -167,7 +167,7 @@ where
 
 /// Opens the stream over which a worker receives its work items.
 fn stream_work_items(
-    node: &NodeContext,
+    api: &WorkflowApi,
     headers: &HeaderMap,
     client: Option<SocketAddr>,
     body: Bytes,
@@ -178,9 +178,9 @@ fn stream_work_items(
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
 
-    let items = node.workflows.workers().open(&request, user_agent, client);
+    let items = api.workflows.workers().open(&request, user_agent, client);
     let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
-    let items = items.take_until(node.subscriptions.closed.clone().cancelled_owned());
+    let items = items.take_until(api.node.closing.clone().cancelled_owned());
 
     // The worker of the SDK for JavaScript connects again only after the status OK.
     let end = stream::iter([Err(GrpcStatus::new(Code::Ok, ""))]);
@@ -188,12 +188,12 @@ fn stream_work_items(
 }
 
 async fn start(
-    node: &NodeContext,
+    api: &WorkflowApi,
     headers: &HeaderMap,
     request: wire::CreateInstanceRequest,
 ) -> Result<wire::CreateInstanceResponse, ApiError> {
     let instance_id = id_or_random(&request.instance_id);
-    let instance = CalledWorkflow::from_router(node, request.router.as_ref(), &instance_id)?;
+    let instance = CalledWorkflow::from_router(api, request.router.as_ref(), &instance_id)?;
 
     let starts_now = request.scheduled_start_timestamp.is_none();
     instance.start(request, headers).await?;
@@ -208,11 +208,10 @@ async fn start(
 }
 
 async fn get(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::GetInstanceRequest,
 ) -> Result<wire::GetInstanceResponse, ApiError> {
-    let instance =
-        CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
+    let instance = CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?;
     let workflow_state = instance.get(payloads(&request)).await?;
     Ok(wire::GetInstanceResponse {
         exists: workflow_state.is_some(),
@@ -221,15 +220,14 @@ async fn get(
 }
 
 async fn wait(
-    node: &NodeContext,
+    api: &WorkflowApi,
     status: AwaitedStatus,
     request: wire::GetInstanceRequest,
 ) -> Result<wire::GetInstanceResponse, ApiError> {
-    let instance =
-        CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
+    let instance = CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?;
     let waiting = Box::pin(instance.wait(status, payloads(&request)));
 
-    match node.subscriptions.closed.run_until_cancelled(waiting).await {
+    match api.node.closing.run_until_cancelled(waiting).await {
         Some(Err(purged)) if purged.is_not_found() => Ok(wire::GetInstanceResponse::default()),
         Some(state) => Ok(wire::GetInstanceResponse {
             exists: true,
@@ -240,11 +238,10 @@ async fn wait(
 }
 
 async fn raise(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::RaiseEventRequest,
 ) -> Result<wire::RaiseEventResponse, ApiError> {
-    let instance =
-        CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?;
+    let instance = CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?;
     instance.raise(request.name, request.input).await?;
     Ok(wire::RaiseEventResponse {
         staged: instance.is_staged(),
@@ -252,27 +249,27 @@ async fn raise(
 }
 
 async fn suspend(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::SuspendRequest,
 ) -> Result<wire::SuspendResponse, ApiError> {
-    CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
+    CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?
         .suspend(request.reason)
         .await?;
     Ok(wire::SuspendResponse::default())
 }
 
 async fn resume(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::ResumeRequest,
 ) -> Result<wire::ResumeResponse, ApiError> {
-    CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
+    CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?
         .resume(request.reason)
         .await?;
     Ok(wire::ResumeResponse::default())
 }
 
 async fn terminate(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::TerminateRequest,
 ) -> Result<wire::TerminateResponse, ApiError> {
     let reach = if request.recursive {
@@ -281,14 +278,14 @@ async fn terminate(
         TreeReach::Alone
     };
 
-    CalledWorkflow::from_router(node, request.router.as_ref(), &request.instance_id)?
+    CalledWorkflow::from_router(api, request.router.as_ref(), &request.instance_id)?
         .terminate(request.output, reach)
         .await?;
     Ok(wire::TerminateResponse::default())
 }
 
 async fn purge(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::PurgeInstancesRequest,
 ) -> Result<wire::PurgeInstancesResponse, ApiError> {
     let reach = if request.recursive {
@@ -302,14 +299,14 @@ async fn purge(
         Insistence::Normal
     };
 
-    let deleted = match (request.request, other_app(node, request.router.as_ref())?) {
+    let deleted = match (request.request, other_app(api, request.router.as_ref())?) {
         (Some(PurgeTarget::InstanceId(id)), app) => {
-            CalledWorkflow::new(node, app, &id)?
+            CalledWorkflow::new(api, app, &id)?
                 .purge(reach, insistence)
                 .await?
         }
         (Some(PurgeTarget::PurgeInstanceFilter(filter)), None) => {
-            purge_all(node, filter, reach, insistence).await?
+            purge_all(api, filter, reach, insistence).await?
         }
         (Some(PurgeTarget::PurgeInstanceFilter(_)), Some(_)) | (None, _) => {
             return Err(ApiError::bad_request(
@@ -330,7 +327,7 @@ async fn purge(
 /// A filter without a status matches only finished instances. Those that cannot be purged yet are
 /// skipped.
 async fn purge_all(
-    node: &NodeContext,
+    api: &WorkflowApi,
     filter: wire::PurgeInstanceFilter,
     reach: TreeReach,
     insistence: Insistence,
@@ -344,8 +341,8 @@ async fn purge_all(
     statuses.sort_unstable();
     statuses.dedup();
     let mut query = InstanceQuery {
-        namespace: Some(node.config.namespace.clone()),
-        app: Some(node.config.app_id.clone()),
+        namespace: Some(api.node.config.namespace.clone()),
+        app: Some(api.node.config.app_id.clone()),
         statuses: if statuses.is_empty() {
             finished.map(i32::from).into()
         } else {
@@ -359,9 +356,9 @@ async fn purge_all(
 
     let mut deleted = 0;
     loop {
-        let page = node.workflows.search().find(&query).await?;
+        let page = api.workflows.search().find(&query).await?;
         let purges = try_join_all(page.items.into_iter().map(|found| async move {
-            match CalledWorkflow::from_search(node, found)
+            match CalledWorkflow::from_search(api, found)
                 .purge(reach, insistence)
                 .await
             {
@@ -381,16 +378,16 @@ async fn purge_all(
 }
 
 async fn rerun(
-    node: &NodeContext,
+    api: &WorkflowApi,
     mut request: wire::RerunWorkflowFromEventRequest,
 ) -> Result<wire::RerunWorkflowFromEventResponse, ApiError> {
     let router = request.router.take();
     let new_instance_id =
-        CalledWorkflow::from_router(node, router.as_ref(), &request.source_instance_id)?
+        CalledWorkflow::from_router(api, router.as_ref(), &request.source_instance_id)?
             .rerun(request)
             .await?;
 
-    let new_instance = CalledWorkflow::from_router(node, router.as_ref(), &new_instance_id)?;
+    let new_instance = CalledWorkflow::from_router(api, router.as_ref(), &new_instance_id)?;
     new_instance.wait_for_first_turn().await;
     Ok(wire::RerunWorkflowFromEventResponse {
         new_instance_id,
@@ -399,10 +396,13 @@ async fn rerun(
 }
 
 async fn list(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::ListInstanceIDsRequest,
 ) -> Result<wire::ListInstanceIDsResponse, ApiError> {
-    let app = WorkflowApp::new(node.config.namespace.as_str(), node.config.app_id.as_str());
+    let app = WorkflowApp::new(
+        api.node.config.namespace.as_str(),
+        api.node.config.app_id.as_str(),
+    );
     let token = request
         .continuation_token
         .as_deref()
@@ -412,7 +412,7 @@ async fn list(
         .filter(|size| *size > 0)
         .unwrap_or(PAGE_SIZE) as usize;
 
-    let page = node
+    let page = api
         .workflows
         .search()
         .ids(&app, request.instance_id_prefix(), token, size)
@@ -425,10 +425,10 @@ async fn list(
 }
 
 async fn history(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: wire::GetInstanceHistoryRequest,
 ) -> Result<wire::GetInstanceHistoryResponse, ApiError> {
-    let events = CalledWorkflow::new(node, None, &request.instance_id)?
+    let events = CalledWorkflow::new(api, None, &request.instance_id)?
         .history()
         .await?;
     Ok(wire::GetInstanceHistoryResponse { events })

@@ -3,6 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_actors::admin::errors::read_failed;
+use callboard_actors::admin::namespaces::choose_namespace;
+use callboard_actors::admin::pages::{bounds, decode_position, encode_position};
+use callboard_actors::admin::stored::state_line;
+use callboard_actors::filtered_scan::{FilteredRows, StoreValueRows, walk};
 use callboard_admin::apps::{
     AppComponentLine, AppDetails, AppRoster, AppRosterLine, AppSubscriptionLine, StoreValueLine,
     StoreValuePage,
@@ -12,13 +17,8 @@ use callboard_http::error::{ApiCode, ApiError};
 use callboard_raft::StateRow;
 use callboard_types::bucket::{RESERVED_STORE_PREFIX, StateBucket};
 
-use super::errors::read_failed;
-use super::namespaces::choose_namespace;
-use super::pages::{bounds, decode_position, encode_position};
-use super::stored::state_line;
 use crate::app_inventory::{AppInventory, AppInventoryQuery, AppNameQuery};
 use crate::context::NodeContext;
-use crate::filtered_scan::{FilteredRows, StoreValueRows, walk};
 
 pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError> {
     let queries = &node.cluster.queries;
@@ -68,7 +68,7 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
         .map(|(_, instance)| instance.namespace.clone())
         .collect();
     let default_namespace = namespaces
-        .get(node.actors.namespace())
+        .get(node.blocks.actors.namespace())
         .or(namespaces.first());
     let namespace = request
         .namespace
@@ -142,7 +142,7 @@ pub async fn values(
         ));
     }
 
-    let namespace = choose_namespace(node, namespace.as_deref(), BTreeSet::new())?;
+    let namespace = choose_namespace(&node.blocks.actors, namespace.as_deref(), BTreeSet::new())?;
     let prefix = prefix.unwrap_or_default();
     let filter = StoreValueRows(StateBucket {
         namespace,
@@ -153,7 +153,7 @@ pub async fn values(
 
     let after = decode_position(after.as_deref())?;
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
-    let read = |after, limit| node.actors.scan_state(Some(after), limit);
+    let read = |after, limit| node.blocks.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit.0), position, read)
         .await
         .map_err(read_failed)?;

@@ -4,20 +4,21 @@
 //! are kept, unless the request has `overwrite=true`. The response says how many rows were written.
 
 use bytes::Bytes;
+use callboard_actors::admin::errors::write_failed;
+use callboard_actors::api::errors::IMPORT;
 use callboard_actors::protocol::LoadTerms;
 use callboard_actors::protocol::load::{LoadedActor, decode_actors};
 use callboard_admin::body::RawJson;
 use callboard_admin::requests::{ImportActor, ImportActorType, ImportActors, RaiseRevisions};
 use callboard_admin::restore::ImportedType;
 use callboard_base::clock;
+use callboard_handler::errors::{try_later, unencodable};
 use callboard_http::error::ApiError;
 use callboard_machine::meta::{MetaCommand, MetaResponse};
 use callboard_machine::revision::{MAX_FLOOR, floor_after};
 use callboard_registry_core::restore;
 
-use super::errors::{try_later, unencodable, write_failed};
 use crate::context::NodeContext;
-use crate::operations::actors::errors::IMPORT;
 
 pub async fn import(
     node: &NodeContext,
@@ -28,6 +29,7 @@ pub async fn import(
     let LoadedActor { actor, ops } = LoadedActor::decode(&body).map_err(ApiError::bad_request)?;
 
     let imported = node
+        .blocks
         .actors
         .import(&actor, ops, terms)
         .await
@@ -42,7 +44,7 @@ pub async fn batch(
 ) -> Result<RawJson, ApiError> {
     let terms = load_terms(node, request.overwrite, request.run)?;
     let actors = decode_actors(body).map_err(ApiError::bad_request)?;
-    let outcome = node.actors.load(actors, terms).await;
+    let outcome = node.blocks.actors.load(actors, terms).await;
     RawJson::from_value(&outcome).map_err(unencodable)
 }
 
@@ -75,7 +77,8 @@ pub async fn raise_revisions(
     highest: u64,
 ) -> Result<(), ApiError> {
     let floor = floor_above(highest)?;
-    node.actors
+    node.blocks
+        .actors
         .raise_revisions(floor)
         .await
         .map_err(try_later)?;
@@ -109,7 +112,7 @@ fn load_terms(
 /// The partitions or the mark would refuse such a run later, too. But after a refusal by a
 /// partition, the command would retry for a minute.
 fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
-    let mark = restore::mark(&node.registry.rows());
+    let mark = restore::mark(&node.blocks.registry.rows());
     // This node's copy of the mark may be behind.
     if run > mark.run {
         return Ok(());

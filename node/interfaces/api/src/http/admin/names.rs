@@ -1,25 +1,26 @@
 //! The owners of actor types, consumer groups and services, for operators.
 
+use callboard_actors::admin::errors::read_failed;
 use callboard_admin::cluster::{NameOwnership, NamesAnswer};
 use callboard_admin::requests::{FreeName, ListNames, MoveName, ShareName};
 use callboard_base::clock;
+use callboard_handler::cursor::{decode_cursor, encode_cursor};
+use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_pubsub_server::broker::TopicFilter;
 use callboard_registry_core::RegistryRequest;
 use callboard_registry_core::names::{
     self, OwnedKind, OwnedName, OwnedNameLine, OwnerChange, OwnerEdit, OwnerReason,
 };
+use callboard_registry_server::admin::services::read_rows;
 use http::StatusCode;
 
-use super::errors::{read_failed, try_later};
-use super::pages::{decode_cursor, encode_cursor};
-use super::registry::read_rows;
 use crate::context::NodeContext;
 
 pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer, ApiError> {
     let limit = request.limit.0;
     let after = decode_cursor(request.after.as_deref())?;
-    let lines = read_rows(node, |rows| {
+    let lines = read_rows(&node.blocks.registry, |rows| {
         names::list(rows, request.namespace.as_deref(), after, limit)
     })
     .await?;
@@ -29,7 +30,7 @@ pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer,
     Ok(NamesAnswer {
         names: lines.into_iter().map(ownership).collect(),
         next,
-        enforced: node.registry.names().is_enabled(),
+        enforced: node.blocks.registry.names().is_enabled(),
     })
 }
 
@@ -64,7 +65,12 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
             namespace: Some(namespace.clone()),
             ..TopicFilter::default()
         };
-        let listed = node.broker.topics(filter).await.map_err(read_failed)?;
+        let listed = node
+            .blocks
+            .broker
+            .topics(filter)
+            .await
+            .map_err(read_failed)?;
         let topic_with_group = listed
             .topics
             .iter()
@@ -98,7 +104,7 @@ fn resolve_name(
     let namespace = namespace.as_deref().unwrap_or(&node.config.namespace);
     Ok((
         namespace.to_owned(),
-        node.registry.names().name(namespace, kind, name),
+        node.blocks.registry.names().name(namespace, kind, name),
     ))
 }
 
@@ -129,7 +135,7 @@ fn ownership(
 
 /// Sends a change of owners to the registry, and returns the resulting ownership.
 async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<NameOwnership, ApiError> {
-    let response = node.registry.handle_request(request).await;
+    let response = node.blocks.registry.handle_request(request).await;
     let text = String::from_utf8_lossy(&response.body).into_owned();
 
     match response.status {

@@ -26,14 +26,15 @@ use callboard_cluster::replica_count::{self, ReplicaProgress};
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{ClusterProblem, ClusterSurvey, NodeState};
 use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, partition_count, recovery};
+use callboard_handler::NodePhase;
+use callboard_handler::errors::try_later;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::meta::StoredRole;
 use callboard_types::NodeId;
 use callboard_util::human::rfc3339;
 use listing::{group_label, listed_group, listed_move, listed_node, node_mention, transfers};
 
-use super::errors::try_later;
-use crate::context::{NodeContext, NodePhase};
+use crate::context::NodeContext;
 
 /// How long `ready` tries before it returns 503.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -230,7 +231,7 @@ pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
             .current_sync()
     };
 
-    match futures_util::future::join(unready, node.actors.prove(READY_TIMEOUT)).await {
+    match futures_util::future::join(unready, node.blocks.actors.prove(READY_TIMEOUT)).await {
         (Some(message), _) => Err(try_later(message)),
         (None, Ok(_)) => Ok(()),
         (None, Err(error)) if current_sync() >= SLOW_SYNC => Err(try_later(format!(

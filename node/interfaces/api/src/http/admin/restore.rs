@@ -5,6 +5,7 @@
 //! node.
 
 use bytes::Bytes;
+use callboard_actors::filtered_scan::{after_namespace, before_actor};
 use callboard_admin::body::RawJson;
 use callboard_admin::requests::{
     AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget, RecordRestoreProgress,
@@ -12,6 +13,7 @@ use callboard_admin::requests::{
 };
 use callboard_base::clock;
 use callboard_dapr::reminder::job;
+use callboard_handler::errors::{try_later, unencodable};
 use callboard_http::error::ApiError;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_machine::partition::{CommandRejection, HoldScope, RestoreHold};
@@ -21,16 +23,14 @@ use callboard_registry_core::restore_mark::{
 use callboard_registry_core::{RegistryRequest, restore};
 use callboard_types::{SHARDS_NAMESPACE, ShardKey};
 
-use super::errors::{try_later, unencodable};
 use super::import::floor_above;
 use crate::context::NodeContext;
-use crate::filtered_scan::{after_namespace, before_actor};
 
 pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJson, ApiError> {
     let state = node.cluster.joined.meta.state();
     let cluster = state.cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = find_existing_data(node).await?.map(str::to_owned);
-    let open = restore::mark(&node.registry.rows()).open;
+    let open = restore::mark(&node.blocks.registry.rows()).open;
 
     RawJson::from_value(&RestoreTarget {
         cluster,
@@ -54,7 +54,8 @@ pub async fn begin(
     let phase = mark.open.as_ref().map(|open| open.phase);
     if phase != Some(RestorePhase::Completing) {
         tracing::info!(run = mark.run, "the restore of {} begins", request.plan);
-        node.actors
+        node.blocks
+            .actors
             .set_hold(RestoreHold {
                 run: mark.run,
                 scope: request.plan.scope(),
@@ -66,7 +67,8 @@ pub async fn begin(
         mark = check_cluster(node, mark.run, &request).await?;
     }
 
-    node.actors
+    node.blocks
+        .actors
         .raise_revisions(floor)
         .await
         .map_err(try_later)?;
@@ -109,7 +111,7 @@ pub async fn abandon(node: &NodeContext, _: AbandonRestore) -> Result<RawJson, A
 
 /// Refuses a list of stored rows while it would show only a part of a backup.
 pub fn check_hold(node: &NodeContext) -> Result<(), ApiError> {
-    if restore::holds_all(&node.registry.rows()) {
+    if restore::holds_all(&node.blocks.registry.rows()) {
         Err(try_later(CommandRejection::Restoring))
     } else {
         Ok(())
@@ -144,9 +146,10 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
         scope != HoldScope::Whole && mark.open.as_ref().is_some_and(|open| open.plan.is_whole());
 
     if releases_topics {
-        node.subscriber.aliases().invalidate_all().await;
+        node.blocks.subscriber.aliases().invalidate_all().await;
     }
-    node.actors
+    node.blocks
+        .actors
         .set_hold(RestoreHold {
             run: mark.run,
             scope,
@@ -154,7 +157,8 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
         .await
         .map_err(try_later)?;
     if releases_topics {
-        node.subscriber
+        node.blocks
+            .subscriber
             .aliases()
             .separate_restored()
             .await
@@ -172,7 +176,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
 /// Returns one kind of data that the cluster already has, if any. This node has the latest rows of
 /// the registry afterwards.
 async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
-    if !node.registry.catch_up().await {
+    if !node.blocks.registry.catch_up().await {
         return Err(try_later("the registry has no leader that can be reached"));
     }
 
@@ -183,7 +187,7 @@ async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, 
     } else if has_reminders(node).await? {
         Some("reminders or jobs")
     } else {
-        restore::stored_by_users(&node.registry.rows())
+        restore::stored_by_users(&node.blocks.registry.rows())
     })
 }
 
@@ -193,6 +197,7 @@ async fn find_existing_data(node: &NodeContext) -> Result<Option<&'static str>, 
 /// new cluster.
 async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
     let mut first = node
+        .blocks
         .actors
         .scan_state(None, 1)
         .await
@@ -205,6 +210,7 @@ async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
     {
         let after = after_namespace(SHARDS_NAMESPACE);
         first = node
+            .blocks
             .actors
             .scan_state(Some(after), 1)
             .await
@@ -223,6 +229,7 @@ async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
 async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = None;
     while let Some((actor, name, _)) = node
+        .blocks
         .actors
         .scan_reminders(after, 1)
         .await
@@ -244,6 +251,7 @@ async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
     let mut after = before_actor(SHARDS_NAMESPACE, "", "");
     loop {
         let mut page = node
+            .blocks
             .actors
             .scan_state(Some(after), 1)
             .await
@@ -272,7 +280,7 @@ async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMa
 ///
 /// A refusal becomes 400 rather than 409, because the commands retry on 409.
 async fn call_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
-    let response = Box::pin(node.registry.handle_request(request)).await;
+    let response = Box::pin(node.blocks.registry.handle_request(request)).await;
     let text = String::from_utf8_lossy(&response.body);
     match response.status {
         status if status.is_success() => Ok(response.body),

@@ -8,32 +8,34 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use callboard_actors::admin::errors::{no_state, read_failed};
+use callboard_actors::admin::pages::{bounds, decode_position, encode_position};
+use callboard_actors::filtered_scan::{
+    ActorRows, ExportedRows, FilterVerdict, FilteredRows, NamespaceRows, PrefixRows, RowFilter,
+    StateRowsByPrefix, before_actor, evaluate_from_start, walk,
+};
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ReminderRow;
 use callboard_admin::body::JsonLines;
 use callboard_admin::data::{MoreLines, StateListing, StateResponse};
 use callboard_admin::requests::GetState;
 use callboard_backup::BackupRecord;
-use callboard_cluster::operators::OperatorRole;
+use callboard_cluster_core::OperatorRole;
 use callboard_dapr::reminder::job;
+use callboard_handler::cursor::{decode_cursor, encode_cursor};
+use callboard_handler::errors::unencodable;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::meta::MetaState;
 use callboard_machine::partition::StateValue;
 use callboard_raft::StateRow;
+use callboard_stores::state::to_embedded_json;
 use callboard_types::ActorKey;
 use callboard_types::bucket::{StateBucket, app_namespace, has_secret_values};
 use callboard_util::human::rfc3339;
 use callboard_workflow_core::keys::{InstanceKey, parse_app};
 use serde::Serialize;
 
-use super::errors::{no_state, read_failed, unencodable};
-use super::pages::{bounds, decode_cursor, decode_position, encode_cursor, encode_position};
 use crate::context::NodeContext;
-use crate::filtered_scan::{
-    ActorRows, ExportedRows, FilterVerdict, FilteredRows, NamespaceRows, PrefixRows, RowFilter,
-    StateRowsByPrefix, before_actor, evaluate_from_start, walk,
-};
-use crate::http::state::to_embedded_json;
 
 /// The fourth part of a cursor that points into the reminders of an export.
 const REMINDER_CURSOR: &str = "reminder";
@@ -68,9 +70,9 @@ pub async fn state(
         }
     };
 
-    let meta = node.actors.meta().borrow().clone();
+    let meta = node.blocks.actors.meta().borrow().clone();
     let only = request.namespace.as_deref();
-    let local_namespace = node.actors.namespace();
+    let local_namespace = node.blocks.actors.namespace();
     if only.is_some_and(callboard_types::is_topic_namespace) {
         return Err(ApiError::bad_request("namespace must not have a NUL"));
     }
@@ -94,7 +96,13 @@ pub async fn state(
             continue;
         }
         let actor = ActorKey::new(namespace, kind, id);
-        let Some(value) = node.actors.state(&actor, key).await.map_err(read_failed)? else {
+        let Some(value) = node
+            .blocks
+            .actors
+            .state(&actor, key)
+            .await
+            .map_err(read_failed)?
+        else {
             continue;
         };
 
@@ -125,7 +133,7 @@ async fn state_lines(
     role: Option<OperatorRole>,
 ) -> Result<StateResponse, ApiError> {
     let limit = request.limit.0;
-    let meta = node.actors.meta().borrow().clone();
+    let meta = node.blocks.actors.meta().borrow().clone();
     let local_app = node.config.app_id.as_str();
     let after = decode_position(request.after.as_deref())?;
     let parts = decode_cursor::<5>(request.after.as_deref());
@@ -151,7 +159,7 @@ async fn state_lines(
     );
 
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
-    let read = |after, limit| node.actors.scan_state(Some(after), limit);
+    let read = |after, limit| node.blocks.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
         .await
         .map_err(read_failed)?;
@@ -276,12 +284,12 @@ async fn reminder_lines(
 
     let limit = request.limit.0;
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
-    let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
+    let read = |after, limit| node.blocks.actors.scan_reminders(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read)
         .await
         .map_err(read_failed)?;
 
-    let meta = node.actors.meta().borrow().clone();
+    let meta = node.blocks.actors.meta().borrow().clone();
     let mut lines = JsonLines::default();
     let mut count = 0;
     for (actor, name, reminder) in rows {

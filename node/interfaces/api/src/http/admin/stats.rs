@@ -303,7 +303,7 @@ pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, 
 /// Returns this node's namespace, and the others in which the type is registered.
 fn namespaces_for_type(node: &NodeContext, actor_type: &str) -> Vec<String> {
     let meta = node.cluster.joined.meta.state();
-    let local = node.actors.namespace();
+    let local = node.blocks.actors.namespace();
     let others = meta
         .types
         .keys()

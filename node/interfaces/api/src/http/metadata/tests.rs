@@ -6,11 +6,11 @@ use std::time::Duration;
 use callboard_app::AppView;
 use callboard_config::{AppConfig, Config, HealthCheck};
 use callboard_dapr::actor_config;
+use callboard_handler::NodePhase;
 use callboard_resources::Resources;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::context::NodePhase;
 use crate::operations::metadata::{MAX_EXTENDED_KEYS, MetadataSources, RUNTIME_VERSION};
 
 async fn shown(facts: &MetadataSources<'_>) -> Value {

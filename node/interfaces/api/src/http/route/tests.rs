@@ -2,7 +2,13 @@
 
 use std::borrow::Cow;
 
+use callboard_actors::api::{ActorPath, ActorRoute};
+use callboard_bindings::api::BindingRoute;
 use callboard_http::escaping::clean;
+use callboard_pubsub_server::api::PublishRoute;
+use callboard_stores::secrets::SecretRoute;
+use callboard_stores::state::{StateCall, StateRoute};
+use callboard_workflow_server::api::{WorkflowControl, WorkflowEndpoint, WorkflowRoute};
 
 use super::*;
 
@@ -110,7 +116,7 @@ fn actor_routes_are_found_by_method_and_path() {
             if verbs.contains(&verb) {
                 assert_eq!(
                     routed(verb, &path),
-                    ApiRoute::Actor(expected.clone()),
+                    ApiRoute::Block(BlockRoute::Actor(expected.clone())),
                     "{verb} {path}"
                 );
             } else if !known.contains(&&verb) {
@@ -120,7 +126,7 @@ fn actor_routes_are_found_by_method_and_path() {
     }
     assert_eq!(
         routed("DELETE", "/v1.0/actors/cat/7"),
-        ApiRoute::Actor(ActorRoute::DeleteActor { actor: a() })
+        ApiRoute::Block(BlockRoute::Actor(ActorRoute::DeleteActor { actor: a() }))
     );
     assert_eq!(routed("GET", "/v1.0/actors/cat/7"), ApiRoute::Invoke);
 }
@@ -166,10 +172,10 @@ fn state_routes_have_a_store_and_a_key() {
         (&["POST", "PUT"], "/transaction", StateCall::Transact),
     ] {
         for verb in verbs {
-            let expected = ApiRoute::State(StateRoute {
+            let expected = ApiRoute::Block(BlockRoute::State(StateRoute {
                 store: "my store".into(),
                 call: call.clone(),
-            });
+            }));
             assert_eq!(
                 routed(verb, &format!("/v1.0/state/my%20store{rest}")),
                 expected,
@@ -177,10 +183,10 @@ fn state_routes_have_a_store_and_a_key() {
             );
         }
     }
-    let query = ApiRoute::State(StateRoute {
+    let query = ApiRoute::Block(BlockRoute::State(StateRoute {
         store: "s".into(),
         call: StateCall::Query,
-    });
+    }));
     assert_eq!(routed("POST", "/v1.0-alpha1/state/s/query"), query);
     for (verb, path) in [
         ("GET", "/v1.0/state/s"),
@@ -201,9 +207,9 @@ fn a_binding_is_called_by_post_or_put() {
     for verb in ["POST", "PUT"] {
         assert_eq!(
             routed(verb, "/v1.0/bindings/my%20mail"),
-            ApiRoute::Binding {
+            ApiRoute::Block(BlockRoute::Binding(BindingRoute {
                 name: "my mail".to_owned()
-            }
+            }))
         );
     }
     for (verb, path) in [
@@ -224,11 +230,11 @@ fn a_topic_is_the_whole_rest_of_the_path() {
         ("/v1.0/publish/bulk/p/t", "p", "t", true),
         ("/v1.0-alpha1/publish/bulk/p/t", "p", "t", true),
     ] {
-        let expected = ApiRoute::Publish(PublishRoute {
+        let expected = ApiRoute::Block(BlockRoute::Pubsub(PublishRoute {
             pubsub: pubsub.into(),
             topic: topic.into(),
             is_bulk,
-        });
+        }));
         assert_eq!(
             (routed("POST", path), routed("PUT", path)),
             (expected.clone(), expected),
@@ -263,10 +269,10 @@ fn workflows_have_their_routes_in_three_versions() {
     ] {
         assert_eq!(
             routed(method, path),
-            ApiRoute::Workflow(WorkflowRoute {
+            ApiRoute::Block(BlockRoute::Workflow(WorkflowRoute {
                 name: "a/b".into(),
                 endpoint
-            }),
+            })),
             "{path}"
         );
     }
@@ -328,7 +334,7 @@ fn dots_and_slashes_in_a_key_never_name_another_key() {
         };
         assert_eq!(
             routed("DELETE", &format!("/v1.0/state/s/{key}")),
-            ApiRoute::State(deleted)
+            ApiRoute::Block(BlockRoute::State(deleted))
         );
         let read = ActorRoute::GetState {
             actor: actor("t", "i"),
@@ -336,7 +342,7 @@ fn dots_and_slashes_in_a_key_never_name_another_key() {
         };
         assert_eq!(
             routed("GET", &format!("/v1.0/actors/t/i/state/{key}")),
-            ApiRoute::Actor(read)
+            ApiRoute::Block(BlockRoute::Actor(read))
         );
         let secret = SecretRoute {
             store,
@@ -344,7 +350,7 @@ fn dots_and_slashes_in_a_key_never_name_another_key() {
         };
         assert_eq!(
             routed("GET", &format!("/v1.0/secrets/s/{key}")),
-            ApiRoute::Secret(secret)
+            ApiRoute::Block(BlockRoute::Secret(secret))
         );
     }
 }
@@ -353,10 +359,10 @@ fn dots_and_slashes_in_a_key_never_name_another_key() {
 fn encoded_dots_and_slashes_do_not_change_the_path() {
     assert_eq!(
         routed("PUT", "/v1.0/actors/t/i/method/%2E%2E%2F..%2Fsecret"),
-        ApiRoute::Actor(ActorRoute::Method {
+        ApiRoute::Block(BlockRoute::Actor(ActorRoute::Method {
             actor: actor("t", "i"),
             method: "../../secret".into()
-        })
+        }))
     );
 }
 
@@ -364,16 +370,16 @@ fn encoded_dots_and_slashes_do_not_change_the_path() {
 fn a_trailing_slash_is_dropped_only_if_the_path_matches_no_route() {
     assert_eq!(
         routed("GET", "/v1.0/actors/t/i/method/m/"),
-        ApiRoute::Actor(ActorRoute::Method {
+        ApiRoute::Block(BlockRoute::Actor(ActorRoute::Method {
             actor: actor("t", "i"),
             method: "m".into()
-        })
+        }))
     );
     assert_eq!(
         routed("POST", "/v1.0/actors/t/i/state/"),
-        ApiRoute::Actor(ActorRoute::SaveState {
+        ApiRoute::Block(BlockRoute::Actor(ActorRoute::SaveState {
             actor: actor("t", "i")
-        })
+        }))
     );
     assert_eq!(routed("GET", "/v1.0/actors/t/i/state/"), ApiRoute::Invoke);
     assert_eq!(
@@ -396,10 +402,10 @@ fn parameters_are_decoded_once_and_a_plus_stays_one() {
     ] {
         assert_eq!(
             routed("GET", &format!("/v1.0/actors/t/{segment}/state/k")),
-            ApiRoute::Actor(ActorRoute::GetState {
+            ApiRoute::Block(BlockRoute::Actor(ActorRoute::GetState {
                 actor: actor("t", decoded),
                 key: "k".into()
-            }),
+            })),
             "{segment}"
         );
     }

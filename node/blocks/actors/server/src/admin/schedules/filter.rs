@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use callboard_actors::Error;
-use callboard_actors::owner::reads::ScanPosition;
-use callboard_actors::protocol::scan::ReminderRow;
 use callboard_admin::requests::{DeleteReminders, FireReminders};
 use callboard_dapr::reminder::job;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::ActorKey;
 
-use crate::context::NodeContext;
+use crate::Error;
+use crate::admin::context::ActorAdmin;
+use crate::admin::errors::read_failed;
+use crate::admin::namespaces::{choose_namespace, namespace_for_type};
+use crate::admin::pages::{bounds, decode_position};
 use crate::filtered_scan::{ActorRows, FilteredRows, RowFilter, walk};
-use crate::http::admin::errors::read_failed;
-use crate::http::admin::namespaces::{choose_namespace, namespace_for_type};
-use crate::http::admin::pages::{bounds, decode_position};
+use crate::owner::reads::ScanPosition;
+use crate::protocol::scan::ReminderRow;
 
 /// The reminders or jobs that a request is about. `None` matches all.
 pub(super) struct ScheduleFilter {
@@ -95,7 +95,7 @@ impl ScheduleFilter {
     }
 
     /// Resolves the namespace, because a change applies to one type in one namespace.
-    pub(super) fn in_one_namespace(self, node: &NodeContext) -> Result<Self, ApiError> {
+    pub(super) fn in_one_namespace(self, admin: &ActorAdmin) -> Result<Self, ApiError> {
         let actor_type = self
             .actor_type
             .as_deref()
@@ -104,14 +104,14 @@ impl ScheduleFilter {
         let requested = self.namespace.as_deref();
         let namespace = match job::parse_app_id(actor_type) {
             Some(app_id) => {
-                let running = node.actors.app_namespaces(app_id);
+                let running = admin.actors.app_namespaces(app_id);
                 choose_namespace(
-                    node,
+                    &admin.actors,
                     requested,
                     running.iter().map(String::as_str).collect::<BTreeSet<_>>(),
                 )?
             }
-            None => namespace_for_type(node, requested, actor_type)?,
+            None => namespace_for_type(&admin.actors, requested, actor_type)?,
         };
 
         Ok(Self {
@@ -137,7 +137,7 @@ impl ScheduleFilter {
     /// Reads one page of the reminders of a change, ordered by actor and name.
     pub(super) async fn page(
         &self,
-        node: &NodeContext,
+        admin: &ActorAdmin,
         after: Option<&str>,
         limit: usize,
     ) -> Result<FilteredRows<ReminderRow>, ApiError> {
@@ -146,7 +146,7 @@ impl ScheduleFilter {
             (rows.actor_type, rows.id, self.name.as_deref())
         {
             let actor = ActorKey::new(rows.namespace, actor_type, id);
-            return match node.actors.reminder(&actor, name).await {
+            return match admin.actors.reminder(&actor, name).await {
                 Ok(reminder) => Ok(FilteredRows {
                     rows: vec![(actor, name.to_owned(), reminder)],
                     more: None,
@@ -156,7 +156,7 @@ impl ScheduleFilter {
             };
         }
 
-        let mut found = find_reminders(node, after, &rows, limit).await?;
+        let mut found = find_reminders(admin, after, &rows, limit).await?;
         found
             .rows
             .retain(|(actor, name, _)| self.matches(actor, name));
@@ -166,13 +166,13 @@ impl ScheduleFilter {
 
 /// Reads one page of reminders, ordered by actor and name.
 pub(super) async fn find_reminders(
-    node: &NodeContext,
+    admin: &ActorAdmin,
     after: Option<&str>,
     filter: &impl RowFilter,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, ApiError> {
     let position = |row: &ReminderRow| -> ScanPosition { (row.0.clone(), row.1.clone()) };
-    let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
+    let read = |after, limit| admin.actors.scan_reminders(Some(after), limit);
     walk(
         filter,
         decode_position(after)?,

@@ -6,40 +6,35 @@ use callboard_types::ActorKey;
 use http::{Request, Response};
 use serde_json::value::RawValue;
 
-use super::api::reminders as api;
-use super::api::reminders::view;
 use super::{read_body, write_source};
-use crate::context::NodeContext;
+use crate::api::context::ActorApi;
+use crate::api::operations::reminders::{self, view};
 
-pub async fn get(
-    node: &NodeContext,
-    actor: &ActorKey,
-    name: &str,
-) -> Result<Response<Body>, ApiError> {
-    let reminder = api::get(node, actor, name).await?;
+pub async fn get(api: &ActorApi, actor: &ActorKey, name: &str) -> Result<Response<Body>, ApiError> {
+    let reminder = reminders::get(api, actor, name).await?;
     Ok(json(view(actor, &reminder).to_json()))
 }
 
 pub async fn delete(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     name: &str,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let source = write_source(&request);
-    let body = read_body(node, request).await?;
+    let body = read_body(api, request).await?;
     if !body.is_empty() {
         serde_json::from_slice::<&RawValue>(&body).map_err(ApiError::malformed)?;
     }
 
-    api::delete(node, actor, source, name)
+    reminders::delete(api, actor, source, name)
         .await
         .map(|()| no_content())
 }
 
 /// Lists the reminders of an actor as `{"reminders":[{"name":…, …as in GET}]}`.
-pub async fn list(node: &NodeContext, actor: &ActorKey) -> Result<Response<Body>, ApiError> {
-    let reminders = api::list_for_actor(node, actor).await?;
+pub async fn list(api: &ActorApi, actor: &ActorKey) -> Result<Response<Body>, ApiError> {
+    let reminders = reminders::list_for_actor(api, actor).await?;
 
     let mut out = String::from("{\"reminders\":[");
     for (index, (name, reminder)) in reminders.iter().enumerate() {

@@ -4,16 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::{ActorTurn, Error};
 use callboard_app::call::{API_CALL, AppCall, REENTRANCY_ID};
-use callboard_app::{Error as AppError, path};
+use callboard_app::caller::{CALLER_APP_ID, CALLER_NAMESPACE, INGRESS_APP};
+use callboard_app::{Error as AppError, callback_paths, header_filter, path};
 use callboard_base::clock;
+use callboard_handler::idempotency::CallerKey;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::{grpc, internal_headers};
-use callboard_invoke::identity::INGRESS_APP;
-use callboard_invoke::{callbacks, headers};
 use callboard_policy::resiliency::breaker::BreakerRefusal;
 use callboard_policy::resiliency::retry::FailureKind;
 use callboard_policy::resiliency::spec::BreakerScope;
@@ -25,11 +23,10 @@ use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
 
 use super::errors;
-use crate::context::NodeContext;
-use crate::operations::idempotency::CallerKey;
+use crate::api::context::ActorApi;
+use crate::owner::Error as OwnerError;
+use crate::{ActorTurn, Error};
 
-const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
-const CALLER_NAMESPACE: HeaderName = HeaderName::from_static("dapr-caller-namespace");
 /// An app sends this header to cancel a reminder. In the response to any other call it means
 /// failure.
 const REMINDER_CANCEL: HeaderName = HeaderName::from_static("x-daprremindercancel");
@@ -52,7 +49,7 @@ pub struct ActorCall<'a> {
 /// Calls the method, and returns the app's response. A response whose status is not 2xx becomes an
 /// error.
 pub async fn invoke(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     call: ActorCall<'_>,
 ) -> Result<Response<Bytes>, ApiError> {
@@ -64,7 +61,8 @@ pub async fn invoke(
         body,
         timeout,
     } = call;
-    if callbacks::fires_reminder_or_timer(method) && !Box::pin(node.actors.hosts_actor(actor)).await
+    if callback_paths::fires_reminder_or_timer(method)
+        && !Box::pin(api.actors.hosts_actor(actor)).await
     {
         let message = format!(
             "only an app that hosts the actor type {} may call {method}",
@@ -79,11 +77,11 @@ pub async fn invoke(
             query.unwrap_or_default().as_bytes(),
             &body,
         ];
-        Box::new(client_key.for_call(caller, request, node.config.limits.idempotency_window))
+        Box::new(client_key.for_call(caller, request, api.node.config.limits.idempotency_window))
     });
 
     let chain = headers.remove_rare(&REENTRANCY_ID);
-    prepare_headers(&mut headers, caller, &node.config.namespace);
+    prepare_headers(&mut headers, caller, &api.node.config.namespace);
     let chain = chain
         .as_ref()
         .and_then(|chain| chain.to_str().ok())
@@ -91,9 +89,10 @@ pub async fn invoke(
 
     // A little earlier than the caller's own limit, so that the caller gets the reason.
     let deadline = timeout.map(|timeout| clock::monotonic().saturating_add(timeout / 10 * 9));
-    let is_known = || node.actors.knows_type(actor);
-    let watch = node
-        .app()
+    let is_known = || api.actors.knows_type(actor);
+    let watch = api
+        .node
+        .app
         .stats()
         .actor_call(caller, actor, method, chain, &mut headers)
         .with_callee_check(&is_known);
@@ -106,14 +105,14 @@ pub async fn invoke(
             let mut turn = ActorTurn::call(actor.clone(), AppCall { uri, headers, body }, deadline);
             turn.chain = chain.map(ReentrancyId::from);
             turn.key = key;
-            match node.resources.current_with(ResourcePart::Resiliency) {
+            match api.node.resources.current_with(ResourcePart::Resiliency) {
                 None => call_result(
                     actor,
                     method,
-                    node.actors.router().turn(&Arc::new(turn)).await,
+                    api.actors.router().turn(&Arc::new(turn)).await,
                 ),
                 Some(resources) => {
-                    Box::pin(call_with_policies(node, &resources, method, turn)).await
+                    Box::pin(call_with_policies(api, &resources, method, turn)).await
                 }
             }
         }
@@ -126,7 +125,7 @@ pub async fn invoke(
 /// Removes the headers that the app must not get, and adds those that identify the caller.
 fn prepare_headers(headers: &mut HeaderMap, caller: &str, namespace: &str) {
     let closed = headers.remove_rare(&internal_headers::CLOSED);
-    headers::filter_request(headers);
+    header_filter::filter_request(headers);
     if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
         headers.insert(internal_headers::CLOSED, mark);
     }
@@ -154,7 +153,7 @@ fn call_result(
 /// Calls the method under the policies for the actor's type. A policy may retry a call even if the
 /// last turn may have had an effect.
 async fn call_with_policies(
-    node: &NodeContext,
+    api: &ActorApi,
     resources: &Resources,
     method: &str,
     mut turn: ActorTurn,
@@ -166,7 +165,7 @@ async fn call_with_policies(
         return call_result(
             actor,
             method,
-            node.actors.router().turn(&Arc::new(turn)).await,
+            api.actors.router().turn(&Arc::new(turn)).await,
         );
     };
 
@@ -182,7 +181,7 @@ async fn call_with_policies(
             &breaker_key,
             &mut GuardedCall {
                 executor,
-                node,
+                api,
                 method,
                 turn,
             },
@@ -193,7 +192,7 @@ async fn call_with_policies(
 /// An actor call that a resiliency policy may attempt several times.
 struct GuardedCall<'a> {
     executor: &'a PolicyExecutor,
-    node: &'a NodeContext,
+    api: &'a ActorApi,
     method: &'a str,
     turn: ActorTurn,
 }
@@ -207,7 +206,7 @@ impl executor::RepeatableCall for GuardedCall<'_> {
 
     async fn attempt(&mut self) -> Self::Response {
         let result = self
-            .node
+            .api
             .actors
             .router()
             .turn(&Arc::new(self.turn.for_retry()))
@@ -288,7 +287,7 @@ fn check_app_response(
                     .get_rare(&REMINDER_CANCEL)
                     .is_some_and(is_truthy) =>
         {
-            headers::filter_response(response.headers_mut());
+            header_filter::filter_response(response.headers_mut());
             return Ok(response);
         }
         status if status.is_success() => "reminder has been canceled".to_owned(),

@@ -6,15 +6,15 @@
 
 use std::fmt::Display;
 
-use callboard_actors::Error;
-use callboard_actors::owner::Error as OwnerError;
 use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::CallbackRefusal;
+use callboard_handler::idempotency;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_machine::partition::CommandRejection;
 use http::StatusCode;
 
-use crate::operations::idempotency;
+use crate::Error;
+use crate::owner::Error as OwnerError;
 
 /// The code and the text for an endpoint's own errors.
 #[derive(Debug, Clone, Copy)]
@@ -24,39 +24,40 @@ pub struct EndpointErrors {
     prefix: &'static str,
 }
 
-pub const INVOKE: EndpointErrors = EndpointErrors {
+pub(crate) const INVOKE: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorInvokeMethod,
     prefix: "error invoke actor method",
 };
-pub const SAVE_STATE: EndpointErrors = EndpointErrors {
+pub(crate) const SAVE_STATE: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorStateTransactionSave,
     prefix: "error saving actor transaction state",
 };
-pub const GET_STATE: EndpointErrors = EndpointErrors {
+pub(crate) const GET_STATE: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorStateGet,
     prefix: "error getting actor state",
 };
-pub const PUT_REMINDER: EndpointErrors = EndpointErrors {
+pub(crate) const PUT_REMINDER: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorReminderCreate,
     prefix: "error creating actor reminder",
 };
-pub const GET_REMINDER: EndpointErrors = EndpointErrors {
+pub(crate) const GET_REMINDER: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorReminderGet,
     prefix: "error getting actor reminder",
 };
-pub const DELETE_REMINDER: EndpointErrors = EndpointErrors {
+pub(crate) const DELETE_REMINDER: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorReminderDelete,
     prefix: "error deleting actor reminder",
 };
-pub const PUT_TIMER: EndpointErrors = EndpointErrors {
+pub(crate) const PUT_TIMER: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorTimerCreate,
     prefix: "error creating actor timer",
 };
+/// The errors of an import of state.
 pub const IMPORT: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorStateTransactionSave,
     prefix: "error importing state",
 };
-pub const DELETE_ACTOR: EndpointErrors = EndpointErrors {
+pub(crate) const DELETE_ACTOR: EndpointErrors = EndpointErrors {
     code: ApiCode::ActorStateTransactionSave,
     prefix: "error deleting actor",
 };

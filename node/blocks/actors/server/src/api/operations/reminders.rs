@@ -1,10 +1,6 @@
 //! The operations on reminders. As in Dapr, they are possible only for types that this node's app
 //! hosts.
 
-use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::owner::reads::ScanPosition;
-use callboard_actors::protocol::scan::ReminderRow;
-use callboard_actors::{Error, WriteSource};
 use callboard_base::clock;
 use callboard_dapr::reminder::{ReminderRequest, ReminderView};
 use callboard_http::error::{ApiCode, ApiError};
@@ -15,8 +11,12 @@ use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
 
 use super::{check_reserved, errors};
-use crate::context::NodeContext;
+use crate::api::context::ActorApi;
 use crate::filtered_scan::{ActorRows, FilteredRows, ResponseBounds, walk};
+use crate::owner::Error as OwnerError;
+use crate::owner::reads::ScanPosition;
+use crate::protocol::scan::ReminderRow;
+use crate::{Actors, Error, WriteSource};
 
 /// The maximum number of reminders of a type that one response lists.
 pub const MAX_LISTED: usize = 10_000;
@@ -30,21 +30,21 @@ const MAX_CONCURRENT_DELETES: usize = 64;
 const SAFE_PAGE_SIZE: usize = 3;
 
 pub async fn put(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
     name: &str,
     request: ReminderRequest,
 ) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    check_actor(node, actor).await?;
+    check_actor(api, actor).await?;
 
     let now = clock::wall();
     let plan = request
         .plan(now)
         .map_err(|error| errors::PUT_REMINDER.error(error))?;
 
-    let result = node
+    let result = api
         .actors
         .put_reminder(actor, source, name, request, plan, now)
         .await;
@@ -60,15 +60,11 @@ pub async fn put(
     }
 }
 
-pub async fn get(
-    node: &NodeContext,
-    actor: &ActorKey,
-    name: &str,
-) -> Result<StoredReminder, ApiError> {
+pub async fn get(api: &ActorApi, actor: &ActorKey, name: &str) -> Result<StoredReminder, ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    check_actor(node, actor).await?;
+    check_actor(api, actor).await?;
 
-    match node.actors.app_reminder(actor, name).await {
+    match api.actors.app_reminder(actor, name).await {
         Ok(reminder) => Ok(reminder),
         Err(error @ Error::ReminderNotFound(_)) => Err(ApiError::new(
             ApiCode::ActorReminderNotFound,
@@ -80,14 +76,14 @@ pub async fn get(
 
 /// Deletes a reminder. Succeeds even if there is no such reminder.
 pub async fn delete(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
     name: &str,
 ) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
-    check_actor(node, actor).await?;
-    node.actors
+    check_actor(api, actor).await?;
+    api.actors
         .delete_reminder(actor, source, name)
         .await
         .map_err(|error| errors::DELETE_REMINDER.api_error(&error))
@@ -95,12 +91,12 @@ pub async fn delete(
 
 /// Returns the reminders of one actor, ordered by name.
 pub async fn list_for_actor(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
 ) -> Result<Vec<(String, StoredReminder)>, ApiError> {
-    check_actor(node, actor).await?;
-    let limit = node.config.limits.reminders_per_actor;
-    node.actors
+    check_actor(api, actor).await?;
+    let limit = api.node.config.limits.reminders_per_actor;
+    api.actors
         .app_reminders(actor, limit)
         .await
         .map_err(|error| errors::GET_REMINDER.api_error(&error))
@@ -108,12 +104,9 @@ pub async fn list_for_actor(
 
 /// Returns the reminders of all actors of a type, or an error if there are too many for one
 /// response.
-pub async fn list_for_type(
-    node: &NodeContext,
-    actor_type: &str,
-) -> Result<Vec<ReminderRow>, ApiError> {
-    check_type(node, actor_type).await?;
-    let found = scan_type(node, actor_type, None, MAX_LISTED + 1).await;
+pub async fn list_for_type(api: &ActorApi, actor_type: &str) -> Result<Vec<ReminderRow>, ApiError> {
+    check_type(api, actor_type).await?;
+    let found = scan_type(&api.actors, actor_type, None, MAX_LISTED + 1).await;
     let found = found.map_err(|error| errors::GET_REMINDER.api_error(&error))?;
 
     if found.more.is_some() {
@@ -128,19 +121,19 @@ pub async fn list_for_type(
 
 /// Deletes the reminders of all actors of a type.
 pub async fn delete_for_type(
-    node: &NodeContext,
+    api: &ActorApi,
     actor_type: &str,
     source: WriteSource,
 ) -> Result<(), ApiError> {
-    check_type(node, actor_type).await?;
+    check_type(api, actor_type).await?;
 
     // Continue after the last page: the scan still shows a reminder whose deletion is held until
     // the end of a turn.
     let mut after = None;
     loop {
-        let found = scan_type(node, actor_type, after, PAGE_SIZE).await;
+        let found = scan_type(&api.actors, actor_type, after, PAGE_SIZE).await;
         let found = found.map_err(|error| errors::GET_REMINDER.api_error(&error))?;
-        delete_rows(node, source, &found.rows)
+        delete_rows(&api.actors, source, &found.rows)
             .await
             .map_err(|error| errors::DELETE_REMINDER.api_error(&error))?;
         after = found.more;
@@ -152,22 +145,22 @@ pub async fn delete_for_type(
 
 /// Deletes all reminders of one actor.
 pub async fn delete_for_actor(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
 ) -> Result<(), ApiError> {
-    check_actor(node, actor).await?;
+    check_actor(api, actor).await?;
 
     let deletion = async {
         loop {
-            let found = node
+            let found = api
                 .actors
                 .deletable_reminders(actor, source, SAFE_PAGE_SIZE)
                 .await?;
             try_join_all(
                 found
                     .iter()
-                    .map(|(name, _)| node.actors.delete_reminder(actor, source, name)),
+                    .map(|(name, _)| api.actors.delete_reminder(actor, source, name)),
             )
             .await?;
             if found.len() < SAFE_PAGE_SIZE {
@@ -182,26 +175,26 @@ pub async fn delete_for_actor(
 
 /// Deletes several reminders at a time, so that they share the syncs of the log.
 pub async fn delete_rows(
-    node: &NodeContext,
+    actors: &Actors,
     source: WriteSource,
     rows: &[ReminderRow],
 ) -> Result<(), Error> {
     let rows = stream::iter(rows.iter().map(Ok));
     rows.try_for_each_concurrent(MAX_CONCURRENT_DELETES, |(actor, name, _)| {
-        node.actors.delete_reminder(actor, source, name)
+        actors.delete_reminder(actor, source, name)
     })
     .await
 }
 
 /// Reads the reminders of a type that follow `after`: at most `limit`, and fewer if they are large.
 pub async fn scan_type(
-    node: &NodeContext,
+    actors: &Actors,
     actor_type: &str,
     after: Option<ScanPosition>,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, Error> {
     let filter = ActorRows {
-        namespace: node.actors.namespace(),
+        namespace: actors.namespace(),
         actor_type: Some(actor_type),
         id: None,
     };
@@ -213,22 +206,22 @@ pub async fn scan_type(
     };
 
     let position = |row: &ReminderRow| (row.0.clone(), row.1.clone());
-    let read = |after, page| node.actors.scan_reminders(Some(after), page);
+    let read = |after, page| actors.scan_reminders(Some(after), page);
     walk(&filter, after, bounds, position, read).await
 }
 
-async fn check_type(node: &NodeContext, actor_type: &str) -> Result<(), ApiError> {
+async fn check_type(api: &ActorApi, actor_type: &str) -> Result<(), ApiError> {
     names::check_type(actor_type).map_err(ApiError::bad_request)?;
     check_reserved(actor_type)?;
-    if node.actors.hosts_type(actor_type).await {
+    if api.actors.hosts_type(actor_type).await {
         Ok(())
     } else {
         Err(not_hosted())
     }
 }
 
-async fn check_actor(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError> {
-    if node.actors.hosts_actor(actor).await {
+async fn check_actor(api: &ActorApi, actor: &ActorKey) -> Result<(), ApiError> {
+    if api.actors.hosts_actor(actor).await {
         Ok(())
     } else {
         Err(not_hosted())

@@ -2,18 +2,18 @@
 
 use std::fmt::Display;
 
-use callboard_actors::{Error, WriteSource};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, StateValue};
 use callboard_types::{ActorKey, Timestamp};
 
 use super::{check_host, errors};
-use crate::context::NodeContext;
+use crate::api::context::ActorApi;
+use crate::{Error, WriteSource};
 
 /// Commits a transaction for an actor that is active in this node's app. `ops` is an error if the
 /// request was malformed; as in Dapr, the error for an actor that is not active comes before that.
 pub async fn save<E: Display>(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
     ops: Result<Vec<ActorOp>, E>,
@@ -21,11 +21,11 @@ pub async fn save<E: Display>(
 ) -> Result<(), ApiError> {
     let ops = match ops {
         Ok(ops) => ops,
-        Err(_) if !node.actors.is_active(actor) => return Err(not_active(&Error::NotActive)),
+        Err(_) if !api.actors.is_active(actor) => return Err(not_active(&Error::NotActive)),
         Err(malformed) => return Err(errors::SAVE_STATE.error(malformed)),
     };
 
-    match node.actors.transact(actor, source, ops, now).await {
+    match api.actors.transact(actor, source, ops, now).await {
         Ok(()) => Ok(()),
         Err(error @ (Error::NotActive | Error::Orphan(_))) => Err(not_active(&error)),
         Err(error) => Err(errors::SAVE_STATE.api_error(&error)),
@@ -34,12 +34,12 @@ pub async fn save<E: Display>(
 
 /// Returns the value under `key`, or `None` if there is none.
 pub async fn get(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     key: &str,
 ) -> Result<Option<StateValue>, ApiError> {
-    check_host(node, actor).await?;
-    let value = node
+    check_host(api, actor).await?;
+    let value = api
         .actors
         .app_state(actor, key)
         .await

@@ -1,48 +1,48 @@
 //! The operations on timers. As in Dapr, they are possible only for types that this node's app
 //! hosts.
 
-use callboard_actors::WriteSource;
 use callboard_actors_core::timer::TimerRequest;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::ActorKey;
 use callboard_util::parse::names;
 
 use super::errors;
-use crate::context::NodeContext;
+use crate::WriteSource;
+use crate::api::context::ActorApi;
 
 pub async fn put(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
     name: &str,
     request: TimerRequest,
 ) -> Result<(), ApiError> {
     names::check_timer_name(name).map_err(ApiError::bad_request)?;
-    if !node.actors.hosts_actor(actor).await {
+    if !api.actors.hosts_actor(actor).await {
         let (kind, id) = (&actor.actor_type, &actor.actor_id);
         let reason =
             format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
         return Err(errors::PUT_TIMER.error(reason));
     }
 
-    node.actors
+    api.actors
         .check_source(actor, source)
         .map_err(|error| errors::PUT_TIMER.error(error))?;
-    node.actors
+    api.actors
         .put_timer(actor, name, request)
         .map_err(|error| errors::PUT_TIMER.error(error))
 }
 
 /// Deletes a timer. A turn that was cut off may not delete the timer of a later one.
 pub fn delete(
-    node: &NodeContext,
+    api: &ActorApi,
     actor: &ActorKey,
     source: WriteSource,
     name: &str,
 ) -> Result<(), ApiError> {
-    node.actors
+    api.actors
         .check_source(actor, source)
         .map_err(|error| ApiError::new(ApiCode::Conflict, error.to_string()))?;
-    node.actors.delete_timer(actor, name);
+    api.actors.delete_timer(actor, name);
     Ok(())
 }

@@ -16,18 +16,25 @@ pub enum Error {
     /// The body is not a JSON array.
     #[error(transparent)]
     NotRows(#[from] serde_json::Error),
+    /// A row is not an object, or one of its members has the wrong type.
     #[error(transparent)]
     Malformed(#[from] json::Error),
+    /// A row has no `operation`.
     #[error("operation is empty")]
     NoOperation,
+    /// The operation is neither `upsert` nor `delete`.
     #[error("operation type {0} not supported")]
     Unsupported(String),
+    /// A row has no `request`.
     #[error("request data is empty")]
     NoRequest,
+    /// A request has no key, or an empty one.
     #[error("missing key")]
     NoKey,
+    /// The time to live is not an integer.
     #[error("value for ttlInSeconds is not an integer: {0}")]
     Ttl(String),
+    /// The etag is not a revision.
     #[error("invalid etag value: {0}")]
     Etag(String),
 }
@@ -126,6 +133,10 @@ fn parse_row(row: &RawValue, now: Timestamp) -> Result<TransactionRow, Error> {
 }
 
 /// Parses the revision that an etag names. HTTP clients may put the etag in quotes.
+///
+/// # Errors
+///
+/// The etag is not an unsigned integer.
 pub fn parse_etag(etag: &str) -> Result<u64, Error> {
     etag.trim_matches('"')
         .parse()
@@ -157,6 +168,10 @@ fn expiry(request: &JsonFields<'_>, now: Timestamp) -> Result<Option<Timestamp>,
 }
 
 /// Returns when a value with this `ttlInSeconds` expires.
+///
+/// # Errors
+///
+/// `ttl` is neither empty nor an integer.
 pub fn expiry_from_ttl(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>, Error> {
     if ttl.is_empty() {
         return Ok(None);

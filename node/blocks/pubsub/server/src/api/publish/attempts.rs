@@ -96,7 +96,7 @@ fn retain_failed<T>(pending: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvent
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::publish::not_found;
+    use crate::api::publish::not_found;
 
     #[test]
     fn an_attempt_repeats_only_the_failed_events_and_names_them_by_their_place_in_the_request() {

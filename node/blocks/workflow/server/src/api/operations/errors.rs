@@ -2,14 +2,14 @@
 
 use std::fmt::Display;
 
+use callboard_actors::api::errors::common_error;
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_http::grpc::Code;
 use callboard_workflow_core::refusal::InstanceRefusalKind;
-use callboard_workflow_server::Error;
-use callboard_workflow_server::access::AccessRefusal;
-use callboard_workflow_server::search::SearchError;
 
-use crate::operations::actors::errors::common_error;
+use crate::access::AccessRefusal;
+use crate::error::Error;
+use crate::search::SearchError;
 
 /// Why a call has failed.
 #[derive(Debug)]

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_handler::NodePhase;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
 use callboard_policy::workflow::WorkflowOperation;
@@ -19,13 +20,14 @@ use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::requests::{
     AwaitedStatus, Insistence, InstancePrecondition, Payloads, TreeReach,
 };
-use callboard_workflow_server::search::FoundInstance;
-use callboard_workflow_server::{Error, Workflows};
 use futures_util::TryFutureExt;
 use http::HeaderMap;
 
 use super::errors::WorkflowCallError;
-use crate::context::{NodeContext, NodePhase};
+use crate::api::context::WorkflowApi;
+use crate::error::Error;
+use crate::handle::Workflows;
+use crate::search::FoundInstance;
 
 /// The name prefix of the workflows that Dapr's sidecar runs by itself.
 const BUILT_IN_PREFIX: &str = "dapr.internal.";
@@ -36,15 +38,15 @@ const MAX_TRACE_STATE: usize = 512;
 
 /// An instance that a call names. It may not exist.
 pub struct CalledWorkflow<'a> {
-    node: &'a NodeContext,
+    api: &'a WorkflowApi,
     key: InstanceKey,
     precondition: Option<InstancePrecondition>,
 }
 
 impl<'a> CalledWorkflow<'a> {
     /// Addresses the instance `id` of `app`, which defaults to the node's app.
-    pub fn new(node: &'a NodeContext, app: Option<&str>, id: &str) -> Result<Self, ApiError> {
-        let own_app = node.config.app_id.as_str();
+    pub fn new(api: &'a WorkflowApi, app: Option<&str>, id: &str) -> Result<Self, ApiError> {
+        let own_app = api.node.config.app_id.as_str();
         let app = app.filter(|app| !app.is_empty()).unwrap_or(own_app);
         if id.is_empty() {
             return Err(ApiError::new(
@@ -53,7 +55,7 @@ impl<'a> CalledWorkflow<'a> {
             ));
         }
 
-        let key = InstanceKey::new(node.config.namespace.as_str(), app, id);
+        let key = InstanceKey::new(api.node.config.namespace.as_str(), app, id);
         key.check().map_err(ApiError::bad_request)?;
         if app != own_app && !is_plain_name(app) {
             let rule = "only alphanumeric, dash and underscore characters are allowed";
@@ -62,16 +64,16 @@ impl<'a> CalledWorkflow<'a> {
         }
 
         Ok(Self {
-            node,
+            api,
             key,
             precondition: None,
         })
     }
 
     /// Addresses the execution that a search among the instances of the node's app has found.
-    pub fn from_search(node: &'a NodeContext, found: FoundInstance) -> Self {
+    pub fn from_search(api: &'a WorkflowApi, found: FoundInstance) -> Self {
         Self {
-            node,
+            api,
             precondition: Some(found.precondition()),
             key: found.key,
         }
@@ -79,17 +81,17 @@ impl<'a> CalledWorkflow<'a> {
 
     /// Addresses the instance that a request of an SDK names.
     pub fn from_router(
-        node: &'a NodeContext,
+        api: &'a WorkflowApi,
         router: Option<&TaskRouter>,
         id: &str,
     ) -> Result<Self, ApiError> {
-        Self::new(node, other_app(node, router)?, id)
+        Self::new(api, other_app(api, router)?, id)
     }
 
     /// Whether a request for the instance waits for a worker to connect.
     pub fn is_staged(&self) -> bool {
         !self
-            .node
+            .api
             .workflows
             .workers()
             .has_workers(&self.key.namespace, &self.key.app)
@@ -112,12 +114,12 @@ impl<'a> CalledWorkflow<'a> {
         span.set_attribute("durabletask.task.instance_id", &self.key.id);
 
         // Permission to start one workflow does not allow replacing an ended instance of another.
-        let is_at_other_app = *self.key.app != *self.node.config.app_id;
+        let is_at_other_app = *self.key.app != *self.api.node.config.app_id;
         let precondition =
             is_at_other_app.then(|| InstancePrecondition::for_workflow(request.name.clone()));
         self.with_metrics(
             "create_workflow",
-            self.node
+            self.api
                 .workflows
                 .with_precondition(precondition)
                 .start(&self.key, request),
@@ -129,8 +131,8 @@ impl<'a> CalledWorkflow<'a> {
     /// so this never fails: it returns early if there is no worker, if the instance is purged, or
     /// if the node stops.
     pub async fn wait_for_first_turn(&self) {
-        let mut first_turn = Box::pin(self.node.workflows.wait_for_first_turn(&self.key));
-        while !self.is_staged() && *self.node.phase.borrow() != NodePhase::Draining {
+        let mut first_turn = Box::pin(self.api.workflows.wait_for_first_turn(&self.key));
+        while !self.is_staged() && *self.api.node.phase.borrow() != NodePhase::Draining {
             if tokio::time::timeout(START_CHECK_INTERVAL, &mut first_turn)
                 .await
                 .is_ok()
@@ -145,7 +147,7 @@ impl<'a> CalledWorkflow<'a> {
         payloads: Payloads,
     ) -> Result<Option<WorkflowState>, WorkflowCallError> {
         let state = self
-            .with_metrics("get_workflow", self.node.workflows.get(&self.key, payloads))
+            .with_metrics("get_workflow", self.api.workflows.get(&self.key, payloads))
             .await?;
         self.authorize(
             WorkflowOperation::Get,
@@ -161,11 +163,7 @@ impl<'a> CalledWorkflow<'a> {
         payloads: Payloads,
     ) -> Result<WorkflowState, WorkflowCallError> {
         self.authorize_stored(WorkflowOperation::Get).await?;
-        let state = self
-            .node
-            .workflows
-            .wait(&self.key, status, payloads)
-            .await?;
+        let state = self.api.workflows.wait(&self.key, status, payloads).await?;
 
         // Meanwhile the policy may have changed, and another workflow may have taken the id.
         self.authorize(WorkflowOperation::Get, &state.name).await?;
@@ -174,7 +172,7 @@ impl<'a> CalledWorkflow<'a> {
 
     pub async fn history(&self) -> Result<Vec<HistoryEvent>, WorkflowCallError> {
         self.authorize_stored(WorkflowOperation::Get).await?;
-        Ok(self.node.workflows.history(&self.key).await?)
+        Ok(self.api.workflows.history(&self.key).await?)
     }
 
     pub async fn raise(
@@ -243,18 +241,18 @@ impl<'a> CalledWorkflow<'a> {
         &self,
         operation: WorkflowOperation,
     ) -> Result<Workflows, WorkflowCallError> {
-        if *self.key.app == *self.node.config.app_id {
+        if *self.key.app == *self.api.node.config.app_id {
             return Ok(self
-                .node
+                .api
                 .workflows
                 .with_precondition(self.precondition.clone()));
         }
 
-        let state = Box::pin(self.node.workflows.get(&self.key, Payloads::Without)).await?;
+        let state = Box::pin(self.api.workflows.get(&self.key, Payloads::Without)).await?;
         let name = state.unwrap_or_default().name;
         self.authorize(operation, &name).await?;
         Ok(self
-            .node
+            .api
             .workflows
             .with_precondition(Some(InstancePrecondition::for_workflow(name))))
     }
@@ -265,10 +263,10 @@ impl<'a> CalledWorkflow<'a> {
         name: &str,
     ) -> Result<(), WorkflowCallError> {
         Ok(self
-            .node
+            .api
             .workflows
             .access()
-            .check(&self.node.config.app_id, &self.key, operation, name)
+            .check(&self.api.node.config.app_id, &self.key, operation, name)
             .await?)
     }
 
@@ -279,8 +277,8 @@ impl<'a> CalledWorkflow<'a> {
         operation: &'static str,
         work: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, WorkflowCallError>> {
-        self.node
-            .workflow_operations
+        self.api
+            .operation_counts
             .count(operation, Box::pin(work))
             .err_into()
     }
@@ -288,20 +286,23 @@ impl<'a> CalledWorkflow<'a> {
 
 /// Returns the app that a request of an SDK names, unless it is the node's own.
 pub fn other_app<'a>(
-    node: &NodeContext,
+    api: &WorkflowApi,
     router: Option<&'a TaskRouter>,
 ) -> Result<Option<&'a str>, ApiError> {
     let Some(router) = router else {
         return Ok(None);
     };
-    if !["", &node.config.namespace].contains(&router.target_app_namespace()) {
+    if !["", &api.node.config.namespace].contains(&router.target_app_namespace()) {
         return Err(ApiError::new(
             ApiCode::PermissionDenied,
             "an app reaches only the workflows of its namespace",
         ));
     }
 
-    Ok(Some(router.target_app_id()).filter(|app| !app.is_empty() && *app != node.config.app_id))
+    Ok(
+        Some(router.target_app_id())
+            .filter(|app| !app.is_empty() && *app != api.node.config.app_id),
+    )
 }
 
 /// Returns `id`, or a random instance id if it is empty.

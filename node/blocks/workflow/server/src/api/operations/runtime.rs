@@ -15,29 +15,20 @@ use chrono::DateTime;
 use http::HeaderMap;
 
 use super::instance::{CalledWorkflow, id_or_random, is_plain_name};
-use crate::context::NodeContext;
+use crate::api::context::WorkflowApi;
+use crate::api::route::WorkflowControl;
 
 const MAX_ID_BYTES: usize = 64;
 const START_TIME_OPTION: &str = "dapr.workflow.start_time";
 
-/// A change that needs only the instance. Over gRPC, each of them has the fields of
-/// [`GetWorkflowRequest`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WorkflowControl {
-    Pause,
-    Resume,
-    Terminate,
-    Purge,
-}
-
 pub async fn start(
-    node: &NodeContext,
+    api: &WorkflowApi,
     headers: &HeaderMap,
     args: StartWorkflowRequest,
 ) -> Result<StartWorkflowResponse, ApiError> {
     let instance_id = id_or_random(&args.instance_id);
     check_id(&instance_id)?;
-    let instance = CalledWorkflow::new(node, args.app_id.as_deref(), &instance_id)?;
+    let instance = CalledWorkflow::new(api, args.app_id.as_deref(), &instance_id)?;
 
     let prefix = format!("error starting workflow '{}'", args.workflow_name);
     let start_time = args
@@ -74,11 +65,11 @@ pub async fn start(
 
 /// Returns the state of an instance. For an unknown instance, the response has only the id.
 pub async fn get(
-    node: &NodeContext,
+    api: &WorkflowApi,
     request: GetWorkflowRequest,
 ) -> Result<GetWorkflowResponse, ApiError> {
     let id = request.instance_id;
-    let state = CalledWorkflow::new(node, request.app_id.as_deref(), &id)?
+    let state = CalledWorkflow::new(api, request.app_id.as_deref(), &id)?
         .get(Payloads::With)
         .await
         .map_err(|error| {
@@ -93,7 +84,7 @@ pub async fn get(
     })
 }
 
-pub async fn raise(node: &NodeContext, request: RaiseEventWorkflowRequest) -> Result<(), ApiError> {
+pub async fn raise(api: &WorkflowApi, request: RaiseEventWorkflowRequest) -> Result<(), ApiError> {
     let RaiseEventWorkflowRequest {
         instance_id: id,
         event_name: name,
@@ -101,7 +92,7 @@ pub async fn raise(node: &NodeContext, request: RaiseEventWorkflowRequest) -> Re
         app_id,
         ..
     } = request;
-    let instance = CalledWorkflow::new(node, app_id.as_deref(), &id)?;
+    let instance = CalledWorkflow::new(api, app_id.as_deref(), &id)?;
     if name.is_empty() {
         return Err(ApiError::new(
             ApiCode::WorkflowEventNameMissing,
@@ -120,12 +111,12 @@ pub async fn raise(node: &NodeContext, request: RaiseEventWorkflowRequest) -> Re
 
 /// Pauses, resumes, terminates or purges an instance.
 pub async fn control(
-    node: &NodeContext,
+    api: &WorkflowApi,
     control: WorkflowControl,
     request: GetWorkflowRequest,
 ) -> Result<(), ApiError> {
     let id = &request.instance_id;
-    let instance = CalledWorkflow::new(node, request.app_id.as_deref(), id)?;
+    let instance = CalledWorkflow::new(api, request.app_id.as_deref(), id)?;
     let result = match control {
         WorkflowControl::Pause => instance.suspend(None).await,
         WorkflowControl::Resume => instance.resume(None).await,

@@ -1,12 +1,13 @@
 //! Limits the calls of the API for each callee. If one actor type, app or server hangs, calls of
 //! others still get permits.
 
-use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
 use callboard_base::shares::{RequestPermit, RequestShares};
 use callboard_http::error::{ApiCode, ApiError, TRANSIENT_RETRY_AFTER};
 use callboard_http::rare_headers::RareHeaders;
 use http::{HeaderMap, Version};
+
+use crate::call::REENTRANCY_ID;
 
 /// The calls in progress that came through the HTTP API or the gRPC API. The ingress has limits of
 /// its own.
@@ -14,7 +15,7 @@ pub struct CallShares(RequestShares);
 
 impl CallShares {
     /// Creates the shares, with at most `requests` calls in flight.
-    pub(crate) fn new(requests: usize) -> Self {
+    pub fn new(requests: usize) -> Self {
         // The app needs as many connections again, for the state of the turns that these calls
         // begin.
         Self(RequestShares::new(requests, descriptors::budget().api / 2))

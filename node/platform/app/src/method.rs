@@ -10,9 +10,10 @@
 
 use std::fmt::Write;
 
-use callboard_app::path::{BadEscape, push_verbatim};
 use callboard_http::escaping::{PlusMeaning, UnescapeError, percent_decode};
 use callboard_policy::path_readings::decode_fully;
+
+use crate::path::{BadEscape, push_verbatim};
 
 /// The method of an app.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,0 +1,88 @@
+//! The gauges of actors, which are computed when a client reads the metrics page.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use callboard_actors_core::mailbox::MailboxCounts;
+use callboard_telemetry::metrics::{computed, computed_by};
+use prometheus::proto::MetricFamily;
+use prometheus::proto::MetricType::GAUGE;
+
+use super::context::ActorApi;
+use crate::{Actors, PartitionOwners};
+
+impl ActorApi {
+    /// Returns the gauges of the actors that `owners` own, and of those that this node's app hosts.
+    ///
+    /// `owners` are those of the shared store while this process holds it.
+    pub fn computed_metrics(&self, owners: &PartitionOwners) -> Vec<MetricFamily> {
+        let all = owners.all();
+        let sum = |count: fn(MailboxCounts) -> usize| {
+            all.iter()
+                .filter_map(|owner| owner.counts())
+                .map(count)
+                .sum::<usize>() as f64
+        };
+        let owned = all.iter().filter(|owner| owner.is_serving()).count() as f64;
+
+        let gauges = [
+            (
+                "callboard_actors_active",
+                "Activations whose owner is this node.",
+                sum(|counts| counts.activations),
+            ),
+            (
+                "callboard_turns_running",
+                "Turns that run, where this node is the owner.",
+                sum(|counts| counts.running),
+            ),
+            (
+                "callboard_partitions_owned",
+                "Partitions whose owner is this node.",
+                owned,
+            ),
+        ];
+        let gauges = gauges.map(|(name, help, value)| computed(GAUGE, name, help, value));
+
+        let mut waiting: BTreeMap<Arc<str>, usize> = BTreeMap::new();
+        for (actor_type, calls) in all.iter().flat_map(|owner| owner.waiting_by_type()) {
+            *waiting.entry(actor_type).or_default() += calls;
+        }
+        gauges
+            .into_iter()
+            .chain(actor_type_metrics(&self.actors, waiting))
+            .collect()
+    }
+}
+
+/// Returns the gauges by actor type. `waiting` has the number of waiting calls of each type.
+fn actor_type_metrics(actors: &Actors, waiting: BTreeMap<Arc<str>, usize>) -> [MetricFamily; 3] {
+    let by_type = |name, help, counts: BTreeMap<Arc<str>, usize>| {
+        let counts = counts
+            .into_iter()
+            .map(|(actor_type, count)| ([("actor_type", actor_type.to_string())], count as f64));
+        computed_by(GAUGE, name, help, counts)
+    };
+    let hosted = actors
+        .active_counts()
+        .into_iter()
+        .map(|(actor_type, count)| (actor_type.into(), count));
+
+    [
+        by_type(
+            "callboard_hosted_actors",
+            "Active actors in this node's app.",
+            hosted.collect(),
+        ),
+        by_type(
+            "dapr_runtime_actor_pending_actor_calls",
+            "Calls that wait for a turn at this node.",
+            waiting,
+        ),
+        by_type(
+            "dapr_runtime_actor_timers",
+            "Timers of the actors in this node's app.",
+            actors.timers(),
+        ),
+    ]
+}

@@ -1,0 +1,31 @@
+//! The Dapr API of output bindings, over HTTP and gRPC.
+
+mod context;
+mod grpc;
+mod http;
+mod operations;
+mod route;
+
+use ::http::Request;
+use callboard_handler::{DaprApi, Handling, UnaryCall};
+use callboard_http::body::Body;
+
+pub use self::context::BindingApi;
+pub use self::route::{BindingRoute, BindingRpc};
+
+impl DaprApi for BindingApi {
+    type Route = BindingRoute;
+    type Method = BindingRpc;
+
+    fn serve_http(&self, route: BindingRoute, request: Request<Body>) -> Handling<'_> {
+        Box::pin(http::handle(self, route.name, request))
+    }
+
+    fn serve_grpc<'a>(&'a self, method: BindingRpc, call: UnaryCall<'a>) -> Handling<'a> {
+        match method {
+            BindingRpc::InvokeBinding => {
+                Box::pin(grpc::invoke(self, call.head.headers, call.message))
+            }
+        }
+    }
+}

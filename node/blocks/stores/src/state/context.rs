@@ -1,0 +1,41 @@
+//! The parts of the node that the handlers of the state API use.
+
+use std::sync::Arc;
+
+use callboard_actors::Actors;
+use callboard_handler::HandlerContext;
+use callboard_pubsub_server::api::PubsubApi;
+
+use super::layouts::StoreLayouts;
+use crate::metrics::ComponentCalls;
+
+/// The state API of a node. Clones share it.
+#[derive(Clone)]
+pub struct StateApi {
+    pub(crate) node: HandlerContext,
+    /// Routes reads and writes to the owner of a bucket.
+    pub(crate) actors: Actors,
+    /// Builds the events of an outbox.
+    pub(super) pubsub: PubsubApi,
+    pub(crate) components: Arc<ComponentCalls>,
+    /// Whether the `partitionBy` of each store fits its values.
+    pub(super) layouts: Arc<StoreLayouts>,
+}
+
+impl StateApi {
+    /// Creates the API. It counts its operations in `components`, and registers those metrics.
+    pub fn new(
+        node: HandlerContext,
+        actors: Actors,
+        pubsub: PubsubApi,
+        components: Arc<ComponentCalls>,
+    ) -> Self {
+        Self {
+            node,
+            actors,
+            pubsub,
+            components,
+            layouts: Arc::default(),
+        }
+    }
+}

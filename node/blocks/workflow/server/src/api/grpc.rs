@@ -1,0 +1,46 @@
+//! Workflows over gRPC.
+
+use callboard_handler::{Handling, UnaryCall, unary};
+
+use super::context::WorkflowApi;
+use super::operations::runtime;
+use super::route::WorkflowRpc;
+use super::taskhub;
+
+/// Returns the handler of `method`.
+///
+/// Each handler is boxed separately, so that a call that waits for days does not hold the memory of
+/// the largest one.
+pub fn dispatch<'a>(
+    api: &'a WorkflowApi,
+    method: WorkflowRpc,
+    call: UnaryCall<'a>,
+) -> Handling<'a> {
+    let UnaryCall { head, message, .. } = call;
+    let limit = api.node.config.http.max_body;
+
+    match method {
+        WorkflowRpc::StartWorkflow => Box::pin(async move {
+            unary::handle(limit, message, |request| {
+                runtime::start(api, &head.headers, request)
+            })
+            .await
+        }),
+        WorkflowRpc::GetWorkflow => Box::pin(unary::handle(limit, message, move |request| {
+            runtime::get(api, request)
+        })),
+        WorkflowRpc::RaiseEventWorkflow => {
+            Box::pin(unary::handle(limit, message, move |request| {
+                runtime::raise(api, request)
+            }))
+        }
+        WorkflowRpc::ControlWorkflow(control) => {
+            Box::pin(unary::handle(limit, message, move |request| {
+                runtime::control(api, control, request)
+            }))
+        }
+        WorkflowRpc::TaskHub(method) => {
+            Box::pin(async move { taskhub::handle(api, method, &head, message).await })
+        }
+    }
+}
